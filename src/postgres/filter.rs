@@ -11,7 +11,7 @@ use super::{
     error::{Attempt, DbError, ErrorKind},
     guard_function::{Constants, execute, filter_name, replace},
 };
-use crate::partition::{InboxState, TableName};
+use crate::partition::{InboxState, TableName, quote};
 
 /// Messages for each bucket of a filter that is built from scratch: between this and half of it.
 const BUCKET_SIZE: i64 = 128;
@@ -102,6 +102,10 @@ pub(super) async fn build(connection: &mut PgConnection, state: &InboxState, to:
     execute(&mut transaction, "prepare the filter", inbox, "set local statement_timeout = '15min'".into()).await?;
     let last = Constants::read(&mut transaction, inbox).await?;
     let number = create(&mut transaction, inbox, last.filter + 1).await?;
+    if let Some(parent) = &state.parent {
+        let owner = format!("alter table {} owner to {}", filter_name(inbox, number), quote(&parent.owner));
+        execute(&mut transaction, "set the owner of the filter", inbox, owner).await?;
+    }
     let (attachments, complete): (Vec<String>, bool) = sqlx::query_as(include_str!("../../sql/attachments.sql"))
         .bind(inbox.to_string())
         .fetch_one(&mut *transaction)

@@ -64,8 +64,7 @@ pub async fn prepare(connection: &mut PgConnection, inbox: &TableName) -> Result
     }
     replace(connection, inbox).await?;
     // With the right to execute it, a foreign table could run the function as its owner.
-    let revoke =
-        format!("revoke execute on function {}, {} from public", inbox.derived("guard"), inbox.derived("search"));
+    let revoke = format!("revoke execute on function {}() from public", inbox.derived("guard"));
     execute(connection, "protect the guard", inbox, revoke).await
 }
 

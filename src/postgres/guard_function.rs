@@ -33,7 +33,6 @@ impl Constants {
     pub(super) fn render(&self, sql: &str, inbox: &TableName) -> String {
         sql.replace("{inbox}", &inbox.to_string())
             .replace("{guard}", &inbox.derived("guard"))
-            .replace("{search}", &inbox.derived("search"))
             .replace("{latest}", &inbox.derived("latest").replace('\'', "''"))
             .replace("{filter}", &filter_name(inbox, self.filter))
             .replace("{seed}", &self.seed.to_string())

@@ -21,5 +21,6 @@ mod page;
 mod redis;
 mod reference;
 mod restore;
+mod roles;
 mod support;
 mod verdict;

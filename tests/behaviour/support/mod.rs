@@ -8,6 +8,7 @@ pub(crate) mod inbox;
 mod postgres;
 mod program;
 mod proxy;
+pub(crate) mod scenario;
 mod tests;
 
 use std::time::{Duration, Instant};

@@ -1,0 +1,139 @@
+//! A server under a clock of its own, and a database that belongs to the role `app`.
+
+use chrono::{TimeDelta, TimeZone, Utc};
+use serde_json::Value;
+use sqlx::{AssertSqlSafe, PgConnection};
+use uuid::Uuid;
+
+use super::{Database, Output, Program, Server, consumer::code, eventually, inboxd};
+
+/// Every scenario begins at noon of this day.
+pub(crate) const FIRST_DAY: &str = "2027-03-01";
+
+/// The partition of [`FIRST_DAY`].
+pub(crate) const FIRST_PARTITION: &str = "inbox_2027_03_01";
+
+pub(crate) struct Scenario {
+    /// The database for a superuser.
+    pub(crate) admin: Database,
+    /// The database for its owner.
+    pub(crate) app: Database,
+    pub(crate) server: Server,
+}
+
+impl Scenario {
+    /// An empty database.
+    pub(crate) async fn empty() -> Self {
+        Self::on(Server::start(&[])).await
+    }
+
+    /// An empty database on a server with special settings.
+    pub(crate) async fn on(server: Server) -> Self {
+        server.clock.set(Utc.with_ymd_and_hms(2027, 3, 1, 12, 0, 0).unwrap());
+        let admin = Database::on_port(server.port, "postgres");
+        admin.execute("create role app login; alter database postgres owner to app").await;
+        Self { app: admin.as_role("app"), admin, server }
+    }
+
+    /// An inbox that `app` has created with the defaults, and message 1 in it.
+    pub(crate) async fn inbox() -> Self {
+        Self::inbox_with(&[]).await
+    }
+
+    /// An inbox that `app` has created with these flags, and message 1 in it.
+    pub(crate) async fn inbox_with(flags: &[&str]) -> Self {
+        let scenario = Self::empty().await;
+        scenario.ok(&[&["init"], flags].concat()).await;
+        assert_eq!(scenario.deliver(1).await, Ok(1));
+        scenario
+    }
+
+    /// The program for `app`.
+    pub(crate) fn inboxd(&self, arguments: &[&str]) -> Program {
+        self.inboxd_as("app", arguments)
+    }
+
+    pub(crate) fn inboxd_as(&self, role: &str, arguments: &[&str]) -> Program {
+        inboxd(&self.admin.as_role(role), arguments).clock(&self.server.clock)
+    }
+
+    /// Runs a command as `app`, which must succeed.
+    pub(crate) async fn ok(&self, arguments: &[&str]) -> Output {
+        self.inboxd(arguments).run().await.success()
+    }
+
+    /// The titles of the problems that `inboxd status` reports.
+    pub(crate) async fn problems(&self) -> Vec<String> {
+        let status = self.inboxd(&["status", "--json"]).run().await.json();
+        let title = |problem: &Value| problem["title"].as_str().unwrap().to_owned();
+        status["problems"].as_array().unwrap().iter().map(title).collect()
+    }
+
+    /// Lets days pass without a run.
+    pub(crate) fn skip_days(&self, days: i64) {
+        self.server.clock.step(TimeDelta::days(days));
+    }
+
+    /// Lets days pass, with one run on each. The runs have no settings.
+    pub(crate) async fn live_days(&self, days: i64) {
+        for _ in 0..days {
+            self.skip_days(1);
+            self.ok(&["run"]).await;
+        }
+    }
+
+    /// Inserts a message as `app`. Returns the number of rows, or the SQLSTATE.
+    pub(crate) async fn deliver(&self, number: u32) -> Result<u64, String> {
+        attempt(&self.app, &insert(number)).await
+    }
+
+    pub(crate) async fn exists(&self, table: &str) -> bool {
+        self.admin.value(&format!("select to_regclass($${table}$$) is not null")).await
+    }
+
+    pub(crate) async fn is_attached(&self, table: &str) -> bool {
+        let query = format!(
+            "select count(*) = 1 from pg_inherits
+             where inhrelid = to_regclass($${table}$$) and not inhdetachpending"
+        );
+        self.admin.value(&query).await
+    }
+
+    /// A transaction of `app` that has run these statements. It ends with its connection.
+    pub(crate) async fn open_transaction(&self, sql: &str) -> PgConnection {
+        let mut connection = self.app.connect().await;
+        let begin = sqlx::raw_sql(AssertSqlSafe(format!("begin; {sql}")));
+        begin.execute(&mut connection).await.unwrap();
+        connection
+    }
+
+    /// Waits until a query returns a row.
+    pub(crate) async fn wait_for(&self, query: &str) {
+        let exists = format!("select exists ({query})");
+        eventually(query, async || self.admin.value::<bool>(&exists).await.then_some(())).await;
+    }
+}
+
+/// The id of a message: a UUIDv7 of noon on [`FIRST_DAY`], so that any inbox takes it.
+pub(crate) fn message_id(number: u32) -> Uuid {
+    const NOON_MS: u128 = 1_803_902_400_000;
+    Uuid::from_u128(NOON_MS << 80 | 0x7000_8000 << 48 | u128::from(number))
+}
+
+/// A consumer's insert.
+pub(crate) fn insert(number: u32) -> String {
+    let id = message_id(number);
+    format!("insert into inbox (message_id, topic) values ('{id}', 'test') on conflict do nothing")
+}
+
+/// Runs statements in a new session. Returns the number of rows, or the SQLSTATE.
+pub(crate) async fn attempt(database: &Database, sql: &str) -> Result<u64, String> {
+    let mut connection = database.connect().await;
+    let result = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(&mut connection).await;
+    result.map(|done| done.rows_affected()).map_err(|error| code(&error))
+}
+
+/// Commits a transaction of [`Scenario::open_transaction`].
+pub(crate) async fn commit(mut transaction: PgConnection) {
+    sqlx::raw_sql("commit").execute(&mut transaction).await.unwrap();
+}
