@@ -13,7 +13,10 @@ use sqlx::PgPool;
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let pool = PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
-    let settings = [("bootstrap.servers", "localhost:9092"), ("group.id", "orders")];
+    let settings = [
+        ("bootstrap.servers", "localhost:9092"),
+        ("group.id", "orders"),
+    ];
     let source = KafkaSource::new(settings, "orders", "orders.dead")?;
     let consumer = Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"));
     let shutdown = async { drop(tokio::signal::ctrl_c().await) };

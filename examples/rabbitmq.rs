@@ -13,7 +13,11 @@ use sqlx::PgPool;
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let pool = PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
-    let source = RabbitSource::new("amqp://guest:guest@localhost:5672/%2f", "orders", "orders.dead");
+    let source = RabbitSource::new(
+        "amqp://guest:guest@localhost:5672/%2f",
+        "orders",
+        "orders.dead",
+    );
     let consumer = Consumer::new(Inbox::new("inbox")?, pool, IdSource::property());
     let shutdown = async { drop(tokio::signal::ctrl_c().await) };
     let run = consumer.run(source, shutdown, async |mut transaction, delivery| {

@@ -3,7 +3,10 @@
 use chrono::{DateTime, Utc};
 
 /// The current time of this machine.
-#[expect(clippy::disallowed_methods, reason = "everything else takes an instant, or calls this")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "everything else takes an instant, or calls this"
+)]
 pub(crate) fn now() -> DateTime<Utc> {
     Utc::now()
 }

@@ -27,18 +27,49 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
     let mut config = Config::load(arguments.config.as_deref())?;
     let json = arguments.json;
     // A person wants the other commands to act.
-    let may_only_report = matches!(&arguments.command, Command::Status | Command::Serve(Serve { embedded: false }));
+    let may_only_report = matches!(
+        &arguments.command,
+        Command::Status | Command::Serve(Serve { embedded: false })
+    );
     if !may_only_report {
-        config.inboxes.iter_mut().for_each(|policy| policy.maintenance = Maintenance::Apply);
+        config
+            .inboxes
+            .iter_mut()
+            .for_each(|policy| policy.maintenance = Maintenance::Apply);
     }
     match &arguments.command {
         Command::Init => init(&config, json, stop).await,
         Command::Run => run(&config, json, stop).await,
         Command::Plan(options) => plan(&config, options, json).await,
-        Command::Hold(day) => on_day(&config, day, json, acts::hold, ["is kept", "has no partition"]).await,
-        Command::Release(day) => on_day(&config, day, json, acts::release_hold, ["may expire", "is not on hold"]).await,
+        Command::Hold(day) => {
+            on_day(
+                &config,
+                day,
+                json,
+                acts::hold,
+                ["is kept", "has no partition"],
+            )
+            .await
+        }
+        Command::Release(day) => {
+            on_day(
+                &config,
+                day,
+                json,
+                acts::release_hold,
+                ["may expire", "is not on hold"],
+            )
+            .await
+        }
         Command::Acknowledge(day) => {
-            on_day(&config, day, json, acts::acknowledge, ["is accepted as lost", "is not lost"]).await
+            on_day(
+                &config,
+                day,
+                json,
+                acts::acknowledge,
+                ["is accepted as lost", "is not lost"],
+            )
+            .await
         }
         Command::Pause(options) => pause(&config, options, json).await,
         Command::Resume => resume(&config, json).await,
@@ -69,12 +100,18 @@ async fn run(config: &Config, json: bool, stop: &CancellationToken) -> Result<Ex
 /// The exit code is about the outcome and not about the steps: whether every inbox accepts messages today and tomorrow.
 async fn report_run(config: &Config, report: Report, json: bool) -> Result<ExitCode> {
     let snapshot = observer::status_now(database(config)?, &config.inboxes).await;
-    print(json, &serde_json::json!({ "run": report, "status": snapshot }), |_| {
-        text::run(&report) + &text::status(&snapshot)
-    })?;
+    print(
+        json,
+        &serde_json::json!({ "run": report, "status": snapshot }),
+        |_| text::run(&report) + &text::status(&snapshot),
+    )?;
     let now = snapshot.observed_at.unwrap_or_else(clock::now);
     let until_tomorrow_ends = (Day::containing(now).plus(1).end() - now).num_seconds();
-    let is_ready = |inbox: &Inbox| inbox.runway_seconds.is_none_or(|runway| runway >= until_tomorrow_ends);
+    let is_ready = |inbox: &Inbox| {
+        inbox
+            .runway_seconds
+            .is_none_or(|runway| runway >= until_tomorrow_ends)
+    };
     let succeeded = snapshot.status != Status::Failing && snapshot.inboxes.iter().all(is_ready);
     Ok(ExitCode::from(u8::from(!succeeded)))
 }
@@ -115,7 +152,11 @@ async fn plan(config: &Config, options: &Plan, json: bool) -> Result<ExitCode> {
     }
     let observed = maintenance::observe(&mut connect(config).await?, &policies).await?;
     let steps = observed.forecast(&policies, options.days);
-    print(json, &steps, if options.sql { text::sql } else { text::plan })
+    print(
+        json,
+        &steps,
+        if options.sql { text::sql } else { text::plan },
+    )
 }
 
 /// Does something with a day. `result` is what follows the day in the text: after success, and if there is nothing to do.
@@ -126,10 +167,20 @@ async fn on_day(
     act: impl AsyncFn(&mut PgConnection, &TableName, Day, &Act<'_>) -> Result<Done, DbError>,
     [success, nothing]: [&str; 2],
 ) -> Result<ExitCode> {
-    let DayAct { day, reason, choice } = options;
+    let DayAct {
+        day,
+        reason,
+        choice,
+    } = options;
     let table = &choose(config, choice)?.table;
     let actor = &actor();
-    let done = act(&mut connect(config).await?, table, *day, &Act { actor, reason }).await?;
+    let done = act(
+        &mut connect(config).await?,
+        table,
+        *day,
+        &Act { actor, reason },
+    )
+    .await?;
     ensure!(done == Done::Yes, "{day} of {table} {nothing}");
     let result = serde_json::json!({ "inbox": table, "day": day });
     print(json, &result, |_| format!("{day} of {table} {success}."))
@@ -142,23 +193,41 @@ async fn pause(config: &Config, options: &Pause, json: bool) -> Result<ExitCode>
     let snapshot = observer::look(&mut connection, &config.inboxes).await?;
     if let Some(end) = snapshot.partitions_end() {
         let end_text = text::time(end);
-        ensure!(now + *length < end, "the partitions run out on {end_text}: choose a shorter pause");
+        ensure!(
+            now + *length < end,
+            "the partitions run out on {end_text}: choose a shorter pause"
+        );
     }
     let until = now + *length;
     acts::pause(&mut connection, until, &Act { actor, reason }).await?;
     let result = serde_json::json!({ "until": until });
-    print(json, &result, |_| format!("Maintenance is paused until {}. Inserts go on.", text::time(until)))
+    print(json, &result, |_| {
+        format!(
+            "Maintenance is paused until {}. Inserts go on.",
+            text::time(until)
+        )
+    })
 }
 
 async fn resume(config: &Config, json: bool) -> Result<ExitCode> {
     let (actor, reason) = (&actor(), "");
     let done = acts::resume(&mut connect(config).await?, &Act { actor, reason }).await?;
-    let text = if done == Done::Yes { "Maintenance is resumed." } else { "Maintenance was not paused." };
-    print(json, &serde_json::json!({ "was_paused": done == Done::Yes }), |_| text.into())
+    let text = if done == Done::Yes {
+        "Maintenance is resumed."
+    } else {
+        "Maintenance was not paused."
+    };
+    print(
+        json,
+        &serde_json::json!({ "was_paused": done == Done::Yes }),
+        |_| text.into(),
+    )
 }
 
 async fn message(config: &Config, options: &Message, json: bool) -> Result<ExitCode> {
-    let Message { id, reason, choice, .. } = options;
+    let Message {
+        id, reason, choice, ..
+    } = options;
     let table = &choose(config, choice)?.table;
     let mut connection = connect(config).await?;
     let unknown = || format!("{table} does not know message {id}: its next delivery is processed");
@@ -190,7 +259,9 @@ async fn adopt(config: &Config, options: &Adopt, json: bool) -> Result<ExitCode>
         let examined = adopt::examine(&mut connection, policy).await?;
         let steps = examined.steps(policy, clock::now(), options.lock_timeout);
         let result = serde_json::json!({ "obstacles": examined.obstacles, "steps": steps });
-        return print(json, &result, |_| text::adoption(&examined.obstacles, &steps));
+        return print(json, &result, |_| {
+            text::adoption(&examined.obstacles, &steps)
+        });
     }
     let title = |step: &AdoptionStep| eprintln!("inboxd: {}", step.title);
     let mut connection = postgres::connect(database).await?;
@@ -211,13 +282,18 @@ async fn unmanage(config: &Config, choice: &Choice, json: bool) -> Result<ExitCo
     let policy = choose(config, choice)?;
     maintenance::unmanage(database(config)?, policy).await?;
     print(json, &serde_json::json!({ "inbox": policy.table }), |_| {
-        format!("inboxd no longer manages {}. Remove it from the configuration.", policy.table)
+        format!(
+            "inboxd no longer manages {}. Remove it from the configuration.",
+            policy.table
+        )
     })
 }
 
 fn database(config: &Config) -> Result<&PgConnectOptions> {
     let url = config.database.url.as_ref();
-    url.context("no database is configured: set DATABASE_URL=postgres://user:password@host/database")
+    url.context(
+        "no database is configured: set DATABASE_URL=postgres://user:password@host/database",
+    )
 }
 
 async fn connect(config: &Config) -> Result<PgConnection> {
@@ -227,16 +303,28 @@ async fn connect(config: &Config) -> Result<PgConnection> {
 /// The inbox that is named, or the only one.
 fn choose<'a>(config: &'a Config, choice: &Choice) -> Result<&'a Policy> {
     let names = || {
-        let names: Vec<String> = config.inboxes.iter().map(|policy| policy.table.to_string()).collect();
+        let names: Vec<String> = config
+            .inboxes
+            .iter()
+            .map(|policy| policy.table.to_string())
+            .collect();
         names.join(", ")
     };
     match (&choice.inbox, config.inboxes.as_slice()) {
         (None, [policy]) => Ok(policy),
-        (None, _) => bail!("several inboxes are configured: add --inbox with one of {}", names()),
+        (None, _) => bail!(
+            "several inboxes are configured: add --inbox with one of {}",
+            names()
+        ),
         (Some(table), policies) => policies
             .iter()
             .find(|policy| policy.table == *table)
-            .with_context(|| format!("the inbox {table} is not configured; these are: {}", names())),
+            .with_context(|| {
+                format!(
+                    "the inbox {table} is not configured; these are: {}",
+                    names()
+                )
+            }),
     }
 }
 

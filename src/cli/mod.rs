@@ -42,11 +42,16 @@ pub fn main() -> ExitCode {
 async fn run(arguments: &Arguments) -> Result<ExitCode> {
     let stop = signals::stop_on_signal()?;
     let command = commands::execute(arguments, &stop);
-    if matches!(arguments.command, Command::Init | Command::Run | Command::Serve(_)) {
+    if matches!(
+        arguments.command,
+        Command::Init | Command::Run | Command::Serve(_)
+    ) {
         // These end by themselves after the statement in progress.
         return command.await;
     }
-    stop.run_until_cancelled(command).await.unwrap_or(Ok(ExitCode::from(INTERRUPTED)))
+    stop.run_until_cancelled(command)
+        .await
+        .unwrap_or(Ok(ExitCode::from(INTERRUPTED)))
 }
 
 /// `INBOXD_LOG` filters the log, such as `debug` or `info,inboxd::server=debug`.
@@ -55,12 +60,21 @@ fn start_log(arguments: &Arguments) -> Result<()> {
         Command::Serve(_) => "info,tokio_cron_scheduler=warn",
         _ => "warn",
     };
-    let text = std::env::var("INBOXD_LOG").ok().filter(|text| !text.is_empty());
+    let text = std::env::var("INBOXD_LOG")
+        .ok()
+        .filter(|text| !text.is_empty());
     let text = text.as_deref().unwrap_or(default);
-    let invalid = || format!("INBOXD_LOG={text} is invalid: use a level such as info, or target=level");
+    let invalid =
+        || format!("INBOXD_LOG={text} is invalid: use a level such as info, or target=level");
     // The filter would take a misspelt level for the name of a target.
-    for directive in text.split(',').filter(|directive| !directive.contains(['=', '['])) {
-        directive.trim().parse::<LevelFilter>().with_context(invalid)?;
+    for directive in text
+        .split(',')
+        .filter(|directive| !directive.contains(['=', '[']))
+    {
+        directive
+            .trim()
+            .parse::<LevelFilter>()
+            .with_context(invalid)?;
     }
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::builder().parse(text).with_context(invalid)?)
@@ -76,7 +90,11 @@ fn start_log(arguments: &Arguments) -> Result<()> {
 
 /// Prints a value as JSON or as text. Returns success.
 fn print<T: Serialize>(json: bool, value: &T, text: impl FnOnce(&T) -> String) -> Result<ExitCode> {
-    let output = if json { serde_json::to_string_pretty(value)? } else { text(value) };
+    let output = if json {
+        serde_json::to_string_pretty(value)?
+    } else {
+        text(value)
+    };
     print_text(&output)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -31,7 +31,9 @@ pub(super) fn stop_on_signal() -> Result<CancellationToken> {
                 std::process::exit(INTERRUPTED.into());
             }
             if !cancel.is_cancelled() {
-                eprintln!("inboxd: ending after the current step. Press Ctrl-C again to end at once.");
+                eprintln!(
+                    "inboxd: ending after the current step. Press Ctrl-C again to end at once."
+                );
             }
             cancel.cancel();
         }

@@ -23,7 +23,10 @@ pub(super) fn time(instant: DateTime<Utc>) -> String {
 
 /// The end of `inboxd init`.
 pub(super) fn first_insert(inboxes: &[Policy], now: DateTime<Utc>) -> String {
-    let insert = inboxes.first().map(|policy| example_insert(policy, now)).unwrap_or_default();
+    let insert = inboxes
+        .first()
+        .map(|policy| example_insert(policy, now))
+        .unwrap_or_default();
     format!(
         "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {insert}\n\n\
          Keep the inbox ready with `inboxd serve`."
@@ -32,7 +35,11 @@ pub(super) fn first_insert(inboxes: &[Policy], now: DateTime<Utc>) -> String {
 
 /// The start of `inboxd serve --embedded`.
 pub(super) fn first_look(postgres: &Embedded, config: &Config, now: DateTime<Utc>) -> String {
-    let insert = config.inboxes.first().map(|policy| example_insert(policy, now)).unwrap_or_default();
+    let insert = config
+        .inboxes
+        .first()
+        .map(|policy| example_insert(policy, now))
+        .unwrap_or_default();
     format!(
         "\nA private PostgreSQL runs in {}. It stops with this program and keeps its data.\n\n\
          Open it in a second terminal:\n\n  {}\n\n\
@@ -51,7 +58,9 @@ fn example_insert(policy: &Policy, now: DateTime<Utc>) -> String {
     let id = Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
     let table = policy.table.to_string();
     let table = table.trim_start_matches("public.");
-    format!("insert into {table} (message_id, topic) values ('{id}', 'orders') on conflict do nothing;")
+    format!(
+        "insert into {table} (message_id, topic) values ('{id}', 'orders') on conflict do nothing;"
+    )
 }
 
 /// What is in the way of an adoption, and its steps as SQL with comments.
@@ -59,13 +68,29 @@ pub(super) fn adoption(obstacles: &[String], steps: &[AdoptionStep]) -> String {
     if steps.is_empty() {
         return "The table is already an inbox.".into();
     }
-    let mut text = String::from("-- To read, not to run: `inboxd adopt` also creates the functions of the guard.\n");
-    obstacles.iter().for_each(|obstacle| text.push_str(&format!("-- First: {obstacle}\n")));
-    for AdoptionStep { title, effect, statements, .. } in steps {
+    let mut text = String::from(
+        "-- To read, not to run: `inboxd adopt` also creates the functions of the guard.\n",
+    );
+    obstacles
+        .iter()
+        .for_each(|obstacle| text.push_str(&format!("-- First: {obstacle}\n")));
+    for AdoptionStep {
+        title,
+        effect,
+        statements,
+        ..
+    } in steps
+    {
         let _ = writeln!(text, "\n-- {title}\n-- Effect on inserts: {effect}");
-        let transaction = if statements.len() > 1 { ["begin;\n", "commit;\n"] } else { [""; 2] };
+        let transaction = if statements.len() > 1 {
+            ["begin;\n", "commit;\n"]
+        } else {
+            [""; 2]
+        };
         text.push_str(transaction[0]);
-        statements.iter().for_each(|statement| text.push_str(&format!("{};\n", statement.trim_end())));
+        statements
+            .iter()
+            .for_each(|statement| text.push_str(&format!("{};\n", statement.trim_end())));
         text.push_str(transaction[1]);
     }
     text
@@ -78,7 +103,11 @@ pub(super) fn run(report: &Report) -> String {
             Outcome::Done => step.step.reason.clone(),
             Outcome::Failed(error) => format!("FAILED: {error}"),
         };
-        let _ = writeln!(text, "{} {}: {result}", step.step.action, step.step.partition);
+        let _ = writeln!(
+            text,
+            "{} {}: {result}",
+            step.step.action, step.step.partition
+        );
     }
     text
 }
@@ -89,14 +118,21 @@ pub(super) fn status(snapshot: &Snapshot) -> String {
         text.extend(snapshot.inboxes.iter().map(|state| inbox(state, now)));
     }
     if let Some(pause) = &snapshot.paused {
-        let _ = writeln!(text, "Maintenance is paused until {}. End it with `inboxd resume`.", time(pause.until));
+        let _ = writeln!(
+            text,
+            "Maintenance is paused until {}. End it with `inboxd resume`.",
+            time(pause.until)
+        );
     }
     text
 }
 
 fn problem(problem: &Problem) -> String {
     let weight = problem.severity.to_string().to_uppercase();
-    let details = problem.detail.lines().chain(problem.remedy.iter().flat_map(|remedy| remedy.lines()));
+    let details = problem
+        .detail
+        .lines()
+        .chain(problem.remedy.iter().flat_map(|remedy| remedy.lines()));
     let details: String = details.map(|line| format!("  {line}\n")).collect();
     // Not indented, so that it can be copied with its line breaks.
     let sql = problem.sql.as_deref().unwrap_or_default();
@@ -115,7 +151,10 @@ fn inbox(inbox: &Inbox, now: DateTime<Utc>) -> String {
         Some(seconds) => {
             let runway = TimeDelta::seconds(seconds);
             let last_day = date(now + runway - TimeDelta::seconds(1));
-            format!("partitions for the next {}, until {last_day}", rounded(runway))
+            format!(
+                "partitions for the next {}, until {last_day}",
+                rounded(runway)
+            )
         }
         None => "partitions without an end".into(),
     };
@@ -130,18 +169,34 @@ pub(super) fn plan(steps: &Vec<PlannedStep>) -> String {
         if day.replace(at) != Some(at) {
             let _ = writeln!(text, "{}", date(step.at));
         }
-        let _ = writeln!(text, "  {} {}: {}", step.action, step.partition, step.reason);
+        let _ = writeln!(
+            text,
+            "  {} {}: {}",
+            step.action, step.partition, step.reason
+        );
         if !step.locks.is_empty() {
-            let _ = writeln!(text, "    waits up to 100 ms for a lock on {}", step.locks.join(", "));
+            let _ = writeln!(
+                text,
+                "    waits up to 100 ms for a lock on {}",
+                step.locks.join(", ")
+            );
         }
     }
-    if steps.is_empty() { "Nothing to do.".into() } else { text }
+    if steps.is_empty() {
+        "Nothing to do.".into()
+    } else {
+        text
+    }
 }
 
 pub(super) fn sql(steps: &Vec<PlannedStep>) -> String {
     let mut text = String::from("-- Stop at the first error: psql -v ON_ERROR_STOP=1\n");
     for step in steps {
-        let _ = writeln!(text, "\n-- {} {}: {}", step.action, step.partition, step.reason);
+        let _ = writeln!(
+            text,
+            "\n-- {} {}: {}",
+            step.action, step.partition, step.reason
+        );
         if step.sql.is_empty() {
             text.push_str("-- The guard changes with this: only `inboxd run` can do it.\n");
         } else {
@@ -152,6 +207,13 @@ pub(super) fn sql(steps: &Vec<PlannedStep>) -> String {
 }
 
 pub(super) fn message(message: &RememberedMessage) -> String {
-    let RememberedMessage { processed_at, topic, partition } = message;
-    format!("Processed on {}, topic {topic}, in {partition}.", time(*processed_at))
+    let RememberedMessage {
+        processed_at,
+        topic,
+        partition,
+    } = message;
+    format!(
+        "Processed on {}, topic {topic}, in {partition}.",
+        time(*processed_at)
+    )
 }

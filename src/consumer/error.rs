@@ -63,12 +63,18 @@ impl Error {
 
     /// An error of a handler. The causes that the library handles itself are looked for in its chain of sources.
     pub(super) fn from_handler(error: BoxError) -> Self {
-        let mut chain = std::iter::successors(Some(&*error as &(dyn StdError + 'static)), |&error| error.source());
+        let mut chain =
+            std::iter::successors(Some(&*error as &(dyn StdError + 'static)), |&error| {
+                error.source()
+            });
         let kind = match chain.find_map(|error| error.downcast_ref()).map(kind_of) {
             Some(kind @ (ErrorKind::Conflict | ErrorKind::Unavailable)) => kind,
             _ => ErrorKind::Handler,
         };
-        Self { kind, source: Some(error) }
+        Self {
+            kind,
+            source: Some(error),
+        }
     }
 
     /// An error that the server or the connection gave in answer to COMMIT.
@@ -84,7 +90,10 @@ impl Error {
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
-        Self { kind: kind_of(&error), source: Some(error.into()) }
+        Self {
+            kind: kind_of(&error),
+            source: Some(error.into()),
+        }
     }
 }
 
@@ -127,11 +136,15 @@ impl ErrorKind {
             Self::InProgress => {
                 "another transaction is processing this message; do not acknowledge it, so that it is delivered again"
             }
-            Self::NoPartition => "the inbox has no partition for this message; check `inboxd status`",
+            Self::NoPartition => {
+                "the inbox has no partition for this message; check `inboxd status`"
+            }
             Self::OutsideRetention => {
                 "the message id is not a UUIDv7 of a day that the inbox keeps; the message may have been processed before"
             }
-            Self::Isolation => "the transaction is REPEATABLE READ or SERIALIZABLE; an inbox needs READ COMMITTED",
+            Self::Isolation => {
+                "the transaction is REPEATABLE READ or SERIALIZABLE; an inbox needs READ COMMITTED"
+            }
             Self::TooManyMessages => {
                 "too many messages at once; use smaller batches, or raise max_locks_per_transaction on the server"
             }
@@ -145,7 +158,9 @@ impl ErrorKind {
                 "the connection was lost during COMMIT; do not acknowledge it; the next delivery shows the result"
             }
             Self::Unavailable => "the database is not available",
-            Self::Unusable => "the inbox cannot take messages; check its table, its columns and the role's privileges",
+            Self::Unusable => {
+                "the inbox cannot take messages; check its table, its columns and the role's privileges"
+            }
             Self::Database => "the database refused the message",
         }
     }
@@ -200,6 +215,8 @@ fn write_server_error(f: &mut fmt::Formatter<'_>, error: &PgDatabaseError) -> fm
 impl StdError for Error {
     /// The handler's error, or that of the database.
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.source.as_deref().map(|error| error as &(dyn StdError + 'static))
+        self.source
+            .as_deref()
+            .map(|error| error as &(dyn StdError + 'static))
     }
 }

@@ -62,7 +62,9 @@ impl Inbox {
     pub fn new(table: &str) -> Result<Self, InvalidTable> {
         let table = table.parse::<TableName>()?.to_string();
         let statements = Statements {
-            claim: format!("insert into {table} (message_id, topic) values ($1, $2) on conflict do nothing"),
+            claim: format!(
+                "insert into {table} (message_id, topic) values ($1, $2) on conflict do nothing"
+            ),
             // In the order of ids, so that two batches never wait for each other.
             claim_batch: format!(
                 "insert into {table} (message_id, topic) select * from unnest($1::uuid[], $2::text[]) order by 1 \
@@ -124,14 +126,22 @@ impl Inbox {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn claim(&self, transaction: &mut Transaction<'_, Postgres>, message: &Message) -> Result<Claim, Error> {
+    pub async fn claim(
+        &self,
+        transaction: &mut Transaction<'_, Postgres>,
+        message: &Message,
+    ) -> Result<Claim, Error> {
         let insert = sqlx::query(AssertSqlSafe(self.statements.claim.clone()))
             .bind(message.id.uuid())
             .bind(&message.topic)
             .persistent(self.persistent);
         let result = insert.execute(&mut **transaction).await;
         let done = result.map_err(|error| self.explain(error.into(), &[message]))?;
-        Ok(if done.rows_affected() == 0 { Claim::Duplicate } else { Claim::New })
+        Ok(if done.rows_affected() == 0 {
+            Claim::Duplicate
+        } else {
+            Claim::New
+        })
     }
 
     /// Records several messages in one round trip and answers in their order. The role needs the privilege `select`.
@@ -143,17 +153,24 @@ impl Inbox {
         transaction: &mut Transaction<'_, Postgres>,
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
-        let topics: BTreeMap<_, _> = messages.iter().map(|message| (message.id, &message.topic)).collect();
+        let topics: BTreeMap<_, _> = messages
+            .iter()
+            .map(|message| (message.id, &message.topic))
+            .collect();
         if topics.len() > Self::MAX_BATCH {
             return Err(Error::new(ErrorKind::TooManyMessages));
         }
-        let (ids, topics): (Vec<_>, Vec<_>) = topics.into_iter().map(|(id, topic)| (id.uuid(), topic)).unzip();
+        let (ids, topics): (Vec<_>, Vec<_>) = topics
+            .into_iter()
+            .map(|(id, topic)| (id.uuid(), topic))
+            .unzip();
         let insert = sqlx::query_scalar(AssertSqlSafe(self.statements.claim_batch.clone()))
             .bind(ids)
             .bind(topics)
             .persistent(self.persistent);
         let result = insert.fetch_all(&mut **transaction).await;
-        let new = result.map_err(|error| self.explain(error.into(), &messages.iter().collect::<Vec<_>>()))?;
+        let new = result
+            .map_err(|error| self.explain(error.into(), &messages.iter().collect::<Vec<_>>()))?;
         let mut new: BTreeSet<Uuid> = new.into_iter().collect();
         // A message that is there twice is new the first time only.
         let claim = |message: &Message| match new.remove(&message.id.uuid()) {
@@ -165,12 +182,20 @@ impl Inbox {
 
     /// Tells a missing partition from a message that belongs to a day which the inbox no longer or not yet has.
     fn explain(&self, error: Error, messages: &[&Message]) -> Error {
-        let Some(retention) = self.retention.filter(|_| error.kind() == ErrorKind::NoPartition) else {
+        let Some(retention) = self
+            .retention
+            .filter(|_| error.kind() == ErrorKind::NoPartition)
+        else {
             return error;
         };
         let now = clock::now();
         let kept = now - retention..now + TimeDelta::days(1);
-        let is_kept = |message: &&Message| message.id.created_at().is_some_and(|time| kept.contains(&time));
+        let is_kept = |message: &&Message| {
+            message
+                .id
+                .created_at()
+                .is_some_and(|time| kept.contains(&time))
+        };
         match messages.iter().all(is_kept) {
             true => error,
             false => error.with_kind(ErrorKind::OutsideRetention),

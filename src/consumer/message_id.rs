@@ -17,7 +17,10 @@ pub struct Message {
 impl Message {
     /// A message from a topic.
     pub fn new(id: MessageId, topic: impl Into<String>) -> Self {
-        Self { id, topic: topic.into() }
+        Self {
+            id,
+            topic: topic.into(),
+        }
     }
 }
 
@@ -49,7 +52,10 @@ pub struct InvalidId {
 
 impl InvalidId {
     fn new(value: impl ToString, reason: &'static str) -> Self {
-        Self { value: value.to_string(), reason }
+        Self {
+            value: value.to_string(),
+            reason,
+        }
     }
 }
 
@@ -63,7 +69,10 @@ impl MessageId {
     /// If it is the nil or the max UUID, which producers send in place of an id.
     pub fn new(id: Uuid) -> Result<Self, InvalidId> {
         if id.is_nil() || id.is_max() {
-            return Err(InvalidId::new(id, "every message without an id would share it"));
+            return Err(InvalidId::new(
+                id,
+                "every message without an id would share it",
+            ));
         }
         Ok(Self(id))
     }
@@ -74,7 +83,10 @@ impl MessageId {
     /// If the name is empty.
     pub fn from_name(name: &str) -> Result<Self, InvalidId> {
         if name.is_empty() {
-            return Err(InvalidId::new(name, "every message without a name would share it"));
+            return Err(InvalidId::new(
+                name,
+                "every message without a name would share it",
+            ));
         }
         Ok(Self(Uuid::new_v5(&Self::NAMESPACE, name.as_bytes())))
     }
@@ -96,7 +108,10 @@ impl MessageId {
     #[must_use]
     pub fn for_consumer(&self, consumer: &str) -> Self {
         let derived = Self(Uuid::new_v5(&self.0, consumer.as_bytes()));
-        match self.created_at().map(|time| u64::try_from(time.timestamp_millis())) {
+        match self
+            .created_at()
+            .map(|time| u64::try_from(time.timestamp_millis()))
+        {
             Some(Ok(millis)) => derived.with_time(millis),
             _ => derived,
         }
@@ -136,7 +151,12 @@ impl FromStr for MessageId {
 
     fn from_str(text: &str) -> Result<Self, InvalidId> {
         let id = Uuid::try_parse(text);
-        Self::new(id.map_err(|_| InvalidId::new(text, "it is not a UUID; MessageId::from_name takes any text"))?)
+        Self::new(id.map_err(|_| {
+            InvalidId::new(
+                text,
+                "it is not a UUID; MessageId::from_name takes any text",
+            )
+        })?)
     }
 }
 
@@ -159,7 +179,10 @@ mod tests {
     #[test]
     fn consumers_that_share_an_inbox_get_different_ids_of_the_same_time() {
         let time = "2026-12-01T00:00:00.123Z".parse().unwrap();
-        for id in [MessageId::from_event(time, "a").unwrap(), MessageId::from_name("a").unwrap()] {
+        for id in [
+            MessageId::from_event(time, "a").unwrap(),
+            MessageId::from_name("a").unwrap(),
+        ] {
             let (mail, stock) = (id.for_consumer("mail"), id.for_consumer("stock"));
             assert!(mail != stock && mail != id && mail == id.for_consumer("mail"));
             assert_eq!(mail.created_at(), id.created_at());

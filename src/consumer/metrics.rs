@@ -16,11 +16,24 @@ const DURATION: &str = "inboxd_consumer_duration_seconds";
 /// | `inboxd_consumer_messages_total` | `inbox`; `result`: `processed`, `duplicate`, or the kind of an error |
 /// | `inboxd_consumer_duration_seconds` | `inbox`; a histogram of [`Inbox::process`](super::Inbox::process) calls |
 pub fn describe_metrics() {
-    describe_counter!(MESSAGES, Unit::Count, "Messages by the result of processing them.");
-    describe_histogram!(DURATION, Unit::Seconds, "Time from BEGIN to COMMIT, including waits and repetitions.");
+    describe_counter!(
+        MESSAGES,
+        Unit::Count,
+        "Messages by the result of processing them."
+    );
+    describe_histogram!(
+        DURATION,
+        Unit::Seconds,
+        "Time from BEGIN to COMMIT, including waits and repetitions."
+    );
 }
 
-pub(super) fn record<T>(inbox: &str, messages: usize, duration: Duration, result: &Result<Outcome<T>, Error>) {
+pub(super) fn record<T>(
+    inbox: &str,
+    messages: usize,
+    duration: Duration,
+    result: &Result<Outcome<T>, Error>,
+) {
     let label = match result {
         Ok(Outcome::Processed(_)) => "processed",
         Ok(Outcome::Duplicate) => "duplicate",

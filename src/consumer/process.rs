@@ -63,7 +63,8 @@ impl Inbox {
         F: Future<Output = Result<T, BoxError>>,
     {
         let messages = std::slice::from_ref(message);
-        self.process_batch(pool, messages, |transaction, _| handler(transaction)).await
+        self.process_batch(pool, messages, |transaction, _| handler(transaction))
+            .await
     }
 
     /// Processes several messages in one transaction. The handler runs once, with the new ones in their order, and not at all
@@ -111,7 +112,12 @@ impl Inbox {
                 result => break result,
             }
         };
-        metrics::record(&self.statements.table, messages.len(), start.elapsed(), &result);
+        metrics::record(
+            &self.statements.table,
+            messages.len(),
+            start.elapsed(),
+            &result,
+        );
         result
     }
 
@@ -131,7 +137,10 @@ impl Inbox {
             messages => self.claim_batch(&mut transaction, messages).await?,
         };
         let claimed = messages.iter().zip(claims);
-        let new: Vec<_> = claimed.filter(|(_, claim)| *claim == Claim::New).map(|(message, _)| message).collect();
+        let new: Vec<_> = claimed
+            .filter(|(_, claim)| *claim == Claim::New)
+            .map(|(message, _)| message)
+            .collect();
         if new.is_empty() {
             return Ok(Outcome::Duplicate);
         }

@@ -31,10 +31,15 @@ impl DerefMut for HandlerTransaction {
 }
 
 /// Begins a transaction with the inbox's settings in one round trip.
-pub(super) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Transaction<'static, Postgres>, Error> {
+pub(super) async fn begin(
+    inbox: &Inbox,
+    pool: &PgPool,
+) -> Result<Transaction<'static, Postgres>, Error> {
     // Zero would mean no limit.
     let milliseconds = inbox.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
-    let statement = format!("begin isolation level read committed; set local lock_timeout = '{milliseconds}ms'");
+    let statement = format!(
+        "begin isolation level read committed; set local lock_timeout = '{milliseconds}ms'"
+    );
     let pool = pool.clone();
     // In a task of its own, because it must not be cancelled: sqlx would return the connection to the pool with an open
     // transaction that it does not know of.

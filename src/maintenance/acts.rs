@@ -34,7 +34,12 @@ pub enum Done {
 ///
 /// # Errors
 /// If a statement fails.
-pub async fn hold(connection: &mut PgConnection, inbox: &TableName, day: Day, act: &Act<'_>) -> Result<Done, DbError> {
+pub async fn hold(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    day: Day,
+    act: &Act<'_>,
+) -> Result<Done, DbError> {
     let statement = "update inboxd.partitions set hold_reason = $4 where inbox = $1 and coalesce(lower_bound, '-infinity') < $3 and coalesce(upper_bound, 'infinity') > $2";
     change_day(connection, "hold", statement, inbox, day, act).await
 }
@@ -101,7 +106,11 @@ async fn change_day(
 ///
 /// # Errors
 /// If a statement fails.
-pub async fn pause(connection: &mut PgConnection, until: DateTime<Utc>, act: &Act<'_>) -> Result<(), DbError> {
+pub async fn pause(
+    connection: &mut PgConnection,
+    until: DateTime<Utc>,
+    act: &Act<'_>,
+) -> Result<(), DbError> {
     let attempt = || "pause maintenance".to_owned();
     let mut transaction = connection.begin().await.attempt(attempt)?;
     sqlx::query(
@@ -124,7 +133,10 @@ pub async fn pause(connection: &mut PgConnection, until: DateTime<Utc>, act: &Ac
 pub async fn resume(connection: &mut PgConnection, act: &Act<'_>) -> Result<Done, DbError> {
     let attempt = || "resume maintenance".to_owned();
     let mut transaction = connection.begin().await.attempt(attempt)?;
-    let deleted = sqlx::query("delete from inboxd.pause").execute(&mut *transaction).await.attempt(attempt)?;
+    let deleted = sqlx::query("delete from inboxd.pause")
+        .execute(&mut *transaction)
+        .await
+        .attempt(attempt)?;
     if deleted.rows_affected() == 0 {
         return Ok(Done::NotFound);
     }
@@ -153,8 +165,9 @@ pub async fn find_message(
     inbox: &TableName,
     id: Uuid,
 ) -> Result<Option<RememberedMessage>, DbError> {
-    let query =
-        format!("select processed_at, topic, tableoid::regclass::text as partition from {inbox} where message_id = $1");
+    let query = format!(
+        "select processed_at, topic, tableoid::regclass::text as partition from {inbox} where message_id = $1"
+    );
     sqlx::query_as(sqlx::AssertSqlSafe(query))
         .bind(id)
         .fetch_optional(connection)
@@ -175,14 +188,19 @@ pub async fn forget_message(
     let attempt = || format!("forget message {id}");
     let mut transaction = connection.begin().await.attempt(attempt)?;
     // Without its lock, a redelivery that is being processed now would be lost with the row.
-    if !guard::try_lock_message(&mut transaction, inbox, id).await.attempt(attempt)? {
+    if !guard::try_lock_message(&mut transaction, inbox, id)
+        .await
+        .attempt(attempt)?
+    {
         return Ok(Done::InProgress);
     }
-    let deleted = sqlx::query(sqlx::AssertSqlSafe(format!("delete from {inbox} where message_id = $1")))
-        .bind(id)
-        .execute(&mut *transaction)
-        .await
-        .attempt(attempt)?;
+    let deleted = sqlx::query(sqlx::AssertSqlSafe(format!(
+        "delete from {inbox} where message_id = $1"
+    )))
+    .bind(id)
+    .execute(&mut *transaction)
+    .await
+    .attempt(attempt)?;
     if deleted.rows_affected() == 0 {
         return Ok(Done::NotFound);
     }

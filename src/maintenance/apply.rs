@@ -24,7 +24,12 @@ pub enum Outcome {
 const CREATION_ATTEMPTS: u32 = 5;
 
 /// Applies a step. A lock that is not free in time is tried again for what inserts need, and left to the next run otherwise.
-pub(super) async fn apply(connection: &mut PgConnection, step: &Step, state: &InboxState, policy: &Policy) -> Outcome {
+pub(super) async fn apply(
+    connection: &mut PgConnection,
+    step: &Step,
+    state: &InboxState,
+    policy: &Policy,
+) -> Outcome {
     let attempts = match step.action {
         Action::Create | Action::Attach => CREATION_ATTEMPTS,
         _ => 1,
@@ -38,7 +43,9 @@ pub(super) async fn apply(connection: &mut PgConnection, step: &Step, state: &In
                 attempt += 1;
             }
             Err(error) if error.kind() == ErrorKind::Busy => {
-                return Outcome::Failed(postgres::name_blockers(connection, &step.inbox, error).await);
+                return Outcome::Failed(
+                    postgres::name_blockers(connection, &step.inbox, error).await,
+                );
             }
             Err(error) => return Outcome::Failed(error),
         }
@@ -62,7 +69,9 @@ async fn try_apply(
             return guard::close_past(connection, state, step.range.to.unwrap_or_default()).await;
         }
         // The filter knows nothing of the messages in it.
-        Action::Attach | Action::Create if hides_past => guard::reopen(connection, &step.inbox, from).await?,
+        Action::Attach | Action::Create if hides_past => {
+            guard::reopen(connection, &step.inbox, from).await?
+        }
         _ => {}
     }
     postgres::execute(connection, &postgres::script(step, state, policy)).await

@@ -48,10 +48,18 @@ impl Observed {
                 }
             }
             for step in self.plan(policies) {
-                let Some(index) = policies.iter().position(|policy| policy.table == step.inbox) else {
+                let Some(index) = policies
+                    .iter()
+                    .position(|policy| policy.table == step.inbox)
+                else {
                     continue;
                 };
-                planned.push(planned_step(&step, self.now, &self.inboxes[index], &policies[index]));
+                planned.push(planned_step(
+                    &step,
+                    self.now,
+                    &self.inboxes[index],
+                    &policies[index],
+                ));
                 imagine(&mut self.inboxes[index], &step);
             }
             self.now += TimeDelta::hours(1);
@@ -60,7 +68,12 @@ impl Observed {
     }
 }
 
-fn planned_step(step: &Step, at: DateTime<Utc>, state: &InboxState, policy: &Policy) -> PlannedStep {
+fn planned_step(
+    step: &Step,
+    at: DateTime<Utc>,
+    state: &InboxState,
+    policy: &Policy,
+) -> PlannedStep {
     let script = postgres::script_by_hand(step, state, policy);
     PlannedStep {
         at,
@@ -69,7 +82,11 @@ fn planned_step(step: &Step, at: DateTime<Utc>, state: &InboxState, policy: &Pol
         day: step.range.from.map(Day::containing),
         partition: step.partition.clone(),
         reason: step.reason.clone(),
-        locks: state.parent.iter().flat_map(|parent| parent.references.clone()).collect(),
+        locks: state
+            .parent
+            .iter()
+            .flat_map(|parent| parent.references.clone())
+            .collect(),
         sql: script.statements.clone(),
         script,
     }
@@ -79,15 +96,27 @@ fn planned_step(step: &Step, at: DateTime<Utc>, state: &InboxState, policy: &Pol
 fn imagine(state: &mut InboxState, step: &Step) {
     let place = match step.action {
         Action::Reopen | Action::Filter => {
-            let first = if step.action == Action::Filter { step.range.to } else { step.range.from };
+            let first = if step.action == Action::Filter {
+                step.range.to
+            } else {
+                step.range.from
+            };
             (state.guard.first_open, state.guard.first_unfiltered) = (first, first);
-            state.partitions.iter_mut().for_each(|partition| partition.filtered = true);
+            state
+                .partitions
+                .iter_mut()
+                .for_each(|partition| partition.filtered = true);
             return;
         }
         Action::Create => {
-            let name = step.inbox.partition(Day::containing(step.range.from.unwrap_or_default()));
+            let name = step
+                .inbox
+                .partition(Day::containing(step.range.from.unwrap_or_default()));
             let partition = Partition::new(&step.inbox, &name, step.range);
-            return state.partitions.push(Partition { table: step.partition.clone(), ..partition });
+            return state.partitions.push(Partition {
+                table: step.partition.clone(),
+                ..partition
+            });
         }
         Action::Attach => Place::Attached,
         Action::Finalize | Action::Detach => Place::Detached,
@@ -98,5 +127,7 @@ fn imagine(state: &mut InboxState, step: &Step) {
             partition.place = place;
         }
     }
-    state.partitions.retain(|partition| partition.place != Place::Gone);
+    state
+        .partitions
+        .retain(|partition| partition.place != Place::Gone);
 }

@@ -25,13 +25,16 @@ pub async fn init(
         let attempt = |error| DbError::new(format!("create {}", policy.table), &error);
         let mut transaction = connection.begin().await.map_err(attempt)?;
         postgres::create_inbox(&mut transaction, policy).await?;
-        let is_new =
-            policy.partition_by == PartitionBy::ProcessedAt && guard::install(&mut transaction, &policy.table).await?;
+        let is_new = policy.partition_by == PartitionBy::ProcessedAt
+            && guard::install(&mut transaction, &policy.table).await?;
         transaction.commit().await.map_err(attempt)?;
         if is_new {
             guard::find_later_messages(&mut connection, &policy.table).await?;
         }
     }
-    connection.close().await.map_err(|error| DbError::new("disconnect", &error))?;
+    connection
+        .close()
+        .await
+        .map_err(|error| DbError::new("disconnect", &error))?;
     Run::begin(options).await?.finish(policies, stop).await
 }

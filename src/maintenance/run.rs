@@ -52,7 +52,10 @@ pub struct Observed {
 ///
 /// # Errors
 /// If the control schema does not exist, or the server does not answer.
-pub async fn observe(connection: &mut PgConnection, policies: &[Policy]) -> Result<Observed, DbError> {
+pub async fn observe(
+    connection: &mut PgConnection,
+    policies: &[Policy],
+) -> Result<Observed, DbError> {
     let now = postgres::now(connection).await?;
     let difference = now - clock::now();
     Ok(Observed {
@@ -71,7 +74,9 @@ impl Observed {
             .iter()
             .zip(policies)
             .filter(|(state, _)| state.parent.is_some())
-            .flat_map(|(state, policy)| plan(state, policy, self.now, self.clock_difference.is_none()))
+            .flat_map(|(state, policy)| {
+                plan(state, policy, self.now, self.clock_difference.is_none())
+            })
             .collect();
         steps.sort_by_key(|step| match step.action {
             Action::Attach | Action::Create => 0,
@@ -94,7 +99,10 @@ pub struct Run {
 /// # Errors
 /// If the database cannot be reached or observed. A step that fails is in the report instead.
 pub async fn run(options: &PgConnectOptions, policies: &[Policy]) -> Result<Report, DbError> {
-    Run::begin(options).await?.finish(policies, &CancellationToken::new()).await
+    Run::begin(options)
+        .await?
+        .finish(policies, &CancellationToken::new())
+        .await
 }
 
 impl Run {
@@ -118,7 +126,11 @@ impl Run {
     ///
     /// # Errors
     /// As [`run`].
-    pub async fn finish(mut self, policies: &[Policy], stop: &CancellationToken) -> Result<Report, DbError> {
+    pub async fn finish(
+        mut self,
+        policies: &[Policy],
+        stop: &CancellationToken,
+    ) -> Result<Report, DbError> {
         let result = work(&mut self.connection, self.id, policies, stop).await;
         let (steps, error) = match &result {
             Ok(report) => (report.steps.as_slice(), None),
@@ -139,8 +151,12 @@ async fn work(
 ) -> Result<Report, DbError> {
     let is_our_turn = postgres::acquire_run_lock(connection, stop).await?;
     let observed = observe(connection, policies).await?;
-    let mut report =
-        Report { id, started_at: observed.now, steps: Vec::new(), paused: postgres::read_pause(connection).await? };
+    let mut report = Report {
+        id,
+        started_at: observed.now,
+        steps: Vec::new(),
+        paused: postgres::read_pause(connection).await?,
+    };
     if report.paused.is_some() || !is_our_turn {
         return Ok(report);
     }
@@ -155,14 +171,30 @@ async fn work(
         if report.steps.iter().any(follows_failure) {
             continue;
         }
-        let index = policies.iter().position(|policy| policy.table == step.inbox).unwrap_or_default();
+        let index = policies
+            .iter()
+            .position(|policy| policy.table == step.inbox)
+            .unwrap_or_default();
         if policies[index].maintenance == Maintenance::Report {
             continue;
         }
-        let outcome = apply(connection, &step, &observed.inboxes[index], &policies[index]).await;
+        let outcome = apply(
+            connection,
+            &step,
+            &observed.inboxes[index],
+            &policies[index],
+        )
+        .await;
         match &outcome {
-            Outcome::Done => tracing::info!(partition = step.partition, reason = step.reason, "{}", step.action),
-            Outcome::Failed(error) => tracing::debug!(partition = step.partition, %error, "{} failed", step.action),
+            Outcome::Done => tracing::info!(
+                partition = step.partition,
+                reason = step.reason,
+                "{}",
+                step.action
+            ),
+            Outcome::Failed(error) => {
+                tracing::debug!(partition = step.partition, %error, "{} failed", step.action)
+            }
         }
         report.steps.push(StepReport { step, outcome });
     }
@@ -179,7 +211,11 @@ async fn work(
     Ok(report)
 }
 
-async fn remember(connection: &mut PgConnection, observed: &Observed, policies: &[Policy]) -> Result<(), DbError> {
+async fn remember(
+    connection: &mut PgConnection,
+    observed: &Observed,
+    policies: &[Policy],
+) -> Result<(), DbError> {
     // A wrong clock must not count towards a removal delay.
     if observed.clock_difference.is_some() {
         return Ok(());

@@ -34,8 +34,16 @@ impl Day {
     #[must_use]
     pub fn plus(self, days: i64) -> Self {
         let distance = Days::new(days.unsigned_abs());
-        let moved = if days < 0 { self.0.checked_sub_days(distance) } else { self.0.checked_add_days(distance) };
-        Self(moved.unwrap_or(if days < 0 { NaiveDate::MIN } else { NaiveDate::MAX }))
+        let moved = if days < 0 {
+            self.0.checked_sub_days(distance)
+        } else {
+            self.0.checked_add_days(distance)
+        };
+        Self(moved.unwrap_or(if days < 0 {
+            NaiveDate::MIN
+        } else {
+            NaiveDate::MAX
+        }))
     }
 
     /// 00:00 UTC of this day, the inclusive lower bound of its partition.
@@ -83,7 +91,9 @@ impl serde::Serialize for Day {
 
 impl<'de> serde::Deserialize<'de> for Day {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -102,14 +112,23 @@ mod tests {
             let day: Day = day.parse().unwrap();
             assert_eq!(day.plus(1).underscored(), next);
             assert_eq!(day.end(), day.plus(1).start());
-            assert_eq!(Day::containing(day.end() - chrono::TimeDelta::nanoseconds(1)), day);
+            assert_eq!(
+                Day::containing(day.end() - chrono::TimeDelta::nanoseconds(1)),
+                day
+            );
             assert_eq!(Day::containing(day.end()), day.plus(1));
         }
     }
 
     #[test]
     fn only_the_exact_form_is_a_day() {
-        for text in ["2026-1-01", "2026-02-29", "26-01-01", "2026-01-01 ", "+2026-01-01"] {
+        for text in [
+            "2026-1-01",
+            "2026-02-29",
+            "26-01-01",
+            "2026-01-01 ",
+            "+2026-01-01",
+        ] {
             assert!(text.parse::<Day>().is_err(), "{text}");
         }
     }

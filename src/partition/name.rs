@@ -53,12 +53,19 @@ impl TableName {
             "the table's name is longer than 47 bytes, which leaves no room for the names of its partitions"
         } else if schema.len() > MAX_NAME_BYTES {
             "the schema's name is longer than 63 bytes"
-        } else if schema.starts_with("pg_") || schema == "information_schema" || schema == "inboxd" {
+        } else if schema.starts_with("pg_") || schema == "information_schema" || schema == "inboxd"
+        {
             "this schema is reserved"
         } else {
-            return Ok(Self { schema: schema.to_owned(), table: table.to_owned() });
+            return Ok(Self {
+                schema: schema.to_owned(),
+                table: table.to_owned(),
+            });
         };
-        Err(InvalidTable { text: format!("{schema}.{table}"), reason })
+        Err(InvalidTable {
+            text: format!("{schema}.{table}"),
+            reason,
+        })
     }
 
     /// The schema, without quotes.
@@ -103,7 +110,10 @@ impl FromStr for TableName {
     type Err = InvalidTable;
 
     fn from_str(text: &str) -> Result<Self, InvalidTable> {
-        let invalid = |reason| InvalidTable { text: text.to_owned(), reason };
+        let invalid = |reason| InvalidTable {
+            text: text.to_owned(),
+            reason,
+        };
         let mut names = Vec::new();
         let mut rest = text;
         loop {
@@ -131,7 +141,9 @@ impl serde::Serialize for TableName {
 
 impl<'de> serde::Deserialize<'de> for TableName {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -141,8 +153,11 @@ fn read_name(text: &str) -> Result<(String, &str), &'static str> {
         let end = text.find('.').unwrap_or(text.len());
         let (name, rest) = text.split_at(end);
         let is_plain = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-        if !name.chars().all(is_plain) || name.starts_with(|c: char| c.is_ascii_digit() || c == '$') {
-            return Err(r#"a name with such characters needs double quotes, as in "my-schema"."Inbox""#);
+        if !name.chars().all(is_plain) || name.starts_with(|c: char| c.is_ascii_digit() || c == '$')
+        {
+            return Err(
+                r#"a name with such characters needs double quotes, as in "my-schema"."Inbox""#,
+            );
         }
         return Ok((name.to_ascii_lowercase(), rest));
     };
@@ -163,10 +178,16 @@ fn read_name(text: &str) -> Result<(String, &str), &'static str> {
 
 /// Quotes a name unless it is plain enough to do without. Keywords are quoted as well.
 pub(crate) fn quote(name: &str) -> String {
-    let is_plain = name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
+    let is_plain = name
+        .bytes()
+        .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         && !name.starts_with(|c: char| c.is_ascii_digit())
         && !RESERVED.split(' ').any(|word| word == name);
-    if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+    if is_plain {
+        name.to_owned()
+    } else {
+        format!("\"{}\"", name.replace('"', "\"\""))
+    }
 }
 
 /// PostgreSQL's reserved words, and those that cannot be the name of a table or a function.
@@ -214,7 +235,10 @@ mod tests {
             (r#""a"b"#, "behind a closing quote"),
             ("inboxd.x", "reserved"),
             ("pg_catalog.x", "reserved"),
-            ("inbox_with_a_name_that_is_longer_than_47_bytes__", "longer than 47"),
+            (
+                "inbox_with_a_name_that_is_longer_than_47_bytes__",
+                "longer than 47",
+            ),
         ] {
             let error = text.parse::<TableName>().unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");

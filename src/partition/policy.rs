@@ -132,15 +132,22 @@ impl Policy {
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        let shown = |duration| humantime_serde::re::humantime::format_duration(duration).to_string();
+        let shown =
+            |duration| humantime_serde::re::humantime::format_duration(duration).to_string();
         if !(DAY..=3660 * DAY).contains(&self.retention) {
-            problems.push(format!("retention = {:?}: use 1d to 3660d", shown(self.retention)));
+            problems.push(format!(
+                "retention = {:?}: use 1d to 3660d",
+                shown(self.retention)
+            ));
         }
         if !(1..=366).contains(&self.ahead) {
             problems.push(format!("ahead = {}: use 1 to 366 days", self.ahead));
         }
         if self.removal_delay > 366 * DAY {
-            problems.push(format!("removal_delay = {:?}: use 0s to 366d", shown(self.removal_delay)));
+            problems.push(format!(
+                "removal_delay = {:?}: use 0s to 366d",
+                shown(self.removal_delay)
+            ));
         }
         problems
     }

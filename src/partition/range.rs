@@ -19,7 +19,10 @@ impl Range {
     /// A range with two ends.
     #[must_use]
     pub fn new(from: DateTime<Utc>, to: DateTime<Utc>) -> Self {
-        Self { from: Some(from), to: Some(to) }
+        Self {
+            from: Some(from),
+            to: Some(to),
+        }
     }
 
     /// Whether the instant is in this range.
@@ -41,7 +44,10 @@ impl Range {
     pub fn parse(bound: &str, partition_by: PartitionBy) -> Option<Self> {
         let inner = bound.strip_prefix("FOR VALUES FROM (")?.strip_suffix(')')?;
         let (from, to) = inner.split_once(") TO (")?;
-        Some(Self { from: parse_end(from, partition_by)?, to: parse_end(to, partition_by)? })
+        Some(Self {
+            from: parse_end(from, partition_by)?,
+            to: parse_end(to, partition_by)?,
+        })
     }
 
     /// Both ends as SQL literals of the partition key.
@@ -65,7 +71,9 @@ fn parse_end(text: &str, partition_by: PartitionBy) -> Option<Option<DateTime<Ut
     let value = text.strip_prefix('\'')?.strip_suffix('\'')?;
     let instant = match partition_by {
         PartitionBy::ProcessedAt => {
-            NaiveDateTime::parse_from_str(value.strip_suffix("+00")?, "%Y-%m-%d %H:%M:%S%.f").ok()?.and_utc()
+            NaiveDateTime::parse_from_str(value.strip_suffix("+00")?, "%Y-%m-%d %H:%M:%S%.f")
+                .ok()?
+                .and_utc()
         }
         PartitionBy::MessageId => {
             let milliseconds = Uuid::try_parse(value).ok()?.as_u128() >> 80;
@@ -94,8 +102,13 @@ mod tests {
 
     #[test]
     fn bounds_are_read_as_the_catalog_prints_them() {
-        let range = read("FOR VALUES FROM ('2026-12-21 15:00:00+00') TO ('2026-12-22 15:00:00+00')").unwrap();
-        assert_eq!(range.from.unwrap().to_rfc3339(), "2026-12-21T15:00:00+00:00");
+        let range =
+            read("FOR VALUES FROM ('2026-12-21 15:00:00+00') TO ('2026-12-22 15:00:00+00')")
+                .unwrap();
+        assert_eq!(
+            range.from.unwrap().to_rfc3339(),
+            "2026-12-21T15:00:00+00:00"
+        );
         let open = read("FOR VALUES FROM (MINVALUE) TO ('2026-12-22 00:00:00.5+00')").unwrap();
         assert!(open.from.is_none() && open.to.is_some());
         assert_eq!(read("DEFAULT"), None);

@@ -175,7 +175,10 @@ impl InboxState {
     /// Until when every insert finds a partition, if the time between now and then has no gap. `None` if now has none.
     #[must_use]
     pub fn covered_until(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
-        let mut ranges: Vec<Range> = self.attached().filter_map(|partition| partition.range).collect();
+        let mut ranges: Vec<Range> = self
+            .attached()
+            .filter_map(|partition| partition.range)
+            .collect();
         ranges.sort_by_key(|range| range.from);
         let mut covered = None;
         for range in ranges {
@@ -192,6 +195,8 @@ impl InboxState {
 
     /// The partitions that rows can be routed to.
     pub fn attached(&self) -> impl Iterator<Item = &Partition> {
-        self.partitions.iter().filter(|partition| partition.is_attached())
+        self.partitions
+            .iter()
+            .filter(|partition| partition.is_attached())
     }
 }

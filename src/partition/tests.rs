@@ -14,7 +14,12 @@ fn at(text: &str) -> DateTime<Utc> {
 }
 
 fn policy() -> Policy {
-    Policy { retention: 72 * HOUR, ahead: 2, removal_delay: 24 * HOUR, ..Policy::new("inbox".parse().unwrap()) }
+    Policy {
+        retention: 72 * HOUR,
+        ahead: 2,
+        removal_delay: 24 * HOUR,
+        ..Policy::new("inbox".parse().unwrap())
+    }
 }
 
 fn partition(name: &str, range: Range) -> Partition {
@@ -37,7 +42,10 @@ fn run(state: &mut InboxState, policy: &Policy, now: DateTime<Utc>) -> Vec<Step>
         known.expiry = expiry(known, policy, now);
     }
     for step in &steps {
-        let known = state.partitions.iter_mut().find(|known| known.table == step.partition);
+        let known = state
+            .partitions
+            .iter_mut()
+            .find(|known| known.table == step.partition);
         match (step.action, known) {
             (Action::Create, None) => {
                 let name = step.partition.trim_start_matches("public.");
@@ -50,7 +58,9 @@ fn run(state: &mut InboxState, policy: &Policy, now: DateTime<Utc>) -> Vec<Step>
                 known.place = Place::Detached;
             }
             (Action::Drop | Action::Release, Some(_)) => {
-                state.partitions.retain(|known| known.table != step.partition);
+                state
+                    .partitions
+                    .retain(|known| known.table != step.partition);
             }
             (Action::Filter | Action::Reopen, _) => {}
             (action, known) => panic!("{action} of {known:?}"),
@@ -63,7 +73,13 @@ fn actions(steps: &[Step]) -> Vec<String> {
     steps
         .iter()
         .filter(|step| step.action != Action::Filter)
-        .map(|step| format!("{} {}", step.action, step.partition.trim_start_matches("public.inbox_")))
+        .map(|step| {
+            format!(
+                "{} {}",
+                step.action,
+                step.partition.trim_start_matches("public.inbox_")
+            )
+        })
         .collect()
 }
 
@@ -71,13 +87,26 @@ fn actions(steps: &[Step]) -> Vec<String> {
 fn an_empty_inbox_gets_today_and_the_days_ahead() {
     let mut state = inbox(Vec::new());
     let steps = run(&mut state, &policy(), at("2026-12-30T23:59:59Z"));
-    assert_eq!(actions(&steps), ["create 2026_12_30", "create 2026_12_31", "create 2027_01_01"]);
-    assert_eq!(actions(&run(&mut state, &policy(), at("2026-12-30T23:59:59Z"))), [""; 0]);
+    assert_eq!(
+        actions(&steps),
+        [
+            "create 2026_12_30",
+            "create 2026_12_31",
+            "create 2027_01_01"
+        ]
+    );
+    assert_eq!(
+        actions(&run(&mut state, &policy(), at("2026-12-30T23:59:59Z"))),
+        [""; 0]
+    );
 }
 
 #[test]
 fn uuidv7_partitions_reach_back_to_the_retention() {
-    let policy = Policy { partition_by: PartitionBy::MessageId, ..policy() };
+    let policy = Policy {
+        partition_by: PartitionBy::MessageId,
+        ..policy()
+    };
     let steps = run(&mut inbox(Vec::new()), &policy, at("2026-12-22T12:00:00Z"));
     assert_eq!(steps.len(), 3 + 3);
     assert_eq!(steps[0].partition, "public.inbox_2026_12_19");
@@ -89,9 +118,16 @@ fn a_gap_between_local_days_is_bridged_up_to_midnight() {
     let local = Range::new(at("2026-12-21T15:00:00Z"), at("2026-12-22T15:00:00Z"));
     let mut state = inbox(vec![partition("inbox_2026_12_22", local)]);
     let steps = run(&mut state, &policy(), at("2026-12-22T12:00:00Z"));
-    let created = ["create 2026_12_22_1500", "create 2026_12_23", "create 2026_12_24"];
+    let created = [
+        "create 2026_12_22_1500",
+        "create 2026_12_23",
+        "create 2026_12_24",
+    ];
     assert_eq!(actions(&steps), created);
-    assert_eq!(steps[0].range, Range::new(at("2026-12-22T15:00:00Z"), at("2026-12-23T00:00:00Z")));
+    assert_eq!(
+        steps[0].range,
+        Range::new(at("2026-12-22T15:00:00Z"), at("2026-12-23T00:00:00Z"))
+    );
 }
 
 #[test]
@@ -99,22 +135,39 @@ fn only_what_expired_for_the_delay_and_is_ours_is_removed() {
     let range = Range::new(at("2026-12-10T00:00:00Z"), at("2026-12-11T00:00:00Z"));
     let now = at("2026-12-22T12:00:00Z");
     let ready = Partition {
-        expiry: Some(Expiry { lasted: TimeDelta::hours(23), seen: now - TimeDelta::hours(1) }),
+        expiry: Some(Expiry {
+            lasted: TimeDelta::hours(23),
+            seen: now - TimeDelta::hours(1),
+        }),
         ..partition("inbox_2026_12_10", range)
     };
     let removed = |change: fn(&mut Partition), clocks_agree| {
         let mut changed = ready.clone();
         change(&mut changed);
         let steps = plan(&inbox(vec![changed]), &policy(), now, clocks_agree);
-        steps.iter().any(|step| matches!(step.action, Action::Detach | Action::Drop))
+        steps
+            .iter()
+            .any(|step| matches!(step.action, Action::Detach | Action::Drop))
     };
     assert!(removed(|_| {}, true));
     assert!(!removed(|_| {}, false), "the clocks differ");
-    assert!(!removed(|partition| partition.managed = false, true), "somebody else's");
-    assert!(!removed(|partition| partition.hold = Some("audit".into()), true), "on hold");
-    assert!(!removed(|partition| partition.expiry = None, true), "found expired for the first time");
+    assert!(
+        !removed(|partition| partition.managed = false, true),
+        "somebody else's"
+    );
+    assert!(
+        !removed(|partition| partition.hold = Some("audit".into()), true),
+        "on hold"
+    );
+    assert!(
+        !removed(|partition| partition.expiry = None, true),
+        "found expired for the first time"
+    );
     let retained = |partition: &mut Partition| {
-        partition.range = Some(Range::new(at("2026-12-10T00:00:00Z"), at("2027-12-11T00:00:00Z")))
+        partition.range = Some(Range::new(
+            at("2026-12-10T00:00:00Z"),
+            at("2027-12-11T00:00:00Z"),
+        ))
     };
     assert!(!removed(retained, true), "a part of its range is retained");
 }
@@ -126,7 +179,10 @@ fn a_clock_that_leaps_does_not_use_up_the_delay() {
     for days in [0, 400, 800, 0] {
         run(&mut state, &policy(), now + TimeDelta::days(days));
     }
-    let today = state.partitions.iter().find(|partition| partition.name == "inbox_2026_12_22");
+    let today = state
+        .partitions
+        .iter()
+        .find(|partition| partition.name == "inbox_2026_12_22");
     assert_eq!(today.unwrap().expiry, None);
 }
 

@@ -6,7 +6,8 @@ use sqlx::{FromRow, PgConnection, types::Json};
 
 use super::error::{Attempt, DbError};
 use crate::partition::{
-    Defects, Expiry, GuardState, InboxState, Parent, Partition, PartitionBy, Place, Policy, Range, TableName,
+    Defects, Expiry, GuardState, InboxState, Parent, Partition, PartitionBy, Place, Policy, Range,
+    TableName,
 };
 
 #[derive(FromRow)]
@@ -43,8 +44,14 @@ struct PartitionRow {
 ///
 /// # Errors
 /// If the control schema does not exist, or the server does not answer.
-pub async fn read_inboxes(connection: &mut PgConnection, policies: &[Policy]) -> Result<Vec<InboxState>, DbError> {
-    let schemas: Vec<&str> = policies.iter().map(|policy| policy.table.schema()).collect();
+pub async fn read_inboxes(
+    connection: &mut PgConnection,
+    policies: &[Policy],
+) -> Result<Vec<InboxState>, DbError> {
+    let schemas: Vec<&str> = policies
+        .iter()
+        .map(|policy| policy.table.schema())
+        .collect();
     let tables: Vec<&str> = policies.iter().map(|policy| policy.table.table()).collect();
     let rows: Vec<InboxRow> = sqlx::query_as(include_str!("../../sql/catalog.sql"))
         // Planned without knowing the number of inboxes, it takes twice as long.
@@ -55,26 +62,49 @@ pub async fn read_inboxes(connection: &mut PgConnection, policies: &[Policy]) ->
         .await
         .attempt(|| "read the catalog".into())
         .map_err(DbError::or_init)?;
-    Ok(policies.iter().zip(rows).map(|(policy, row)| state(policy, row)).collect())
+    Ok(policies
+        .iter()
+        .zip(rows)
+        .map(|(policy, row)| state(policy, row))
+        .collect())
 }
 
 fn state(policy: &Policy, row: InboxRow) -> InboxState {
-    let mut partitions: Vec<Partition> =
-        row.partitions.0.into_iter().map(|row| partition(row, policy.partition_by)).collect();
-    partitions.sort_by_key(|partition| (partition.range.map(|range| range.from), partition.name.clone()));
+    let mut partitions: Vec<Partition> = row
+        .partitions
+        .0
+        .into_iter()
+        .map(|row| partition(row, policy.partition_by))
+        .collect();
+    partitions.sort_by_key(|partition| {
+        (
+            partition.range.map(|range| range.from),
+            partition.name.clone(),
+        )
+    });
     InboxState {
         table: policy.table.clone(),
         parent: row.parent.map(|parent| parent.0),
         partitions,
-        guard: GuardState { first_open: row.first_open, first_unfiltered: row.first_unfiltered },
+        guard: GuardState {
+            first_open: row.first_open,
+            first_unfiltered: row.first_unfiltered,
+        },
     }
 }
 
 fn partition(row: PartitionRow, partition_by: PartitionBy) -> Partition {
-    let remembered = Range { from: row.lower_bound, to: row.upper_bound };
-    let expired_for = row.expired_for.map(|seconds| TimeDelta::milliseconds((seconds * 1000.0) as i64));
+    let remembered = Range {
+        from: row.lower_bound,
+        to: row.upper_bound,
+    };
+    let expired_for = row
+        .expired_for
+        .map(|seconds| TimeDelta::milliseconds((seconds * 1000.0) as i64));
     Partition {
-        range: row.bound.map_or(Some(remembered), |bound| Range::parse(&bound, partition_by)),
+        range: row
+            .bound
+            .map_or(Some(remembered), |bound| Range::parse(&bound, partition_by)),
         table: row.table,
         name: row.name,
         place: row.place,
@@ -83,7 +113,9 @@ fn partition(row: PartitionRow, partition_by: PartitionBy) -> Partition {
         bytes: row.bytes,
         inserted: row.inserted,
         defects: row.defects,
-        expiry: expired_for.zip(row.expired_seen).map(|(lasted, seen)| Expiry { lasted, seen }),
+        expiry: expired_for
+            .zip(row.expired_seen)
+            .map(|(lasted, seen)| Expiry { lasted, seen }),
         nested: row.nested,
         filtered: row.filtered,
         removing: row.removing,
@@ -97,11 +129,18 @@ fn partition(row: PartitionRow, partition_by: PartitionBy) -> Partition {
 /// # Errors
 /// If the server does not answer.
 pub async fn now(connection: &mut PgConnection) -> Result<DateTime<Utc>, DbError> {
-    sqlx::query_scalar("select clock_timestamp()").fetch_one(connection).await.attempt(|| "read the clock".into())
+    sqlx::query_scalar("select clock_timestamp()")
+        .fetch_one(connection)
+        .await
+        .attempt(|| "read the clock".into())
 }
 
 /// Adds the blocking sessions to an error, if they still exist.
-pub async fn name_blockers(connection: &mut PgConnection, inbox: &TableName, error: DbError) -> DbError {
+pub async fn name_blockers(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    error: DbError,
+) -> DbError {
     let blockers: Vec<String> = sqlx::query_scalar(include_str!("../../sql/blockers.sql"))
         .bind(inbox.to_string())
         .fetch_all(connection)
@@ -110,5 +149,8 @@ pub async fn name_blockers(connection: &mut PgConnection, inbox: &TableName, err
     if blockers.is_empty() {
         return error;
     }
-    DbError { detail: Some(blockers.join("; ")), ..error }
+    DbError {
+        detail: Some(blockers.join("; ")),
+        ..error
+    }
 }

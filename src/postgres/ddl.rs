@@ -37,7 +37,10 @@ const SHORT_LOCK_WAIT: Duration = Duration::from_millis(100);
 #[must_use]
 pub fn script(step: &Step, state: &InboxState, policy: &Policy) -> Script {
     let (inbox, partition) = (&step.inbox, &step.partition);
-    let is_distributed = state.parent.as_ref().is_some_and(|parent| parent.distributed);
+    let is_distributed = state
+        .parent
+        .as_ref()
+        .is_some_and(|parent| parent.distributed);
     let statements = match step.action {
         Action::Create => {
             let mut statements = create(step, state, policy);
@@ -45,7 +48,9 @@ pub fn script(step: &Step, state: &InboxState, policy: &Policy) -> Script {
             statements
         }
         Action::Attach => attach(step, policy),
-        Action::Finalize => vec![format!("alter table {inbox} detach partition {partition} finalize")],
+        Action::Finalize => vec![format!(
+            "alter table {inbox} detach partition {partition} finalize"
+        )],
         Action::Detach => vec![
             // From now on the table may be dropped, also by a later run.
             format!(
@@ -63,12 +68,19 @@ pub fn script(step: &Step, state: &InboxState, policy: &Policy) -> Script {
         Action::Release => vec![format!("comment on table {partition} is null")],
         Action::Reopen | Action::Filter => Vec::new(),
     };
-    let has_references = state.parent.as_ref().is_some_and(|parent| !parent.references.is_empty());
+    let has_references = state
+        .parent
+        .as_ref()
+        .is_some_and(|parent| !parent.references.is_empty());
     let has_default = state.attached().any(|partition| partition.range.is_none());
     Script {
         statements,
         transaction: matches!(step.action, Action::Create | Action::Attach),
-        lock_wait: if has_references || has_default || is_distributed { SHORT_LOCK_WAIT } else { LOCK_WAIT },
+        lock_wait: if has_references || has_default || is_distributed {
+            SHORT_LOCK_WAIT
+        } else {
+            LOCK_WAIT
+        },
     }
 }
 
@@ -90,7 +102,11 @@ fn quote_text(text: &str) -> String {
 impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "set lock_timeout = {};", self.lock_wait.as_millis())?;
-        let (begin, commit) = if self.transaction { ("begin;\n", "commit;\n") } else { ("", "") };
+        let (begin, commit) = if self.transaction {
+            ("begin;\n", "commit;\n")
+        } else {
+            ("", "")
+        };
         write!(f, "{begin}{};\n{commit}", self.statements.join(";\n"))
     }
 }
@@ -137,9 +153,15 @@ fn first_row(policy: &Policy, from: DateTime<Utc>) -> Uuid {
 /// If inserts fail or wait for a lock. If the row breaks a rule of the table, that proves nothing: see [`ErrorKind::Constraint`].
 ///
 /// [`ErrorKind::Constraint`]: super::ErrorKind::Constraint
-pub async fn probe(connection: &mut PgConnection, policy: &Policy, partition: Range) -> Result<(), DbError> {
+pub async fn probe(
+    connection: &mut PgConnection,
+    policy: &Policy,
+    partition: Range,
+) -> Result<(), DbError> {
     let inbox = &policy.table;
-    let statement = format!("insert into {inbox} (message_id, topic) values ($1, 'inboxd') on conflict do nothing");
+    let statement = format!(
+        "insert into {inbox} (message_id, topic) values ($1, 'inboxd') on conflict do nothing"
+    );
     sqlx::query(AssertSqlSafe(statement))
         .bind(first_row(policy, partition.from.unwrap_or_default()))
         .execute(connection)
@@ -151,7 +173,11 @@ pub async fn probe(connection: &mut PgConnection, policy: &Policy, partition: Ra
 /// A table like the inbox, with the key and the row that make it deduplicate.
 fn create(step: &Step, state: &InboxState, policy: &Policy) -> Vec<String> {
     let (inbox, partition) = (&step.inbox, &step.partition);
-    let owner = state.parent.as_ref().map(|parent| parent.owner.as_str()).unwrap_or_default();
+    let owner = state
+        .parent
+        .as_ref()
+        .map(|parent| parent.owner.as_str())
+        .unwrap_or_default();
     let from = step.range.from.unwrap_or_default();
     let first_row = first_row(policy, from);
     vec![
@@ -161,7 +187,10 @@ fn create(step: &Step, state: &InboxState, policy: &Policy) -> Vec<String> {
             "create table {partition} (like {inbox} including defaults including constraints including generated \
              including storage) with (autovacuum_vacuum_insert_threshold = -1, vacuum_truncate = false)"
         ),
-        format!("alter table {partition} owner to {}", crate::partition::quote(owner)),
+        format!(
+            "alter table {partition} owner to {}",
+            crate::partition::quote(owner)
+        ),
         format!("alter table {partition} add primary key (message_id)"),
         format!(
             "insert into {partition} (message_id, topic, processed_at) values ('{first_row}', 'inboxd', '{}')",
@@ -176,8 +205,13 @@ fn attach(step: &Step, policy: &Policy) -> Vec<String> {
     let (inbox, partition) = (&step.inbox, &step.partition);
     let (from, to) = step.range.literals(policy.partition_by);
     vec![
-        format!("alter table {partition} add constraint inboxd_bounds check ({})", within(step.range, policy)),
-        format!("alter table {inbox} attach partition {partition} for values from ({from}) to ({to})"),
+        format!(
+            "alter table {partition} add constraint inboxd_bounds check ({})",
+            within(step.range, policy)
+        ),
+        format!(
+            "alter table {inbox} attach partition {partition} for values from ({from}) to ({to})"
+        ),
         format!("alter table {partition} drop constraint inboxd_bounds"),
     ]
 }

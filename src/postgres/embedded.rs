@@ -46,7 +46,11 @@ impl Embedded {
     /// If the server's programs are missing, or do not succeed.
     pub async fn start() -> Result<Self> {
         let programs = find_programs()?;
-        let account = if id(&["-u"]).await? == 0 { Some(server_account().await?) } else { None };
+        let account = if id(&["-u"]).await? == 0 {
+            Some(server_account().await?)
+        } else {
+            None
+        };
         let folder = folder(account.is_some())?;
         let create = || format!("create the folder {}", folder.display());
         fs::create_dir_all(&folder).with_context(create)?;
@@ -54,19 +58,38 @@ impl Embedded {
         if let Some((user, group)) = account {
             chown(&folder, Some(user), Some(group)).with_context(create)?;
         }
-        let lock = File::options().append(true).create(true).open(folder.join("lock"));
+        let lock = File::options()
+            .append(true)
+            .create(true)
+            .open(folder.join("lock"));
         let lock = lock.with_context(create)?;
-        ensure!(lock.try_lock().is_ok(), "another `inboxd serve --embedded` uses {}", folder.display());
+        ensure!(
+            lock.try_lock().is_ok(),
+            "another `inboxd serve --embedded` uses {}",
+            folder.display()
+        );
 
-        let server = Self { folder, programs, account, _lock: lock };
+        let server = Self {
+            folder,
+            programs,
+            account,
+            _lock: lock,
+        };
         if !server.folder.join("data").exists() {
             server.create_data().await?;
         }
         // A process that was killed leaves its server behind. Nobody else uses that one, because of the lock.
         if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
-            let settings =
-                format!("-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'", server.folder.display());
-            server.run("pg_ctl", &["start", "-w", "-D", "data", "-l", "log", "-o", &settings]).await?;
+            let settings = format!(
+                "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
+                server.folder.display()
+            );
+            server
+                .run(
+                    "pg_ctl",
+                    &["start", "-w", "-D", "data", "-l", "log", "-o", &settings],
+                )
+                .await?;
         }
         Ok(server)
     }
@@ -77,7 +100,9 @@ impl Embedded {
         if unfinished.exists() {
             fs::remove_dir_all(&unfinished).context("remove what an interrupted initdb left")?;
         }
-        let arguments = "-D unfinished -U postgres -A trust -E UTF8 --locale=C".split(' ').collect::<Vec<_>>();
+        let arguments = "-D unfinished -U postgres -A trust -E UTF8 --locale=C"
+            .split(' ')
+            .collect::<Vec<_>>();
         self.run("initdb", &arguments).await?;
         fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
     }
@@ -97,8 +122,16 @@ impl Embedded {
     #[must_use]
     pub fn psql(&self) -> String {
         let own = self.programs.join("psql");
-        let psql = if in_path("psql").is_none() && own.exists() { own } else { "psql".into() };
-        format!("{} -h '{}' -p {PORT} -U postgres", psql.display(), self.folder.display())
+        let psql = if in_path("psql").is_none() && own.exists() {
+            own
+        } else {
+            "psql".into()
+        };
+        format!(
+            "{} -h '{}' -p {PORT} -U postgres",
+            psql.display(),
+            self.folder.display()
+        )
     }
 
     /// Ends all sessions and stops the server.
@@ -106,12 +139,16 @@ impl Embedded {
     /// # Errors
     /// If it does not end.
     pub async fn stop(self) -> Result<()> {
-        self.run("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"]).await
+        self.run("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"])
+            .await
     }
 
     async fn run(&self, program: &str, arguments: &[&str]) -> Result<()> {
         let mut command = Command::new(self.programs.join(program));
-        command.args(arguments).current_dir(&self.folder).stdin(Stdio::null());
+        command
+            .args(arguments)
+            .current_dir(&self.folder)
+            .stdin(Stdio::null());
         if let Some((user, group)) = self.account {
             command.uid(user).gid(group);
         }
@@ -139,10 +176,20 @@ impl Embedded {
 fn find_programs() -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os("PG_BINDIR").filter(|folder| !folder.is_empty()) {
         let folder = PathBuf::from(folder);
-        ensure!(folder.join("initdb").exists(), "PG_BINDIR={} contains no initdb", folder.display());
+        ensure!(
+            folder.join("initdb").exists(),
+            "PG_BINDIR={} contains no initdb",
+            folder.display()
+        );
         return Ok(folder);
     }
-    let newest = || USUAL_PLACES.iter().flat_map(|place| installed(place)).max().map(|(_, folder)| folder);
+    let newest = || {
+        USUAL_PLACES
+            .iter()
+            .flat_map(|place| installed(place))
+            .max()
+            .map(|(_, folder)| folder)
+    };
     in_path("initdb").or_else(newest).context(
         "the server programs of PostgreSQL are missing: install them, for example with `apt-get install postgresql`, \
          or set PG_BINDIR to the folder of initdb",
@@ -160,7 +207,12 @@ fn installed(place: &str) -> Vec<(u32, PathBuf)> {
     let (parent, prefix) = before.rsplit_once('/').unwrap_or((before, ""));
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     let version = |entry: fs::DirEntry| {
-        let version = entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok()?;
+        let version = entry
+            .file_name()
+            .to_str()?
+            .strip_prefix(prefix)?
+            .parse()
+            .ok()?;
         let folder = PathBuf::from(format!("{before}{version}{after}"));
         folder.join("initdb").exists().then_some((version, folder))
     };
@@ -169,11 +221,17 @@ fn installed(place: &str) -> Vec<(u32, PathBuf)> {
 
 /// The home of root is closed to the account that the server runs as.
 fn folder(is_root: bool) -> Result<PathBuf> {
-    let variable = |name| std::env::var_os(name).filter(|value| Path::new(value).is_absolute()).map(PathBuf::from);
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| Path::new(value).is_absolute())
+            .map(PathBuf::from)
+    };
     let data = match variable("XDG_DATA_HOME") {
         Some(folder) => folder,
         None if is_root => "/var/lib".into(),
-        None => variable("HOME").context("the variable HOME is not set")?.join(".local/share"),
+        None => variable("HOME")
+            .context("the variable HOME is not set")?
+            .join(".local/share"),
     };
     Ok(data.join("inboxd"))
 }
@@ -188,7 +246,13 @@ async fn server_account() -> Result<(u32, u32)> {
 }
 
 async fn id(arguments: &[&str]) -> Result<u32> {
-    let output = Command::new("id").args(arguments).output().await.context("run id")?;
+    let output = Command::new("id")
+        .args(arguments)
+        .output()
+        .await
+        .context("run id")?;
     let text = String::from_utf8_lossy(&output.stdout);
-    text.trim().parse().with_context(|| format!("no answer from id {}", arguments.join(" ")))
+    text.trim()
+        .parse()
+        .with_context(|| format!("no answer from id {}", arguments.join(" ")))
 }

@@ -23,7 +23,8 @@ impl DbError {
     /// Keeps what the driver reports.
     pub fn new(attempt: impl Into<String>, error: &sqlx::Error) -> Self {
         let database = error.as_database_error();
-        let postgres = database.and_then(|error| error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>());
+        let postgres =
+            database.and_then(|error| error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>());
         Self {
             attempt: attempt.into(),
             message: database.map_or_else(|| error.to_string(), |error| error.message().to_owned()),
@@ -34,14 +35,27 @@ impl DbError {
     }
 
     /// An error that inboxd itself found, with what to do about it.
-    pub fn found(attempt: impl Into<String>, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { attempt: attempt.into(), message: message.into(), detail: None, hint: Some(hint.into()), sqlstate: None }
+    pub fn found(
+        attempt: impl Into<String>,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) -> Self {
+        Self {
+            attempt: attempt.into(),
+            message: message.into(),
+            detail: None,
+            hint: Some(hint.into()),
+            sqlstate: None,
+        }
     }
 
     /// Adds what to do if the control schema does not exist.
     pub(crate) fn or_init(self) -> Self {
         match self.kind() {
-            ErrorKind::Missing => Self { hint: Some("Run `inboxd init` on this database first".into()), ..self },
+            ErrorKind::Missing => Self {
+                hint: Some("Run `inboxd init` on this database first".into()),
+                ..self
+            },
             _ => self,
         }
     }

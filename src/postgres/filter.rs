@@ -29,12 +29,13 @@ pub(super) enum Place {
 }
 
 pub(super) async fn find(connection: &mut PgConnection, name: &str) -> Result<Place, DbError> {
-    let comment: Option<Option<String>> =
-        sqlx::query_scalar("select obj_description(oid, 'pg_class') from pg_class where oid = to_regclass($1)")
-            .bind(name)
-            .fetch_optional(connection)
-            .await
-            .attempt(|| format!("look for {name}"))?;
+    let comment: Option<Option<String>> = sqlx::query_scalar(
+        "select obj_description(oid, 'pg_class') from pg_class where oid = to_regclass($1)",
+    )
+    .bind(name)
+    .fetch_optional(connection)
+    .await
+    .attempt(|| format!("look for {name}"))?;
     Ok(match comment {
         None => Place::Free,
         Some(comment) if comment.as_deref() == Some(MARKER) => Place::Ours,
@@ -43,7 +44,11 @@ pub(super) async fn find(connection: &mut PgConnection, name: &str) -> Result<Pl
 }
 
 /// Creates an empty filter with the first free number from `number` on, and returns the number.
-pub(super) async fn create(connection: &mut PgConnection, inbox: &TableName, mut number: i32) -> Result<i32, DbError> {
+pub(super) async fn create(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    mut number: i32,
+) -> Result<i32, DbError> {
     while find(connection, &filter_name(inbox, number)).await? != Place::Free {
         number += 1;
     }
@@ -84,45 +89,80 @@ async fn has_room(
 }
 
 /// How many buckets a filter for all messages before an instant needs.
-async fn count_buckets(connection: &mut PgConnection, inbox: &TableName, to: DateTime<Utc>) -> Result<i64, DbError> {
+async fn count_buckets(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    to: DateTime<Utc>,
+) -> Result<i64, DbError> {
     let query = format!("select count(*) from {inbox} where processed_at < $1");
     let messages: i64 = sqlx::query_scalar(AssertSqlSafe(query))
         .bind(to)
         .fetch_one(connection)
         .await
         .attempt(|| format!("count the messages of {inbox}"))?;
-    Ok((messages / BUCKET_SIZE + 1).unsigned_abs().next_power_of_two().cast_signed())
+    Ok((messages / BUCKET_SIZE + 1)
+        .unsigned_abs()
+        .next_power_of_two()
+        .cast_signed())
 }
 
 /// Builds the filter for all messages before an instant. Nothing may add one any more.
-pub(super) async fn build(connection: &mut PgConnection, state: &InboxState, to: DateTime<Utc>) -> Result<(), DbError> {
+pub(super) async fn build(
+    connection: &mut PgConnection,
+    state: &InboxState,
+    to: DateTime<Utc>,
+) -> Result<(), DbError> {
     let inbox = &state.table;
     let attempt = || format!("filter the past messages of {inbox}");
     let mut transaction = connection.begin().await.attempt(attempt)?;
-    execute(&mut transaction, "prepare the filter", inbox, "set local statement_timeout = '15min'".into()).await?;
+    execute(
+        &mut transaction,
+        "prepare the filter",
+        inbox,
+        "set local statement_timeout = '15min'".into(),
+    )
+    .await?;
     let last = Constants::read(&mut transaction, inbox).await?;
     let number = create(&mut transaction, inbox, last.filter + 1).await?;
     if let Some(parent) = &state.parent {
-        let owner = format!("alter table {} owner to {}", filter_name(inbox, number), quote(&parent.owner));
-        execute(&mut transaction, "set the owner of the filter", inbox, owner).await?;
+        let owner = format!(
+            "alter table {} owner to {}",
+            filter_name(inbox, number),
+            quote(&parent.owner)
+        );
+        execute(
+            &mut transaction,
+            "set the owner of the filter",
+            inbox,
+            owner,
+        )
+        .await?;
     }
-    let (attachments, complete): (Vec<String>, bool) = sqlx::query_as(include_str!("../../sql/attachments.sql"))
-        .bind(inbox.to_string())
-        .fetch_one(&mut *transaction)
-        .await
-        .attempt(attempt)?;
-    let (base, filled_to, buckets) = if complete && has_room(&mut transaction, inbox, &last, to).await? {
-        (last.filter, last.first_unfiltered, last.buckets)
-    } else {
-        (number, "-infinity".into(), count_buckets(&mut transaction, inbox, to).await?) // The new filter itself is empty.
-    };
+    let (attachments, complete): (Vec<String>, bool) =
+        sqlx::query_as(include_str!("../../sql/attachments.sql"))
+            .bind(inbox.to_string())
+            .fetch_one(&mut *transaction)
+            .await
+            .attempt(attempt)?;
+    let (base, filled_to, buckets) =
+        if complete && has_room(&mut transaction, inbox, &last, to).await? {
+            (last.filter, last.first_unfiltered, last.buckets)
+        } else {
+            (
+                number,
+                "-infinity".into(),
+                count_buckets(&mut transaction, inbox, to).await?,
+            ) // The new filter itself is empty.
+        };
     // The open day needs no look into other partitions if one partition holds all of it.
     let end = to + TimeDelta::days(1);
     let whole = state
         .attached()
         .filter(|partition| !partition.nested)
         .filter_map(|partition| partition.range)
-        .any(|range| range.from.is_none_or(|from| from <= to) && range.to.is_none_or(|upper| end <= upper));
+        .any(|range| {
+            range.from.is_none_or(|from| from <= to) && range.to.is_none_or(|upper| end <= upper)
+        });
     sqlx::query(
         "update inboxd.inboxes
          set filtered = $2, first_unfiltered = $3, open_until = coalesce($4, '-infinity'), filter = $5, buckets = $6
@@ -148,14 +188,24 @@ pub(super) async fn build(connection: &mut PgConnection, state: &InboxState, to:
 }
 
 /// Drops the filters before the current one. One that is in use, for example by a dump, stays until the next time.
-pub(super) async fn drop_old(connection: &mut PgConnection, inbox: &TableName) -> Result<(), DbError> {
+pub(super) async fn drop_old(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+) -> Result<(), DbError> {
     let current = Constants::read(connection, inbox).await?.filter;
     for number in (current - 7).max(0)..current {
         let name = filter_name(inbox, number);
         if find(connection, &name).await? != Place::Ours {
             continue;
         }
-        match execute(connection, "drop an old filter", inbox, format!("drop table {name}")).await {
+        match execute(
+            connection,
+            "drop an old filter",
+            inbox,
+            format!("drop table {name}"),
+        )
+        .await
+        {
             Err(error) if error.kind() != ErrorKind::Busy => return Err(error),
             _ => {}
         }

@@ -64,7 +64,10 @@ pub async fn prepare(connection: &mut PgConnection, inbox: &TableName) -> Result
     }
     replace(connection, inbox).await?;
     // With the right to execute it, a foreign table could run the function as its owner.
-    let revoke = format!("revoke execute on function {}() from public", inbox.derived("guard"));
+    let revoke = format!(
+        "revoke execute on function {}() from public",
+        inbox.derived("guard")
+    );
     execute(connection, "protect the guard", inbox, revoke).await
 }
 
@@ -72,14 +75,19 @@ pub async fn prepare(connection: &mut PgConnection, inbox: &TableName) -> Result
 #[must_use]
 pub fn trigger(inbox: &TableName) -> String {
     let guard = inbox.derived("guard");
-    format!("create or replace trigger inboxd_guard before insert on {inbox} for each row execute function {guard}()")
+    format!(
+        "create or replace trigger inboxd_guard before insert on {inbox} for each row execute function {guard}()"
+    )
 }
 
 /// Makes the guard search the days after today, if the table had messages there before it had a guard.
 ///
 /// # Errors
 /// If a statement fails.
-pub async fn find_later_messages(connection: &mut PgConnection, inbox: &TableName) -> Result<(), DbError> {
+pub async fn find_later_messages(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+) -> Result<(), DbError> {
     let latest: Option<DateTime<Utc>> = sqlx::query_scalar(AssertSqlSafe(format!(
         "select max(processed_at) from {inbox} where processed_at >= date_trunc('day', now(), 'UTC') + interval '1 day'
             and message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff' -- every partition has it"
@@ -97,7 +105,11 @@ pub async fn find_later_messages(connection: &mut PgConnection, inbox: &TableNam
 ///
 /// # Errors
 /// If the statement fails.
-pub async fn search_until(connection: &mut PgConnection, inbox: &TableName, end: DateTime<Utc>) -> Result<(), DbError> {
+pub async fn search_until(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    end: DateTime<Utc>,
+) -> Result<(), DbError> {
     sqlx::query("select setval($1::regclass, greatest(pg_sequence_last_value($1::regclass), $2))")
         .bind(inbox.derived("latest"))
         .bind(end.timestamp() / 86_400)
@@ -133,12 +145,14 @@ async fn update(
     let attempt = || format!("change the guard of {inbox}");
     let mut transaction = connection.begin().await.attempt(attempt)?;
     let before = Constants::read(&mut transaction, inbox).await?;
-    sqlx::query(AssertSqlSafe(format!("update inboxd.inboxes set {assignments} where name = $1")))
-        .bind(inbox.to_string())
-        .bind(from)
-        .execute(&mut *transaction)
-        .await
-        .attempt(attempt)?;
+    sqlx::query(AssertSqlSafe(format!(
+        "update inboxd.inboxes set {assignments} where name = $1"
+    )))
+    .bind(inbox.to_string())
+    .bind(from)
+    .execute(&mut *transaction)
+    .await
+    .attempt(attempt)?;
     if Constants::read(&mut transaction, inbox).await? != before {
         remember_awaited(&mut transaction, inbox, None).await?;
         replace(&mut transaction, inbox).await?;
@@ -151,20 +165,40 @@ async fn update(
 ///
 /// # Errors
 /// If a statement fails, or if a transaction that uses the old function does not end.
-pub async fn reopen(connection: &mut PgConnection, inbox: &TableName, from: DateTime<Utc>) -> Result<(), DbError> {
+pub async fn reopen(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    from: DateTime<Utc>,
+) -> Result<(), DbError> {
     let look = "first_unfiltered = least(first_unfiltered, $2), open_until = '-infinity'";
     update(connection, inbox, look, from).await?;
     wait_for_writers(connection, inbox).await?;
-    update(connection, inbox, "first_open = least(first_open, $2)", from).await
+    update(
+        connection,
+        inbox,
+        "first_open = least(first_open, $2)",
+        from,
+    )
+    .await
 }
 
 /// Closes the days before an instant, and summarises all messages in them in a new filter.
 ///
 /// # Errors
 /// If a statement fails, or if a transaction that may still write to these days does not end.
-pub async fn close_past(connection: &mut PgConnection, state: &InboxState, to: DateTime<Utc>) -> Result<(), DbError> {
+pub async fn close_past(
+    connection: &mut PgConnection,
+    state: &InboxState,
+    to: DateTime<Utc>,
+) -> Result<(), DbError> {
     let inbox = &state.table;
-    update(connection, inbox, "first_open = greatest(first_open, $2)", to).await?;
+    update(
+        connection,
+        inbox,
+        "first_open = greatest(first_open, $2)",
+        to,
+    )
+    .await?;
     wait_for_writers(connection, inbox).await?;
     // From here on, no transaction uses an older function, nor the filter of one.
     filter::drop_old(connection, inbox).await?;
@@ -175,7 +209,11 @@ pub async fn close_past(connection: &mut PgConnection, state: &InboxState, to: D
 ///
 /// # Errors
 /// If the server does not answer.
-pub async fn try_lock_message(connection: &mut PgConnection, inbox: &TableName, id: Uuid) -> Result<bool, sqlx::Error> {
+pub async fn try_lock_message(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    id: Uuid,
+) -> Result<bool, sqlx::Error> {
     // An inbox that is partitioned by message_id has no guard, and no such lock.
     sqlx::query_scalar(
         "select coalesce(pg_try_advisory_xact_lock(uuid_hash_extended($1, seed)), true)

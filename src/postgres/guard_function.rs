@@ -18,7 +18,10 @@ pub(super) struct Constants {
 }
 
 impl Constants {
-    pub(super) async fn read(connection: &mut PgConnection, inbox: &TableName) -> Result<Self, DbError> {
+    pub(super) async fn read(
+        connection: &mut PgConnection,
+        inbox: &TableName,
+    ) -> Result<Self, DbError> {
         sqlx::query_as(
             "select first_open::text, first_unfiltered::text, open_until::text, filter, buckets, seed,
                 case when isfinite(first_unfiltered) then (extract(epoch from first_unfiltered) / 86400)::bigint else -1 end as open_day
@@ -50,7 +53,10 @@ pub(super) async fn execute(
     inbox: &TableName,
     sql: String,
 ) -> Result<(), DbError> {
-    sqlx::raw_sql(AssertSqlSafe(sql)).execute(connection).await.attempt(|| format!("{what} of {inbox}"))?;
+    sqlx::raw_sql(AssertSqlSafe(sql))
+        .execute(connection)
+        .await
+        .attempt(|| format!("{what} of {inbox}"))?;
     Ok(())
 }
 
@@ -60,7 +66,12 @@ pub(super) fn filter_name(inbox: &TableName, number: i32) -> String {
 }
 
 /// Puts the constants into the guard's function. Transactions that have inserted before may go on with the old one.
-pub(super) async fn replace(connection: &mut PgConnection, inbox: &TableName) -> Result<(), DbError> {
-    let function = Constants::read(connection, inbox).await?.render(include_str!("../../sql/guard.sql"), inbox);
+pub(super) async fn replace(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+) -> Result<(), DbError> {
+    let function = Constants::read(connection, inbox)
+        .await?
+        .render(include_str!("../../sql/guard.sql"), inbox);
     execute(connection, "replace the guard", inbox, function).await
 }

@@ -27,26 +27,44 @@ pub async fn remember(
         Place::Attached | Place::Pending => false,
     };
     let is_over = |partition: &Partition| {
-        let retained = partition.range.is_some_and(|range| is_retained(range, policy, now));
+        let retained = partition
+            .range
+            .is_some_and(|range| is_retained(range, policy, now));
         is_gone(partition) && (partition.removing || !retained)
     };
-    let (over, seen): (Vec<&Partition>, Vec<&Partition>) =
-        state.partitions.iter().filter(|partition| partition.range.is_some()).partition(|partition| is_over(partition));
-    forget(connection, &state.table, &over).await.attempt(attempt)?;
-    let column =
-        |read: fn(&Partition) -> Option<DateTime<Utc>>| seen.iter().map(|&seen| read(seen)).collect::<Vec<_>>();
-    let expired_for = |partition: &&Partition| Some(seconds(expiry(partition, policy, now)?.lasted));
-    let is_lost =
-        |partition: &&Partition| is_gone(partition) && partition.range.is_some_and(|range| range.ends_by(now));
+    let (over, seen): (Vec<&Partition>, Vec<&Partition>) = state
+        .partitions
+        .iter()
+        .filter(|partition| partition.range.is_some())
+        .partition(|partition| is_over(partition));
+    forget(connection, &state.table, &over)
+        .await
+        .attempt(attempt)?;
+    let column = |read: fn(&Partition) -> Option<DateTime<Utc>>| {
+        seen.iter().map(|&seen| read(seen)).collect::<Vec<_>>()
+    };
+    let expired_for =
+        |partition: &&Partition| Some(seconds(expiry(partition, policy, now)?.lasted));
+    let is_lost = |partition: &&Partition| {
+        is_gone(partition) && partition.range.is_some_and(|range| range.ends_by(now))
+    };
     sqlx::query(include_str!("../../sql/remember.sql"))
         .bind(state.table.to_string())
-        .bind(seen.iter().map(|partition| partition.table.as_str()).collect::<Vec<_>>())
+        .bind(
+            seen.iter()
+                .map(|partition| partition.table.as_str())
+                .collect::<Vec<_>>(),
+        )
         .bind(column(|partition| partition.range?.from))
         .bind(column(|partition| partition.range?.to))
         .bind(seen.iter().map(expired_for).collect::<Vec<_>>())
         .bind(seen.iter().map(is_lost).collect::<Vec<_>>())
         .bind(now)
-        .bind(seen.iter().map(|partition| partition.removing && !partition.is_attached()).collect::<Vec<_>>())
+        .bind(
+            seen.iter()
+                .map(|partition| partition.removing && !partition.is_attached())
+                .collect::<Vec<_>>(),
+        )
         .execute(connection)
         .await
         .attempt(attempt)?;
@@ -57,7 +75,10 @@ pub async fn remember(
 ///
 /// # Errors
 /// If the statement fails.
-pub async fn forget_partitions(connection: &mut PgConnection, inbox: &TableName) -> Result<(), DbError> {
+pub async fn forget_partitions(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+) -> Result<(), DbError> {
     sqlx::query("delete from inboxd.partitions where inbox = $1")
         .bind(inbox.to_string())
         .execute(connection)
@@ -66,13 +87,21 @@ pub async fn forget_partitions(connection: &mut PgConnection, inbox: &TableName)
     Ok(())
 }
 
-async fn forget(connection: &mut PgConnection, inbox: &TableName, over: &[&Partition]) -> Result<(), sqlx::Error> {
+async fn forget(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    over: &[&Partition],
+) -> Result<(), sqlx::Error> {
     if over.is_empty() {
         return Ok(());
     }
     sqlx::query("delete from inboxd.partitions where inbox = $1 and name = any($2)")
         .bind(inbox.to_string())
-        .bind(over.iter().map(|partition| partition.table.as_str()).collect::<Vec<_>>())
+        .bind(
+            over.iter()
+                .map(|partition| partition.table.as_str())
+                .collect::<Vec<_>>(),
+        )
         .execute(connection)
         .await?;
     Ok(())
@@ -158,7 +187,10 @@ pub async fn finish_run(
 ///
 /// # Errors
 /// If the query fails.
-pub async fn read_run(connection: &mut PgConnection, id: Option<i64>) -> Result<Option<PastRun>, DbError> {
+pub async fn read_run(
+    connection: &mut PgConnection,
+    id: Option<i64>,
+) -> Result<Option<PastRun>, DbError> {
     sqlx::query_as(
         "select id, started_at, finished_at, steps, error from inboxd.runs
          where id = $1 or ($1 is null and finished_at is not null) order by id desc limit 1",

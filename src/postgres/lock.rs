@@ -18,7 +18,10 @@ const PATIENCE: Duration = Duration::from_secs(600);
 ///
 /// # Errors
 /// If another run does not end within ten minutes.
-pub async fn acquire_run_lock(connection: &mut PgConnection, stop: &CancellationToken) -> Result<bool, DbError> {
+pub async fn acquire_run_lock(
+    connection: &mut PgConnection,
+    stop: &CancellationToken,
+) -> Result<bool, DbError> {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline && !stop.is_cancelled() {
         let acquired: bool = sqlx::query_scalar("select pg_try_advisory_lock($1)")

@@ -19,8 +19,8 @@ pub use {
     ddl::{LOCK_WAIT, MARKER, Script, execute, probe, script, script_by_hand},
     error::{DbError, ErrorKind},
     history::{
-        PastAct, PastRun, Pause, begin_run, finish_run, forget_partitions, read_acts, read_pause, read_run, read_runs,
-        remember,
+        PastAct, PastRun, Pause, begin_run, finish_run, forget_partitions, read_acts, read_pause,
+        read_run, read_runs, remember,
     },
     lock::acquire_run_lock,
     schema::{create_inbox, migrate},

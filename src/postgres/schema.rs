@@ -17,12 +17,16 @@ use crate::partition::{PartitionBy, Policy, TableName, quote};
 pub async fn migrate(connection: &mut PgConnection) -> Result<(), DbError> {
     let attempt = || "create the control schema".to_owned();
     // `if not exists` still wants the privilege to create schemas.
-    let exists: bool = sqlx::query_scalar("select exists (select from pg_namespace where nspname = 'inboxd')")
-        .fetch_one(&mut *connection)
-        .await
-        .attempt(attempt)?;
+    let exists: bool =
+        sqlx::query_scalar("select exists (select from pg_namespace where nspname = 'inboxd')")
+            .fetch_one(&mut *connection)
+            .await
+            .attempt(attempt)?;
     if !exists {
-        sqlx::raw_sql("create schema inboxd").execute(&mut *connection).await.attempt(attempt)?;
+        sqlx::raw_sql("create schema inboxd")
+            .execute(&mut *connection)
+            .await
+            .attempt(attempt)?;
     }
     let mut migrator = Migrator::with_migrations(vec![Migration::new(
         1,
@@ -35,7 +39,13 @@ pub async fn migrate(connection: &mut PgConnection) -> Result<(), DbError> {
     migrator
         .run_direct(None, connection, false)
         .await
-        .map_err(|error| DbError::found(attempt(), error.to_string(), "Use the newest version of inboxd"))
+        .map_err(|error| {
+            DbError::found(
+                attempt(),
+                error.to_string(),
+                "Use the newest version of inboxd",
+            )
+        })
 }
 
 /// Creates an inbox's table without partitions, or checks that the existing table fits. Consumer roles may insert afterwards.
@@ -53,7 +63,10 @@ pub async fn create_inbox(connection: &mut PgConnection, policy: &Policy) -> Res
         check_fit(connection, policy).await?;
     } else {
         for statement in creation(policy) {
-            sqlx::raw_sql(AssertSqlSafe(statement)).execute(&mut *connection).await.attempt(attempt)?;
+            sqlx::raw_sql(AssertSqlSafe(statement))
+                .execute(&mut *connection)
+                .await
+                .attempt(attempt)?;
         }
     }
     for role in &policy.consumer_roles {
@@ -64,7 +77,11 @@ pub async fn create_inbox(connection: &mut PgConnection, policy: &Policy) -> Res
     Ok(())
 }
 
-async fn grant_insert(connection: &mut PgConnection, inbox: &TableName, role: &str) -> Result<(), sqlx::Error> {
+async fn grant_insert(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+    role: &str,
+) -> Result<(), sqlx::Error> {
     // Everybody may use the schema public, and inboxd may not grant that if it does not own the schema.
     let needs_schema: bool = sqlx::query_scalar("select not has_schema_privilege($1, $2, 'usage')")
         .bind(role)
@@ -76,7 +93,9 @@ async fn grant_insert(connection: &mut PgConnection, inbox: &TableName, role: &s
     if needs_schema {
         grants += &format!("; grant usage on schema {schema} to {role}");
     }
-    sqlx::raw_sql(AssertSqlSafe(grants)).execute(connection).await?;
+    sqlx::raw_sql(AssertSqlSafe(grants))
+        .execute(connection)
+        .await?;
     Ok(())
 }
 
@@ -101,8 +120,10 @@ async fn check_fit(connection: &mut PgConnection, policy: &Policy) -> Result<(),
         .attempt(|| format!("look at {}", policy.table))?;
     match misfit {
         None => Ok(()),
-        Some((reason, remedy)) => {
-            Err(DbError::found(format!("{} exists but cannot be an inbox", policy.table), reason, remedy))
-        }
+        Some((reason, remedy)) => Err(DbError::found(
+            format!("{} exists but cannot be an inbox", policy.table),
+            reason,
+            remedy,
+        )),
     }
 }

@@ -47,10 +47,15 @@ pub fn session_options(options: &PgConnectOptions) -> PgConnectOptions {
 pub async fn connect(options: &PgConnectOptions) -> Result<PgConnection, DbError> {
     let place = || format!("connect to {}", describe(options));
     let options = session_options(options);
-    let mut connection = tokio::time::timeout(CONNECT_TIMEOUT, PgConnection::connect_with(&options))
-        .await
-        .unwrap_or_else(|_| Err(sqlx::Error::Io(std::io::Error::other("no answer within 10 s"))))
-        .attempt(place)?;
+    let mut connection =
+        tokio::time::timeout(CONNECT_TIMEOUT, PgConnection::connect_with(&options))
+            .await
+            .unwrap_or_else(|_| {
+                Err(sqlx::Error::Io(std::io::Error::other(
+                    "no answer within 10 s",
+                )))
+            })
+            .attempt(place)?;
     let path: String = sqlx::query_scalar("select current_setting('search_path')")
         .persistent(false)
         .fetch_one(&mut connection)
@@ -69,8 +74,12 @@ pub async fn connect(options: &PgConnectOptions) -> Result<PgConnection, DbError
 /// Where the options lead, without a password.
 #[must_use]
 pub fn describe(options: &PgConnectOptions) -> String {
-    let host =
-        options.get_socket().map_or_else(|| options.get_host().to_owned(), |socket| socket.display().to_string());
-    let database = options.get_database().unwrap_or_else(|| options.get_username());
+    let host = options.get_socket().map_or_else(
+        || options.get_host().to_owned(),
+        |socket| socket.display().to_string(),
+    );
+    let database = options
+        .get_database()
+        .unwrap_or_else(|| options.get_username());
     format!("database {database} at {host}:{}", options.get_port())
 }

@@ -14,13 +14,17 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Waits until every transaction has ended that may use an older function.
 ///
 /// They are remembered, so that a later run does not wait for those that began after the change.
-pub(super) async fn wait_for_writers(connection: &mut PgConnection, inbox: &TableName) -> Result<(), DbError> {
+pub(super) async fn wait_for_writers(
+    connection: &mut PgConnection,
+    inbox: &TableName,
+) -> Result<(), DbError> {
     let attempt = || format!("change the guard of {inbox}");
-    let known: Option<Vec<String>> = sqlx::query_scalar("select awaited from inboxd.inboxes where name = $1")
-        .bind(inbox.to_string())
-        .fetch_one(&mut *connection)
-        .await
-        .attempt(attempt)?;
+    let known: Option<Vec<String>> =
+        sqlx::query_scalar("select awaited from inboxd.inboxes where name = $1")
+            .bind(inbox.to_string())
+            .fetch_one(&mut *connection)
+            .await
+            .attempt(attempt)?;
     let mut awaited = match known {
         Some(awaited) => awaited,
         None => {

@@ -77,7 +77,11 @@ pub struct Http {
 
 impl Default for Http {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 8087)), read_tokens: Vec::new(), admin_tokens: Vec::new() }
+        Self {
+            listen: SocketAddr::from(([127, 0, 0, 1], 8087)),
+            read_tokens: Vec::new(),
+            admin_tokens: Vec::new(),
+        }
     }
 }
 
@@ -110,35 +114,50 @@ impl TokenSource {
     pub fn read(&self) -> Result<String, InvalidConfig> {
         let problem = |problem| InvalidConfig(vec![format!("token {:?}: {problem}", self.name)]);
         let text = match (&self.file, &self.variable) {
-            (Some(file), None) => {
-                std::fs::read_to_string(file).map_err(|error| problem(format!("{}: {error}", file.display())))?
-            }
-            (None, Some(variable)) => {
-                std::env::var(variable).map_err(|error| problem(format!("variable {variable}: {error}")))?
-            }
+            (Some(file), None) => std::fs::read_to_string(file)
+                .map_err(|error| problem(format!("{}: {error}", file.display())))?,
+            (None, Some(variable)) => std::env::var(variable)
+                .map_err(|error| problem(format!("variable {variable}: {error}")))?,
             _ => return Err(problem("set either file or variable".into())),
         };
         let token = text.trim();
         if token.chars().count() < MIN_TOKEN_CHARACTERS {
-            return Err(problem(format!("use at least {MIN_TOKEN_CHARACTERS} characters")));
+            return Err(problem(format!(
+                "use at least {MIN_TOKEN_CHARACTERS} characters"
+            )));
         }
         Ok(token.to_owned())
     }
 }
 
-fn database_url<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<PgConnectOptions>, D::Error> {
+fn database_url<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<PgConnectOptions>, D::Error> {
     // The text may contain a password: it is not repeated.
-    let invalid = |error| D::Error::custom(format!("{error}; write it as postgres://user:password@host:5432/database"));
-    String::deserialize(deserializer)?.parse().map(Some).map_err(invalid)
+    let invalid = |error| {
+        D::Error::custom(format!(
+            "{error}; write it as postgres://user:password@host:5432/database"
+        ))
+    };
+    String::deserialize(deserializer)?
+        .parse()
+        .map(Some)
+        .map_err(invalid)
 }
 
 fn listen_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let invalid = |_| D::Error::custom(format!("{text:?} is not an address and port; write it as \"127.0.0.1:8087\""));
+    let invalid = |_| {
+        D::Error::custom(format!(
+            "{text:?} is not an address and port; write it as \"127.0.0.1:8087\""
+        ))
+    };
     text.parse().map_err(invalid)
 }
 
-fn webhook_url<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<reqwest::Url>, D::Error> {
+fn webhook_url<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<reqwest::Url>, D::Error> {
     let text = String::deserialize(deserializer)?;
     reqwest::Url::parse(&text)
         .ok()
@@ -159,7 +178,10 @@ impl Config {
     /// If the file cannot be read or a setting is invalid.
     pub fn load(file: Option<&Path>) -> Result<Self, InvalidConfig> {
         let text = |value: std::ffi::OsString| value.into_string().ok();
-        Self::read(file, std::env::vars_os().filter_map(|(name, value)| Some((text(name)?, text(value)?))))
+        Self::read(
+            file,
+            std::env::vars_os().filter_map(|(name, value)| Some((text(name)?, text(value)?))),
+        )
     }
 
     /// Reads a file and these variables: `INBOXD_SCHEDULE__CRON` sets `schedule.cron`.
@@ -170,8 +192,10 @@ impl Config {
         file: Option<&Path>,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, InvalidConfig> {
-        let mut variables: HashMap<String, String> =
-            variables.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        let mut variables: HashMap<String, String> = variables
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .collect();
         let database_url = variables.remove("DATABASE_URL");
         // Without two underscores it is not a setting, such as INBOXD_CONFIG or the variables of Kubernetes.
         variables.retain(|name, _| name.starts_with("INBOXD_") && name.contains("__"));
@@ -179,7 +203,9 @@ impl Config {
         if let Some(file) = file {
             sources = sources.add_source(config::File::from(file).format(config::FileFormat::Toml));
         }
-        let environment = config::Environment::with_prefix("INBOXD").prefix_separator("_").separator("__");
+        let environment = config::Environment::with_prefix("INBOXD")
+            .prefix_separator("_")
+            .separator("__");
         let settings = sources
             .add_source(environment.source(Some(variables)))
             .set_override_option("database.url", database_url)
@@ -191,14 +217,21 @@ impl Config {
         if problems.is_empty() {
             problems = config.contradictions();
         }
-        if problems.is_empty() { Ok(config) } else { Err(InvalidConfig(problems)) }
+        if problems.is_empty() {
+            Ok(config)
+        } else {
+            Err(InvalidConfig(problems))
+        }
     }
 
     /// Settings that are out of range.
     fn out_of_range(&self) -> Vec<String> {
         let problems = |policy: &Policy| {
             let key = format!("inbox {}", policy.table);
-            policy.problems().into_iter().map(move |problem| format!("{key}: {problem}"))
+            policy
+                .problems()
+                .into_iter()
+                .map(move |problem| format!("{key}: {problem}"))
         };
         self.inboxes.iter().flat_map(problems).collect()
     }
@@ -245,12 +278,16 @@ fn remove(settings: &mut Value, path: &serde_path_to_error::Path) -> bool {
     let Some(Segment::Map { key: last }) = segments.pop() else {
         return false;
     };
-    let parent = segments.into_iter().try_fold(settings, |value, segment| match segment {
-        Segment::Map { key } => value.get_mut(key),
-        Segment::Seq { index } => value.get_mut(index),
-        _ => None,
-    });
-    parent.and_then(Value::as_object_mut).is_some_and(|parent| parent.remove(last).is_some())
+    let parent = segments
+        .into_iter()
+        .try_fold(settings, |value, segment| match segment {
+            Segment::Map { key } => value.get_mut(key),
+            Segment::Seq { index } => value.get_mut(index),
+            _ => None,
+        });
+    parent
+        .and_then(Value::as_object_mut)
+        .is_some_and(|parent| parent.remove(last).is_some())
 }
 
 #[cfg(test)]
@@ -260,7 +297,9 @@ mod tests {
     fn read(toml: &str, variables: &[(&str, &str)]) -> Result<Config, InvalidConfig> {
         let file = tempfile::Builder::new().suffix(".toml").tempfile().unwrap();
         std::fs::write(file.path(), toml).unwrap();
-        let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+        let variables = variables
+            .iter()
+            .map(|&(name, value)| (name.to_owned(), value.to_owned()));
         Config::read(Some(file.path()), variables)
     }
 
@@ -270,7 +309,11 @@ mod tests {
 
     #[test]
     fn nothing_needs_to_be_configured() {
-        let config = read("", &[("INBOXD_LOG", "debug"), ("INBOXD_PORT_8087_TCP", "1")]).unwrap();
+        let config = read(
+            "",
+            &[("INBOXD_LOG", "debug"), ("INBOXD_PORT_8087_TCP", "1")],
+        )
+        .unwrap();
         assert_eq!(config.inboxes, [Policy::default()]);
         assert_eq!(config.schedule.cron.pattern(), "0 */10 * * * *");
     }
@@ -278,9 +321,15 @@ mod tests {
     #[test]
     fn the_environment_outranks_the_file() {
         let file = "[database]\nurl = 'postgres://a@h/file'\n[schedule]\ncron = '0 * * * *'";
-        let variables = [("DATABASE_URL", "postgres://a@h/variable"), ("INBOXD_SCHEDULE__CRON", "5 * * * *")];
+        let variables = [
+            ("DATABASE_URL", "postgres://a@h/variable"),
+            ("INBOXD_SCHEDULE__CRON", "5 * * * *"),
+        ];
         let config = read(file, &variables).unwrap();
-        assert_eq!(config.database.url.unwrap().get_database(), Some("variable"));
+        assert_eq!(
+            config.database.url.unwrap().get_database(),
+            Some("variable")
+        );
         assert_eq!(config.schedule.cron.to_string(), "5 * * * *");
     }
 
@@ -300,7 +349,10 @@ mod tests {
             "ahead = 0",
         ];
         for key in keys {
-            assert!(found.iter().any(|problem| problem.contains(key)), "{key} in {found:#?}");
+            assert!(
+                found.iter().any(|problem| problem.contains(key)),
+                "{key} in {found:#?}"
+            );
         }
         assert_eq!(found.len(), keys.len(), "{found:#?}");
         assert!(!found.concat().contains("secret"), "{found:#?}");
@@ -312,28 +364,56 @@ mod tests {
         for accepted in ["*/10 * * * *", "30 */10 * * * *", "0 3 * * *", "0 3 * * 1"] {
             assert_eq!(schedule(accepted), [] as [&str; 0]);
         }
-        for refused in ["0 3 1 * *", "0 3 1,8,15,22 * *", "0 0 29 2 *", "0 0 31 2 *", "61 * * * *", "hourly", "* * * *"]
-        {
-            assert_eq!(schedule(refused).len(), 1, "{refused}: {:?}", schedule(refused));
+        for refused in [
+            "0 3 1 * *",
+            "0 3 1,8,15,22 * *",
+            "0 0 29 2 *",
+            "0 0 31 2 *",
+            "61 * * * *",
+            "hourly",
+            "* * * *",
+        ] {
+            assert_eq!(
+                schedule(refused).len(),
+                1,
+                "{refused}: {:?}",
+                schedule(refused)
+            );
         }
     }
 
     #[test]
     fn a_token_is_read_when_it_is_used() {
-        let config = read("[http]\nread_tokens = [{ name = 'a', file = '/nowhere' }]", &[]).unwrap();
+        let config = read(
+            "[http]\nread_tokens = [{ name = 'a', file = '/nowhere' }]",
+            &[],
+        )
+        .unwrap();
         let error = config.http.read_tokens[0].read().unwrap_err().to_string();
-        assert!(error.contains("\"a\"") && error.contains("/nowhere"), "{error}");
+        assert!(
+            error.contains("\"a\"") && error.contains("/nowhere"),
+            "{error}"
+        );
     }
 
     #[test]
     fn the_example_in_deploy_shows_the_defaults_and_is_valid_with_every_setting() {
         let example = include_str!("../../deploy/inboxd.toml");
-        assert_eq!(read(example, &[]).unwrap().inboxes, Config::default().inboxes);
-        let is_setting =
-            |line: &str| line.starts_with("# ") && line.contains("_tokens = ") || line.starts_with("# url = ");
-        let lines = example.lines().map(|line| if is_setting(line) { &line[2..] } else { line });
+        assert_eq!(
+            read(example, &[]).unwrap().inboxes,
+            Config::default().inboxes
+        );
+        let is_setting = |line: &str| {
+            line.starts_with("# ") && line.contains("_tokens = ") || line.starts_with("# url = ")
+        };
+        let lines = example
+            .lines()
+            .map(|line| if is_setting(line) { &line[2..] } else { line });
         let config = read(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
-        assert_eq!(config.http.read_tokens.len() + config.http.admin_tokens.len(), 2);
+        assert_eq!(
+            config.http.read_tokens.len() + config.http.admin_tokens.len(),
+            2
+        );
         assert!(config.database.url.is_some() && config.webhook.url.is_some());
     }
 }

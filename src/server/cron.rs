@@ -36,8 +36,12 @@ impl Cron {
             let before = self.cron.find_previous_occurrence(&midnight, true).ok()?;
             Some(self.next_after(midnight)? - before)
         };
-        let pauses = (0..366).map(|day| pause_at(first.plus(day).start()).unwrap_or(TimeDelta::MAX));
-        pauses.max().and_then(|pause| pause.to_std().ok()).unwrap_or_default()
+        let pauses =
+            (0..366).map(|day| pause_at(first.plus(day).start()).unwrap_or(TimeDelta::MAX));
+        pauses
+            .max()
+            .and_then(|pause| pause.to_std().ok())
+            .unwrap_or_default()
     }
 }
 
@@ -45,12 +49,21 @@ impl FromStr for Cron {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parser = CronParser::builder().seconds(Seconds::Required).dom_and_dow(true).build();
-        let invalid = |reason| format!("{text:?} {reason}; write it as \"*/10 * * * *\", every ten minutes");
-        let cron =
-            parser.parse(&with_seconds(text)).map_err(|error| invalid(format!("is not a cron pattern: {error}")))?;
-        cron.find_next_occurrence(&DateTime::UNIX_EPOCH, false).map_err(|_| invalid("never fires".into()))?;
-        Ok(Self { text: text.to_owned(), cron })
+        let parser = CronParser::builder()
+            .seconds(Seconds::Required)
+            .dom_and_dow(true)
+            .build();
+        let invalid =
+            |reason| format!("{text:?} {reason}; write it as \"*/10 * * * *\", every ten minutes");
+        let cron = parser
+            .parse(&with_seconds(text))
+            .map_err(|error| invalid(format!("is not a cron pattern: {error}")))?;
+        cron.find_next_occurrence(&DateTime::UNIX_EPOCH, false)
+            .map_err(|_| invalid("never fires".into()))?;
+        Ok(Self {
+            text: text.to_owned(),
+            cron,
+        })
     }
 }
 
@@ -69,11 +82,17 @@ impl fmt::Display for Cron {
 
 impl<'de> Deserialize<'de> for Cron {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(Error::custom)
     }
 }
 
 fn with_seconds(pattern: &str) -> String {
-    let prefix = if pattern.split_whitespace().count() == 5 { "0 " } else { "" };
+    let prefix = if pattern.split_whitespace().count() == 5 {
+        "0 "
+    } else {
+        ""
+    };
     format!("{prefix}{pattern}")
 }

@@ -24,17 +24,38 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
 
 fn describe() {
     describe_gauge!("inboxd_build_info", "1, with the version of inboxd.");
-    describe_gauge!("inboxd_status", "1 for the current verdict: healthy, warning or failing.");
+    describe_gauge!(
+        "inboxd_status",
+        "1 for the current verdict: healthy, warning or failing."
+    );
     describe_gauge!("inboxd_problems", "Problems by severity.");
-    describe_gauge!("inboxd_database_up", "Whether the last look at the database succeeded.");
-    describe_gauge!("inboxd_observed_timestamp_seconds", "When the database was last read.");
-    describe_gauge!("inboxd_last_run_timestamp_seconds", "When the last maintenance run ended.");
+    describe_gauge!(
+        "inboxd_database_up",
+        "Whether the last look at the database succeeded."
+    );
+    describe_gauge!(
+        "inboxd_observed_timestamp_seconds",
+        "When the database was last read."
+    );
+    describe_gauge!(
+        "inboxd_last_run_timestamp_seconds",
+        "When the last maintenance run ended."
+    );
     describe_gauge!("inboxd_paused", "Whether maintenance is paused.");
-    describe_gauge!("inboxd_inbox_status", "1 for the current verdict on an inbox.");
-    describe_gauge!("inboxd_runway_seconds", "Time until the first insert fails because its partition is missing.");
+    describe_gauge!(
+        "inboxd_inbox_status",
+        "1 for the current verdict on an inbox."
+    );
+    describe_gauge!(
+        "inboxd_runway_seconds",
+        "Time until the first insert fails because its partition is missing."
+    );
     describe_gauge!("inboxd_size_bytes", "Size of an inbox on disk.");
     describe_gauge!("inboxd_partitions", "Partitions by state.");
-    describe_counter!("inboxd_messages_total", "New messages since the start of this process.");
+    describe_counter!(
+        "inboxd_messages_total",
+        "New messages since the start of this process."
+    );
     describe_counter!(
         "inboxd_duplicates_total",
         "Duplicates since the start of this process, with track_functions = 'pl'."
@@ -44,10 +65,15 @@ fn describe() {
 fn record(snapshot: &Snapshot) {
     gauge!("inboxd_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
     for status in Status::VARIANTS {
-        gauge!("inboxd_status", "status" => status.to_string()).set(u8::from(snapshot.status == *status));
+        gauge!("inboxd_status", "status" => status.to_string())
+            .set(u8::from(snapshot.status == *status));
     }
     for severity in &Status::VARIANTS[1..] {
-        let count = snapshot.problems.iter().filter(|problem| problem.severity == *severity).count();
+        let count = snapshot
+            .problems
+            .iter()
+            .filter(|problem| problem.severity == *severity)
+            .count();
         gauge!("inboxd_problems", "severity" => severity.to_string()).set(count as f64);
     }
     gauge!("inboxd_database_up").set(u8::from(!snapshot.stale));
@@ -71,8 +97,13 @@ fn record_inbox(inbox: &Inbox) {
     }
     gauge!("inboxd_size_bytes", "inbox" => name()).set(inbox.bytes as f64);
     for state in PartitionState::VARIANTS {
-        let count = inbox.partitions.iter().filter(|partition| partition.state == *state).count();
-        gauge!("inboxd_partitions", "inbox" => name(), "state" => state.to_string()).set(count as f64);
+        let count = inbox
+            .partitions
+            .iter()
+            .filter(|partition| partition.state == *state)
+            .count();
+        gauge!("inboxd_partitions", "inbox" => name(), "state" => state.to_string())
+            .set(count as f64);
     }
     counter!("inboxd_messages_total", "inbox" => name()).absolute(inbox.messages);
     if let Some(duplicates) = inbox.duplicates {

@@ -32,7 +32,10 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(35);
 /// # Errors
 /// If the configuration cannot be used, or if a task ends before the shutdown. The process should then end and start again.
 pub async fn serve(config: Config, shutdown: CancellationToken) -> anyhow::Result<()> {
-    let options = config.database.url.context("no database is configured: set DATABASE_URL or database.url")?;
+    let options = config
+        .database
+        .url
+        .context("no database is configured: set DATABASE_URL or database.url")?;
     let access = Access::read(&config.http)?;
     let listener = TcpListener::bind(config.http.listen)
         .await
@@ -40,7 +43,12 @@ pub async fn serve(config: Config, shutdown: CancellationToken) -> anyhow::Resul
 
     let (scheduler, worker) = Scheduler::new(options.clone(), config.inboxes.clone());
     let cron = config.schedule.cron;
-    let (observer, snapshots) = Observer::new(options.clone(), config.inboxes.clone(), cron.clone(), worker.clone());
+    let (observer, snapshots) = Observer::new(
+        options.clone(),
+        config.inboxes.clone(),
+        cron.clone(),
+        worker.clone(),
+    );
     let place = postgres::describe(&options);
     let api = Api::new(snapshots.clone(), worker, options, &config.inboxes);
     tracing::info!(http = %listener.local_addr()?, inboxes = config.inboxes.len(), schedule = %cron, "started");
@@ -48,7 +56,11 @@ pub async fn serve(config: Config, shutdown: CancellationToken) -> anyhow::Resul
     let stop = shutdown.child_token();
     let mut tasks = JoinSet::new();
     tasks.spawn(scheduler.run(cron, stop.clone()));
-    tasks.spawn(http::listen(listener, http::router(api, access), stop.clone()));
+    tasks.spawn(http::listen(
+        listener,
+        http::router(api, access),
+        stop.clone(),
+    ));
     tasks.spawn(until(stop.clone(), observer.run()));
     if let Some(url) = config.webhook.url {
         tasks.spawn(until(stop.clone(), webhook::run(url, place, snapshots)));
@@ -57,16 +69,24 @@ pub async fn serve(config: Config, shutdown: CancellationToken) -> anyhow::Resul
 }
 
 /// A task that may be cut at any moment.
-async fn until(stop: CancellationToken, task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+async fn until(
+    stop: CancellationToken,
+    task: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
     stop.run_until_cancelled(task).await.unwrap_or(Ok(()))
 }
 
 /// Waits for the shutdown and then for the tasks. If one ends before it, all end.
-async fn supervise(mut tasks: JoinSet<anyhow::Result<()>>, stop: &CancellationToken) -> anyhow::Result<()> {
+async fn supervise(
+    mut tasks: JoinSet<anyhow::Result<()>>,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
     let first = stop.run_until_cancelled(tasks.join_next()).await.flatten();
     let first = first.filter(|_| !stop.is_cancelled());
     stop.cancel();
-    let rest = timeout(SHUTDOWN_PATIENCE, async { while tasks.join_next().await.is_some() {} });
+    let rest = timeout(SHUTDOWN_PATIENCE, async {
+        while tasks.join_next().await.is_some() {}
+    });
     if rest.await.is_err() {
         tracing::warn!("a run or a request did not end in time");
     }

@@ -30,7 +30,11 @@ struct Sum {
 
 impl Rates {
     pub(super) fn new(inboxes: usize) -> Self {
-        Self(std::iter::repeat_with(Counts::default).take(inboxes).collect())
+        Self(
+            std::iter::repeat_with(Counts::default)
+                .take(inboxes)
+                .collect(),
+        )
     }
 
     /// Takes the counters of a look, and writes the rates into its inboxes.
@@ -38,12 +42,18 @@ impl Rates {
         let positive = |count: i64| u64::try_from(count).unwrap_or_default();
         for ((counts, state), inbox) in self.0.iter_mut().zip(&observed.inboxes).zip(inboxes) {
             let now = counts.add(state, observed.now);
-            let minute_ago = counts.sum_at(observed.now - TimeDelta::minutes(1)).unwrap_or(counts.sums[0]);
+            let minute_ago = counts
+                .sum_at(observed.now - TimeDelta::minutes(1))
+                .unwrap_or(counts.sums[0]);
             let seconds = (now.at - minute_ago.at).num_seconds();
             let per_minute = |growth: i64| (seconds > 0).then(|| positive(growth * 60 / seconds));
             inbox.messages = positive(now.messages);
             inbox.new_per_minute = per_minute(now.messages - minute_ago.messages);
-            inbox.last_hour = counts.by_minute(observed.now).into_iter().map(positive).collect();
+            inbox.last_hour = counts
+                .by_minute(observed.now)
+                .into_iter()
+                .map(positive)
+                .collect();
             if counts.calls.is_some() {
                 inbox.duplicates = Some(positive(now.duplicates));
                 inbox.duplicates_per_minute = per_minute(now.duplicates - minute_ago.duplicates);
@@ -55,30 +65,45 @@ impl Rates {
 impl Counts {
     fn add(&mut self, state: &InboxState, now: DateTime<Utc>) -> Sum {
         let partitions = state.attached();
-        let inserted: HashMap<String, i64> =
-            partitions.map(|partition| (partition.table.clone(), partition.inserted)).collect();
-        let growth = |(table, count): (&String, &i64)| Some((count - self.inserted.get(table)?).max(0));
+        let inserted: HashMap<String, i64> = partitions
+            .map(|partition| (partition.table.clone(), partition.inserted))
+            .collect();
+        let growth =
+            |(table, count): (&String, &i64)| Some((count - self.inserted.get(table)?).max(0));
         let last = self.sums.back().copied().unwrap_or_default();
         let messages = last.messages + inserted.iter().filter_map(growth).sum::<i64>();
         let calls = state.parent.as_ref().and_then(|parent| parent.guard_calls);
         // Each look inserts a test row. The server counts it up to ten seconds later, when the sum is right again.
-        self.called += calls.zip(self.calls).map_or(0, |(calls, before)| (calls - before).max(0) - 1);
+        self.called += calls
+            .zip(self.calls)
+            .map_or(0, |(calls, before)| (calls - before).max(0) - 1);
         let duplicates = last.duplicates.max(self.called - messages);
         (self.inserted, self.calls) = (inserted, calls);
         // After a step of the clock, the rates begin again.
-        self.sums.retain(|sum| sum.at < now && sum.at > now - TimeDelta::minutes(62));
-        self.sums.push_back(Sum { at: now, messages, duplicates });
+        self.sums
+            .retain(|sum| sum.at < now && sum.at > now - TimeDelta::minutes(62));
+        self.sums.push_back(Sum {
+            at: now,
+            messages,
+            duplicates,
+        });
         self.sums[self.sums.len() - 1]
     }
 
     /// The last sum until an instant.
     fn sum_at(&self, instant: DateTime<Utc>) -> Option<Sum> {
-        self.sums.iter().rev().find(|sum| sum.at <= instant).copied()
+        self.sums
+            .iter()
+            .rev()
+            .find(|sum| sum.at <= instant)
+            .copied()
     }
 
     /// New messages in each whole minute of the last hour, the oldest first.
     fn by_minute(&self, now: DateTime<Utc>) -> Vec<i64> {
-        let minutes = (0..=60).rev().filter_map(|minutes| self.sum_at(now - TimeDelta::minutes(minutes)));
+        let minutes = (0..=60)
+            .rev()
+            .filter_map(|minutes| self.sum_at(now - TimeDelta::minutes(minutes)));
         let sums: Vec<i64> = minutes.map(|sum| sum.messages).collect();
         sums.windows(2).map(|pair| pair[1] - pair[0]).collect()
     }

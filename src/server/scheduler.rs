@@ -39,20 +39,32 @@ impl Worker {
         if !before.is_running {
             // A full channel has woken it already.
             let _ = self.wake.try_send(());
-            if let Ok(next) = self.progress.wait_for(|next| next.attempts > before.attempts).await {
+            if let Ok(next) = self
+                .progress
+                .wait_for(|next| next.attempts > before.attempts)
+                .await
+            {
                 progress = next.clone();
             }
         }
         progress.id.ok_or_else(|| {
-            progress.error.unwrap_or_else(|| DbError::found("start a run", "the service shuts down", "Try again later"))
+            progress.error.unwrap_or_else(|| {
+                DbError::found("start a run", "the service shuts down", "Try again later")
+            })
         })
     }
 
     /// Does a run from its beginning to its end. One that works already may have looked too early.
     pub async fn run(&mut self) {
-        let _ = self.progress.wait_for(|progress| !progress.is_running).await;
+        let _ = self
+            .progress
+            .wait_for(|progress| !progress.is_running)
+            .await;
         if self.start().await.is_ok() {
-            let _ = self.progress.wait_for(|progress| !progress.is_running).await;
+            let _ = self
+                .progress
+                .wait_for(|progress| !progress.is_running)
+                .await;
         }
         self.progress.mark_unchanged();
     }
@@ -91,7 +103,13 @@ impl Scheduler {
     pub fn new(options: PgConnectOptions, policies: Vec<Policy>) -> (Self, Worker) {
         let (wake, woken) = mpsc::channel(1);
         let (sender, progress) = watch::channel(Progress::default());
-        let scheduler = Self { options, policies, woken, wake: wake.clone(), progress: sender };
+        let scheduler = Self {
+            options,
+            policies,
+            woken,
+            wake: wake.clone(),
+            progress: sender,
+        };
         (scheduler, Worker { wake, progress })
     }
 
@@ -136,7 +154,11 @@ impl Scheduler {
             Ok(result) => result.err(),
             Err(panic) => {
                 tracing::error!("a maintenance run ended with a panic");
-                Some(DbError::found("run", panic.to_string(), "Report this as a bug of inboxd"))
+                Some(DbError::found(
+                    "run",
+                    panic.to_string(),
+                    "Report this as a bug of inboxd",
+                ))
             }
         };
         self.progress.send_modify(|progress| {

@@ -7,7 +7,10 @@ use utoipa::ToSchema;
 
 use super::verdict::{Problem, Status, date, short_name, status};
 use crate::{
-    partition::{Action, Day, InboxState, Partition, PartitionBy, Place, Policy, Step, is_retained, removal_at},
+    partition::{
+        Action, Day, InboxState, Partition, PartitionBy, Place, Policy, Step, is_retained,
+        removal_at,
+    },
     postgres::{PastRun, Pause},
 };
 
@@ -94,7 +97,9 @@ pub struct PartitionView {
 }
 
 /// The state of a partition.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema, Display, VariantArray)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema, Display, VariantArray,
+)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum PartitionState {
@@ -156,14 +161,19 @@ impl Snapshot {
     /// When the first inbox runs out of partitions. A pause ends before. `None` if no inbox ever does.
     #[must_use]
     pub fn partitions_end(&self) -> Option<DateTime<Utc>> {
-        let runway = self.inboxes.iter().filter_map(|inbox| inbox.runway_seconds).min()?;
+        let runway = self
+            .inboxes
+            .iter()
+            .filter_map(|inbox| inbox.runway_seconds)
+            .min()?;
         Some(self.observed_at? + TimeDelta::seconds(runway))
     }
 
     /// Adds a problem that was found elsewhere.
     pub fn add(&mut self, problem: Problem) {
         self.problems.insert(0, problem);
-        self.problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        self.problems
+            .sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         self.status = status(&self.problems);
     }
 }
@@ -234,14 +244,26 @@ pub(super) fn inbox(
         .filter(|partition| partition.is_attached() || partition.lost)
         .map(|partition| view(partition, policy, now))
         .collect();
-    partitions.extend(due.iter().filter(|step| step.inbox == policy.table).filter_map(missing));
+    partitions.extend(
+        due.iter()
+            .filter(|step| step.inbox == policy.table)
+            .filter_map(missing),
+    );
     partitions.sort_by_key(|partition| partition.from);
     Inbox {
-        status: status(problems.iter().filter(|problem| problem.inboxes.contains(&name))),
+        status: status(
+            problems
+                .iter()
+                .filter(|problem| problem.inboxes.contains(&name)),
+        ),
         runway_seconds: (covered_until != Some(DateTime::<Utc>::MAX_UTC))
             .then(|| covered_until.map_or(0, |until| (until - now).num_seconds())),
         bytes: state.attached().map(|partition| partition.bytes).sum(),
-        references: state.parent.iter().flat_map(|parent| parent.references.clone()).collect(),
+        references: state
+            .parent
+            .iter()
+            .flat_map(|parent| parent.references.clone())
+            .collect(),
         partitions,
         ..unknown_inbox(policy)
     }

@@ -54,7 +54,9 @@ async fn post(client: &reqwest::Client, url: &Url, message: &Message<'_>) -> boo
         match result.and_then(reqwest::Response::error_for_status) {
             Ok(_) => return true,
             // The URL is a secret.
-            Err(error) if attempt == ATTEMPTS => tracing::warn!(error = %error.without_url(), "the webhook fails"),
+            Err(error) if attempt == ATTEMPTS => {
+                tracing::warn!(error = %error.without_url(), "the webhook fails")
+            }
             Err(_) => tokio::time::sleep(Duration::from_secs(1) * 2_u32.pow(attempt)).await,
         }
     }
@@ -63,6 +65,9 @@ async fn post(client: &reqwest::Client, url: &Url, message: &Message<'_>) -> boo
 
 /// The verdict in a line for each problem.
 fn text(snapshot: &Snapshot) -> String {
-    let titles = snapshot.problems.iter().map(|problem| format!("\n• {}", problem.title));
+    let titles = snapshot
+        .problems
+        .iter()
+        .map(|problem| format!("\n• {}", problem.title));
     snapshot.status.to_string() + &titles.collect::<String>()
 }

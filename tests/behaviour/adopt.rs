@@ -108,7 +108,9 @@ async fn adopt_under_load(table: &str, recognises: bool) {
     server.clock.set(noon);
     let original = Database::on_port(server.port, "template1");
     create_work(&original).await;
-    original.execute(&table.replace("{rows}", &rows.to_string())).await;
+    original
+        .execute(&table.replace("{rows}", &rows.to_string()))
+        .await;
     original.pool.close().await;
 
     let mut catalogs = Vec::new();
@@ -116,7 +118,11 @@ async fn adopt_under_load(table: &str, recognises: bool) {
         let name = format!("interrupted_{interrupted}");
         let postgres = Database::on_port(server.port, "postgres");
         postgres.execute(&format!("create database {name}")).await;
-        let world = World { server: &server, database: Database::on_port(server.port, &name), start: Instant::now() };
+        let world = World {
+            server: &server,
+            database: Database::on_port(server.port, &name),
+            start: Instant::now(),
+        };
         let consumers = Consumers::start(&world.database, recognises).await;
         if interrupted {
             world.interrupt().await;
@@ -134,7 +140,10 @@ async fn adopt_under_load(table: &str, recognises: bool) {
         let messages = "select count(*) || ' of ' || count(distinct message_id) from inbox
                         where message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
         let count = rows + created;
-        assert_eq!(world.database.value::<String>(messages).await, format!("{count} of {count}"));
+        assert_eq!(
+            world.database.value::<String>(messages).await,
+            format!("{count} of {count}")
+        );
     }
     assert_eq!(catalogs[0], catalogs[1]);
     check_locks(&server.log());
@@ -143,12 +152,21 @@ async fn adopt_under_load(table: &str, recognises: bool) {
 /// Checks what the server logged: how long inserts waited, and that it read no old table from end to end while they did.
 fn check_locks(log: &str) {
     let lines: Vec<&str> = log.lines().collect();
-    let waited = lines.iter().filter_map(|line| lock_wait_ms(line)).fold(0.0, f64::max);
+    let waited = lines
+        .iter()
+        .filter_map(|line| lock_wait_ms(line))
+        .fold(0.0, f64::max);
     eprintln!("the longest wait for a lock was {waited} ms");
     assert!(waited < 1_000.0, "an insert waited {waited} ms");
-    for pair in lines.windows(2).filter(|pair| pair[0].contains("verifying table \"inbox")) {
+    for pair in lines
+        .windows(2)
+        .filter(|pair| pair[0].contains("verifying table \"inbox"))
+    {
         let allowed = ["validate constraint", "add constraint inboxd_bounds"]; // The second one is about a new partition.
-        assert!(allowed.iter().any(|text| pair[1].contains(text)), "{pair:?}");
+        assert!(
+            allowed.iter().any(|text| pair[1].contains(text)),
+            "{pair:?}"
+        );
     }
 }
 
@@ -161,12 +179,16 @@ struct World<'a> {
 impl World<'_> {
     /// Lives from an hour before the midnight from which on the old table takes no rows to an hour after it.
     async fn pass_midnight(&self, consumers: &Consumers) {
-        let end = "select substring(pg_get_expr(relpartbound, oid) from $$TO \\('(.*)'\\)$$)::timestamptz
+        let end =
+            "select substring(pg_get_expr(relpartbound, oid) from $$TO \\('(.*)'\\)$$)::timestamptz
                    from pg_class where relname = 'inbox_adopted'";
         let midnight: DateTime<Utc> = self.database.value(end).await;
-        for time in
-            [TimeDelta::hours(-1), TimeDelta::milliseconds(-100), TimeDelta::minutes(20), TimeDelta::minutes(70)]
-        {
+        for time in [
+            TimeDelta::hours(-1),
+            TimeDelta::milliseconds(-100),
+            TimeDelta::minutes(20),
+            TimeDelta::minutes(70),
+        ] {
             self.server.clock.set(midnight + time);
             consumers.progress().await;
             self.note(&format!("{} minutes after midnight", time.num_minutes()));
@@ -177,18 +199,23 @@ impl World<'_> {
     /// Kills the program in each step. Takes back what it has done after each kill at first, and continues later.
     async fn interrupt(&self) {
         let adopt = async |option| {
-            let program = inboxd(&self.database, &["adopt", option, "--json"]).clock(&self.server.clock);
+            let program =
+                inboxd(&self.database, &["adopt", option, "--json"]).clock(&self.server.clock);
             program.run().await
         };
         for abandon in [true, false] {
             let plan = adopt("--dry-run").await.success().json();
             let steps = plan["steps"].as_array().unwrap();
-            let titles: Vec<&str> = steps.iter().map(|step| step["title"].as_str().unwrap()).collect();
+            let titles: Vec<&str> = steps
+                .iter()
+                .map(|step| step["title"].as_str().unwrap())
+                .collect();
             for step in 0..titles.len() {
                 self.execute("adopt", &titles[step..]).await;
                 if abandon {
                     adopt("--abandon").await.success();
-                    let left = "select (select count(*) from pg_constraint where conname = 'inboxd_adopt')
+                    let left =
+                        "select (select count(*) from pg_constraint where conname = 'inboxd_adopt')
                                     + (select count(*) from pg_index where not indisvalid)";
                     assert_eq!(self.database.value::<i64>(left).await, 0);
                 }
@@ -198,7 +225,9 @@ impl World<'_> {
 
     /// Runs a command to its end, however long it takes, or kills it when it begins one of these steps.
     async fn execute(&self, command: &str, last: &[&str]) {
-        let mut program = inboxd(&self.database, &[command]).clock(&self.server.clock).start();
+        let mut program = inboxd(&self.database, &[command])
+            .clock(&self.server.clock)
+            .start();
         let mut seen = 0;
         loop {
             let status = program.process.try_wait().unwrap();
@@ -228,8 +257,8 @@ impl World<'_> {
 /// wait for maintenance.
 fn lock_wait_ms(line: &str) -> Option<f64> {
     let (event, time) = line.rsplit_once(" after ")?;
-    let is_wait =
-        event.contains(" acquired ") && (event.contains(" on relation ") || event.contains(" on transaction "));
+    let is_wait = event.contains(" acquired ")
+        && (event.contains(" on relation ") || event.contains(" on transaction "));
     is_wait.then(|| time.split(' ').next().unwrap().parse().unwrap())
 }
 
@@ -249,11 +278,21 @@ struct Shared {
 
 impl Consumers {
     async fn start(database: &Database, recognises: bool) -> Self {
-        let shared = Arc::new(Shared { recognises: recognises.into(), ..Shared::default() });
-        let old: Vec<Uuid> =
-            sqlx::query_scalar("select message_id from inbox limit 1000").fetch_all(&database.pool).await.unwrap();
-        let tasks = old.chunks(old.len() / 4).map(|part| consume(database.clone(), shared.clone(), part.to_vec()));
-        Self { tasks: tasks.collect(), shared }
+        let shared = Arc::new(Shared {
+            recognises: recognises.into(),
+            ..Shared::default()
+        });
+        let old: Vec<Uuid> = sqlx::query_scalar("select message_id from inbox limit 1000")
+            .fetch_all(&database.pool)
+            .await
+            .unwrap();
+        let tasks = old
+            .chunks(old.len() / 4)
+            .map(|part| consume(database.clone(), shared.clone(), part.to_vec()));
+        Self {
+            tasks: tasks.collect(),
+            shared,
+        }
     }
 
     /// Waits until the consumers have processed more messages.
@@ -271,16 +310,30 @@ impl Consumers {
     }
 }
 
-async fn consume(database: Database, shared: Arc<Shared>, mut known: Vec<Uuid>) -> (Duration, Instant) {
+async fn consume(
+    database: Database,
+    shared: Arc<Shared>,
+    mut known: Vec<Uuid>,
+) -> (Duration, Instant) {
     // The server logs each wait for a lock.
-    let options = database.options.clone().options([("deadlock_timeout", "10ms"), ("log_lock_waits", "on")]);
+    let options = database
+        .options
+        .clone()
+        .options([("deadlock_timeout", "10ms"), ("log_lock_waits", "on")]);
     let mut connection = options.connect().await.unwrap();
     let mut longest = (Duration::ZERO, Instant::now());
     while !shared.stop.is_cancelled() {
-        let style = *[Style::Skip, Style::Catch, Style::Batch].choose(&mut rand::rng()).unwrap();
-        let mut new: Vec<Uuid> = (0..rand::rng().random_range(1..5)).map(|_| Uuid::new_v4()).collect();
+        let style = *[Style::Skip, Style::Catch, Style::Batch]
+            .choose(&mut rand::rng())
+            .unwrap();
+        let mut new: Vec<Uuid> = (0..rand::rng().random_range(1..5))
+            .map(|_| Uuid::new_v4())
+            .collect();
         new.sort();
-        let again = shared.recognises.load(Ordering::Relaxed).then(|| *known.choose(&mut rand::rng()).unwrap());
+        let again = shared
+            .recognises
+            .load(Ordering::Relaxed)
+            .then(|| *known.choose(&mut rand::rng()).unwrap());
         let ids: Vec<Uuid> = again.into_iter().chain(new.iter().copied()).collect();
         let mut transaction = connection.begin().await.unwrap();
         let start = Instant::now();
@@ -312,7 +365,14 @@ async fn what_an_adoption_would_break_is_refused_before_anything_changes() {
              create function latest() returns setof inbox language sql as 'select * from inbox'",
         )
         .await;
-    let error = adopt::adopt(&database.options, &policy(), Duration::from_millis(100), |_| {}).await.unwrap_err();
+    let error = adopt::adopt(
+        &database.options,
+        &policy(),
+        Duration::from_millis(100),
+        |_| {},
+    )
+    .await
+    .unwrap_err();
     let text = error.to_string();
     for obstacle in [
         "identity column number",
@@ -323,18 +383,43 @@ async fn what_an_adoption_would_break_is_refused_before_anything_changes() {
     ] {
         assert!(text.contains(obstacle), "{obstacle}: {text}");
     }
-    let constraints: i64 = database.value("select count(*) from pg_constraint where conname = 'inboxd_adopt'").await;
+    let constraints: i64 = database
+        .value("select count(*) from pg_constraint where conname = 'inboxd_adopt'")
+        .await;
     assert_eq!(constraints, 0);
 
     for (table, obstacle) in [
-        ("consumer text default 'orders', primary key (message_id, consumer))", "give each an inbox of its own"),
-        ("unique (message_id)) partition by hash (message_id)", "partitioned by HASH (message_id)"),
-        ("unique (message_id), constraint few check (topic = 'orders'))", "violates check constraint \"few\""),
-        ("unique (message_id)); alter table inbox add constraint few check (topic > '') not valid", "constraint few"),
+        (
+            "consumer text default 'orders', primary key (message_id, consumer))",
+            "give each an inbox of its own",
+        ),
+        (
+            "unique (message_id)) partition by hash (message_id)",
+            "partitioned by HASH (message_id)",
+        ),
+        (
+            "unique (message_id), constraint few check (topic = 'orders'))",
+            "violates check constraint \"few\"",
+        ),
+        (
+            "unique (message_id)); alter table inbox add constraint few check (topic > '') not valid",
+            "constraint few",
+        ),
     ] {
         let columns = "message_id uuid, topic text, processed_at timestamptz";
-        database.execute(&format!("drop table inbox cascade; create table inbox ({columns}, {table}")).await;
-        let error = adopt::adopt(&database.options, &policy(), Duration::from_millis(100), |_| {}).await.unwrap_err();
+        database
+            .execute(&format!(
+                "drop table inbox cascade; create table inbox ({columns}, {table}"
+            ))
+            .await;
+        let error = adopt::adopt(
+            &database.options,
+            &policy(),
+            Duration::from_millis(100),
+            |_| {},
+        )
+        .await
+        .unwrap_err();
         assert!(error.to_string().contains(obstacle), "{obstacle}: {error}");
     }
 }
@@ -344,20 +429,26 @@ async fn an_adopted_table_with_a_serial_number_can_be_dropped() {
     let server = Server::start(&[]);
     let database = server.database().await;
     let command = async |name| inboxd(&database, &[name]).clock(&server.clock).run().await;
-    let table =
-        "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz, number bigserial)";
+    let table = "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz, number bigserial)";
     database.execute(table).await;
     // An adoption that was interrupted until inserts failed begins again.
     let constraint = "alter table inbox add constraint inboxd_adopt check (processed_at < '2020-01-01') not valid";
     database.execute(constraint).await;
-    database.execute("insert into inbox (message_id) values (gen_random_uuid())").await;
+    database
+        .execute("insert into inbox (message_id) values (gen_random_uuid())")
+        .await;
     command("adopt").await.success();
     for _ in 0..3 {
         // The time between two runs uses up half of the removal delay at most.
         server.clock.step(TimeDelta::days(20));
         command("run").await.success();
     }
-    assert_eq!(database.value::<Option<String>>("select to_regclass('inbox_adopted')::text").await, None);
+    assert_eq!(
+        database
+            .value::<Option<String>>("select to_regclass('inbox_adopted')::text")
+            .await,
+        None
+    );
 }
 
 #[tokio::test]
@@ -366,7 +457,12 @@ async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messag
     for arguments in [["init"].as_slice(), &["pause", "--for", "1d"]] {
         inboxd(&database, arguments).run().await.success(); // Otherwise the run after the adoption would notice.
     }
-    database.execute(&format!("drop table inbox; {}", PG_PARTMAN.replace("{rows}", "1000"))).await;
+    database
+        .execute(&format!(
+            "drop table inbox; {}",
+            PG_PARTMAN.replace("{rows}", "1000")
+        ))
+        .await;
     inboxd(&database, &["adopt"]).run().await.success();
     let repeat = "with new as (insert into inbox (message_id, topic) select message_id, 'again' from inbox order by 1
                       on conflict do nothing returning 1)
@@ -378,7 +474,13 @@ async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messag
 async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_again() {
     let server = Server::start(&[]);
     let database = server.database().await;
-    let command = async |name| inboxd(&database, &[name]).clock(&server.clock).run().await.success();
+    let command = async |name| {
+        inboxd(&database, &[name])
+            .clock(&server.clock)
+            .run()
+            .await
+            .success()
+    };
     let insert = "with new as (insert into inbox (message_id, topic) select md5(number::text)::uuid, 'test'
                       from generate_series(1, 100) number order by 1 on conflict do nothing returning 1)
                   select count(*) from new";
@@ -386,12 +488,20 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
     for new in [100, 0] {
         command("unmanage").await;
         let again = inboxd(&database, &["unmanage"]).run().await;
-        assert!(again.stderr.contains("inboxd does not manage it"), "{}", again.stderr);
+        assert!(
+            again.stderr.contains("inboxd does not manage it"),
+            "{}",
+            again.stderr
+        );
         database.execute("drop schema inboxd cascade").await;
         for days in [0, 1, 30] {
             server.clock.step(TimeDelta::days(days));
             let expected = if days == 0 { new } else { 0 };
-            assert_eq!(database.value::<i64>(insert).await, expected, "{days} days later");
+            assert_eq!(
+                database.value::<i64>(insert).await,
+                expected,
+                "{days} days later"
+            );
         }
         command("adopt").await;
         assert_eq!(database.value::<i64>(insert).await, 0);

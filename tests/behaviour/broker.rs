@@ -51,13 +51,20 @@ trait Broker {
 }
 
 fn consumer(pool: &PgPool) -> Consumer {
-    let inbox = Inbox::new("inbox").unwrap().with_lock_timeout(Duration::from_millis(500));
+    let inbox = Inbox::new("inbox")
+        .unwrap()
+        .with_lock_timeout(Duration::from_millis(500));
     Consumer::new(inbox, pool.clone(), IdSource::header("event-id"))
 }
 
 /// A handler that records its work, and fails as its message says.
-async fn work(mut transaction: HandlerTransaction, delivery: Arc<Delivery>) -> Result<(), BoxError> {
-    let insert = sqlx::query("insert into work select message_id from inbox where xmin = pg_current_xact_id()::xid");
+async fn work(
+    mut transaction: HandlerTransaction,
+    delivery: Arc<Delivery>,
+) -> Result<(), BoxError> {
+    let insert = sqlx::query(
+        "insert into work select message_id from inbox where xmin = pg_current_xact_id()::xid",
+    );
     insert.execute(&mut *transaction).await?;
     match delivery.payload.as_slice() {
         b"poison" => Err("a poisonous message".into()),
@@ -76,7 +83,9 @@ async fn every_message_is_worked_on_once<B: Broker>(broker: B) {
     create_tables(&direct).await;
     let name: String = direct.value("select current_database()::text").await;
     let proxy = Proxy::start(server.port).await;
-    let options = PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(1));
+    let options = PgPoolOptions::new()
+        .max_connections(20)
+        .acquire_timeout(Duration::from_secs(1));
     let pool = options.connect_lazy_with(Database::on_port(proxy.port, &name).options);
 
     let numbers: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
@@ -113,7 +122,10 @@ async fn every_message_is_worked_on_once<B: Broker>(broker: B) {
         tokio::time::sleep(Duration::from_millis(300)).await;
         cut.restore();
     }
-    eventually("all work", async || (count().await >= MESSAGES).then_some(())).await;
+    eventually("all work", async || {
+        (count().await >= MESSAGES).then_some(())
+    })
+    .await;
     running.iter().for_each(JoinHandle::abort);
 
     // What is left are duplicates. They are acknowledged as well.
@@ -122,13 +134,21 @@ async fn every_message_is_worked_on_once<B: Broker>(broker: B) {
     let last = consumer(&pool);
     let last = last.run(source, async { drop(stopped.await) }, work);
     let settled = async {
-        eventually("all acknowledgements", async || (broker.unacknowledged().await == 0).then_some(())).await;
+        eventually("all acknowledgements", async || {
+            (broker.unacknowledged().await == 0).then_some(())
+        })
+        .await;
         drop(stop);
     };
     tokio::join!(last, settled);
     assert_eq!(broker.unacknowledged().await, 0);
     assert_eq!(count().await, MESSAGES);
-    assert_eq!(direct.value::<i64>("select count(distinct message_id) from work").await, MESSAGES);
+    assert_eq!(
+        direct
+            .value::<i64>("select count(distinct message_id) from work")
+            .await,
+        MESSAGES
+    );
 }
 
 /// Messages without an id and those whose handler always fails end in the dead-letter queue with a reason, and the others are not
@@ -148,23 +168,38 @@ async fn what_cannot_be_processed_is_dead_lettered(broker: impl Broker) {
         let mut dead = broker.source(DEAD_LETTERS).await;
         let mut reasons = HashSet::new();
         while reasons.len() < 2 {
-            let next = tokio::time::timeout(PATIENCE, dead.next(10)).await.expect("a dead letter");
+            let next = tokio::time::timeout(PATIENCE, dead.next(10))
+                .await
+                .expect("a dead letter");
             let (delivery, receipt) = next.unwrap().unwrap();
             let payload = String::from_utf8(delivery.payload.clone()).unwrap();
             reasons.insert((payload, delivery.header(REASON_HEADER).unwrap().to_owned()));
             receipt.ack().await.unwrap();
         }
         dead.close().await;
-        let expected =
-            [("anonymous", "the message has no valid id"), ("poison", "the handler failed: a poisonous message")];
-        assert_eq!(reasons, expected.map(|(payload, reason)| (payload.to_owned(), reason.to_owned())).into());
-        let sound = async || (database.value::<i64>("select count(*) from work").await == 1).then_some(());
+        let expected = [
+            ("anonymous", "the message has no valid id"),
+            ("poison", "the handler failed: a poisonous message"),
+        ];
+        assert_eq!(
+            reasons,
+            expected
+                .map(|(payload, reason)| (payload.to_owned(), reason.to_owned()))
+                .into()
+        );
+        let sound =
+            async || (database.value::<i64>("select count(*) from work").await == 1).then_some(());
         eventually("the sound message", sound).await;
         drop(stop);
     };
     tokio::join!(running, checking);
     assert_eq!(broker.unacknowledged().await, 0);
-    assert_eq!(database.value::<i64>("select count(*) from inbox where message_id in (table work)").await, 1);
+    assert_eq!(
+        database
+            .value::<i64>("select count(*) from inbox where message_id in (table work)")
+            .await,
+        1
+    );
 }
 
 /// A source in the test's own memory, for the rules that have nothing to do with a broker. It reports what was acknowledged.
@@ -203,7 +238,10 @@ fn memory(payloads: &[&str]) -> (Memory, tokio::sync::mpsc::UnboundedReceiver<Ve
         ..Default::default()
     };
     let (sender, settled) = tokio::sync::mpsc::unbounded_channel();
-    (Memory(payloads.iter().map(delivery).collect(), sender), settled)
+    (
+        Memory(payloads.iter().map(delivery).collect(), sender),
+        settled,
+    )
 }
 
 #[tokio::test]
@@ -218,7 +256,9 @@ async fn nothing_is_acknowledged_while_the_database_is_away_and_the_consumer_can
     let (source, mut settled) = memory(&["1", "2", "3"]);
     let away = tokio::time::sleep(Duration::from_secs(2));
     let stopping = tokio::time::timeout(Duration::from_secs(10), consumer.run(source, away, work));
-    stopping.await.expect("the consumer stops although it holds as many deliveries as it may");
+    stopping
+        .await
+        .expect("the consumer stops although it holds as many deliveries as it may");
     assert_eq!(settled.recv().await, None);
 
     let (source, mut settled) = memory(&["1", "2", "3"]);
@@ -226,8 +266,14 @@ async fn nothing_is_acknowledged_while_the_database_is_away_and_the_consumer_can
         tokio::time::sleep(Duration::from_secs(1)).await;
         server.resume();
         for _ in 0..3 {
-            let acknowledged = tokio::time::timeout(PATIENCE, settled.recv()).await.unwrap().unwrap();
-            assert!([&b"1"[..], b"2", b"3"].contains(&acknowledged.as_slice()), "{acknowledged:?}");
+            let acknowledged = tokio::time::timeout(PATIENCE, settled.recv())
+                .await
+                .unwrap()
+                .unwrap();
+            assert!(
+                [&b"1"[..], b"2", b"3"].contains(&acknowledged.as_slice()),
+                "{acknowledged:?}"
+            );
         }
     };
     consumer.run(source, back, work).await;
@@ -241,12 +287,17 @@ async fn a_message_that_ends_its_session_each_time_is_dead_lettered() {
     let (source, mut settled) = memory(&["1"]);
     let consumer = consumer(&database.pool).with_attempts(2);
     let shutdown = async {
-        let reason = tokio::time::timeout(PATIENCE, settled.recv()).await.unwrap().unwrap();
+        let reason = tokio::time::timeout(PATIENCE, settled.recv())
+            .await
+            .unwrap()
+            .unwrap();
         let reason = String::from_utf8(reason).unwrap();
         assert!(reason.contains("the database is not available"), "{reason}");
     };
     let handler = async |mut transaction: HandlerTransaction, _| {
-        sqlx::query("select pg_terminate_backend(pg_backend_pid())").execute(&mut *transaction).await?;
+        sqlx::query("select pg_terminate_backend(pg_backend_pid())")
+            .execute(&mut *transaction)
+            .await?;
         Ok(())
     };
     consumer.run(source, shutdown, handler).await;

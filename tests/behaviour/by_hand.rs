@@ -18,12 +18,20 @@ fn policy(table: &str) -> Policy {
 
 async fn init_all(database: &Database, tables: &[&str]) {
     let policies: Vec<Policy> = tables.iter().map(|table| policy(table)).collect();
-    init(&database.options, &policies, &CancellationToken::new()).await.unwrap();
+    init(&database.options, &policies, &CancellationToken::new())
+        .await
+        .unwrap();
 }
 
 async fn insert(database: &Database, table: &str) -> u64 {
-    let insert = format!("insert into {table} (message_id, topic) values ('{ID}', 'test') on conflict do nothing");
-    sqlx::query(AssertSqlSafe(insert)).execute(&database.pool).await.unwrap().rows_affected()
+    let insert = format!(
+        "insert into {table} (message_id, topic) values ('{ID}', 'test') on conflict do nothing"
+    );
+    sqlx::query(AssertSqlSafe(insert))
+        .execute(&database.pool)
+        .await
+        .unwrap()
+        .rows_affected()
 }
 
 /// An inbox with a partition for yesterday that is closed and in the filter. Returns its name.
@@ -71,10 +79,17 @@ async fn a_message_that_was_added_to_a_detached_day_during_a_run_is_found() {
     let database = database().await;
     let yesterday = inbox_with_yesterday(&database).await;
     let mut connection = connect(&database.options).await.unwrap();
-    let state = read_inboxes(&mut connection, &[policy("inbox")]).await.unwrap().remove(0);
+    let state = read_inboxes(&mut connection, &[policy("inbox")])
+        .await
+        .unwrap()
+        .remove(0);
     add_while_detached(&database, &yesterday).await;
-    let today = database.value("select date_trunc('day', now(), 'UTC')").await;
-    guard::close_past(&mut connection, &state, today).await.unwrap();
+    let today = database
+        .value("select date_trunc('day', now(), 'UTC')")
+        .await;
+    guard::close_past(&mut connection, &state, today)
+        .await
+        .unwrap();
     assert_eq!(insert(&database, "inbox").await, 0);
 }
 
@@ -121,7 +136,8 @@ async fn a_renamed_inbox_searches_its_own_days_and_not_those_of_its_successor() 
         and tgfoid = 'orders_guard'::regproc";
     assert_eq!(database.value::<i64>(guards).await, 1);
     // Otherwise each insert would search all days to come.
-    let searches_on = "select pg_sequence_last_value('orders_latest') > extract(epoch from now()) / 86400";
+    let searches_on =
+        "select pg_sequence_last_value('orders_latest') > extract(epoch from now()) / 86400";
     assert!(!database.value::<bool>(searches_on).await);
 }
 
@@ -131,7 +147,8 @@ async fn a_cleanup_job_cannot_delete_the_row_that_duplicates_conflict_with_under
     inbox_with_yesterday(&database).await;
     assert_eq!(insert(&database, "inbox").await, 1);
     let mut job = database.connect().await;
-    let delete = "begin; delete from inbox where message_id = 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
+    let delete =
+        "begin; delete from inbox where message_id = 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
     sqlx::raw_sql(delete).execute(&mut job).await.unwrap();
     let commit = async {
         eventually("a duplicate that waits for the job", async || {
@@ -143,7 +160,9 @@ async fn a_cleanup_job_cannot_delete_the_row_that_duplicates_conflict_with_under
         sqlx::raw_sql("commit").execute(&mut job).await.unwrap();
     };
     // The message has to be found by the guard, and not by the key of today's partition.
-    database.execute("update inboxd.inboxes set filtered = '{}'").await;
+    database
+        .execute("update inboxd.inboxes set filtered = '{}'")
+        .await;
     run(&database.options, &[policy("inbox")]).await.unwrap();
     let (inserted, ()) = tokio::join!(insert(&database, "inbox"), commit);
     assert_eq!(inserted, 0);
@@ -152,9 +171,16 @@ async fn a_cleanup_job_cannot_delete_the_row_that_duplicates_conflict_with_under
 #[tokio::test]
 async fn a_table_with_the_name_of_a_filter_is_left_alone() {
     let database = database().await;
-    database.execute("create table inbox_filter_0 as select 1 as precious").await;
+    database
+        .execute("create table inbox_filter_0 as select 1 as precious")
+        .await;
     inbox_with_yesterday(&database).await;
-    assert_eq!(database.value::<i64>("select count(precious) from inbox_filter_0").await, 1);
+    assert_eq!(
+        database
+            .value::<i64>("select count(precious) from inbox_filter_0")
+            .await,
+        1
+    );
     assert_eq!(insert(&database, "inbox").await, 1);
     assert_eq!(insert(&database, "inbox").await, 0);
 }
@@ -165,8 +191,14 @@ async fn two_inboxes_process_the_same_message_at_the_same_time() {
     init_all(&database, &["billing", "mail"]).await;
     let mut billing = database.connect().await;
     let open = format!("begin; insert into billing values ('{ID}', 'test')");
-    sqlx::raw_sql(AssertSqlSafe(open)).execute(&mut billing).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(open))
+        .execute(&mut billing)
+        .await
+        .unwrap();
     let mut mail = database.connect().await;
     let other = format!("set lock_timeout = '1s'; insert into mail values ('{ID}', 'test')");
-    sqlx::raw_sql(AssertSqlSafe(other)).execute(&mut mail).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(other))
+        .execute(&mut mail)
+        .await
+        .unwrap();
 }

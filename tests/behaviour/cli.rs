@@ -30,17 +30,36 @@ async fn inbox() -> Database {
 /// Removes the partition of a day, counted from today, as nobody should.
 async fn drop_day(database: &Database, days_ahead: i64) {
     let name = "format('inbox_%s', to_char((now() at time zone 'UTC')::date + $1, 'YYYY_MM_DD'))";
-    let name: String = database.value(&format!("select {}", name.replace("$1", &days_ahead.to_string()))).await;
+    let name: String = database
+        .value(&format!(
+            "select {}",
+            name.replace("$1", &days_ahead.to_string())
+        ))
+        .await;
     database.execute(&format!("drop table {name}")).await;
 }
 
 async fn psql(database: &Database, script: &str) -> String {
     let mut psql = Command::new("psql");
     psql.args(["-X", "-v", "ON_ERROR_STOP=1", &database.url]);
-    let mut psql = psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    psql.stdin.take().unwrap().write_all(script.as_bytes()).await.unwrap();
+    let mut psql = psql
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    psql.stdin
+        .take()
+        .unwrap()
+        .write_all(script.as_bytes())
+        .await
+        .unwrap();
     let output = psql.wait_with_output().await.unwrap();
-    assert!(output.status.success(), "{}\n{script}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}\n{script}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -48,9 +67,18 @@ async fn psql(database: &Database, script: &str) -> String {
 async fn init_prints_an_insert_that_works_once() {
     let database = database().await;
     for partition_by in ["processed_at", "message_id"] {
-        let config = format!("[[inbox]]\ntable = 'by_{partition_by}'\npartition_by = '{partition_by}'");
-        let output = inboxd(&database, &["init"]).config(&config).run().await.success();
-        let insert = output.stdout.lines().find(|line| line.trim().starts_with("insert into")).unwrap();
+        let config =
+            format!("[[inbox]]\ntable = 'by_{partition_by}'\npartition_by = '{partition_by}'");
+        let output = inboxd(&database, &["init"])
+            .config(&config)
+            .run()
+            .await
+            .success();
+        let insert = output
+            .stdout
+            .lines()
+            .find(|line| line.trim().starts_with("insert into"))
+            .unwrap();
         let printed = psql(&database, &format!("{insert}\n{insert}\n")).await;
         assert_eq!(printed, "INSERT 0 1\nINSERT 0 0\n", "{insert}");
     }
@@ -63,17 +91,30 @@ async fn the_exit_code_of_run_is_about_today_and_tomorrow_and_not_about_steps() 
     run(&database, &["init"]).await.success();
 
     let expired = add_expired(&database, 20).await;
-    database.execute(&format!("create view dependent as table {expired}")).await;
+    database
+        .execute(&format!("create view dependent as table {expired}"))
+        .await;
     let output = run(&database, &["run"]).await.success();
-    assert!(output.stdout.contains("FAILED") && output.stdout.contains("dependent"), "{output:?}");
+    assert!(
+        output.stdout.contains("FAILED") && output.stdout.contains("dependent"),
+        "{output:?}"
+    );
 
     drop_day(&database, 1).await;
     run(&database, &["pause", "--for", "1h"]).await.success();
-    assert_eq!(run(&database, &["run"]).await.code, Some(1), "tomorrow has no partition");
+    assert_eq!(
+        run(&database, &["run"]).await.code,
+        Some(1),
+        "tomorrow has no partition"
+    );
     run(&database, &["resume"]).await.success();
     // The token's file is on the host of the service.
     let config = "[http]\nadmin_tokens = [{ name = 'ops', file = '/nowhere' }]";
-    inboxd(&database, &["run"]).config(config).run().await.success();
+    inboxd(&database, &["run"])
+        .config(config)
+        .run()
+        .await
+        .success();
 }
 
 #[tokio::test]
@@ -117,16 +158,22 @@ async fn a_service_that_only_reports_needs_no_rights_on_the_inbox_and_has_the_sq
         )
         .await;
     let config = "[[inbox]]\ntable = 'inbox'\nmaintenance = 'report'\nremoval_delay = '0s'";
-    let service = inboxd(&database.as_role("reporter"), &["serve"]).config(config).start();
+    let service = inboxd(&database.as_role("reporter"), &["serve"])
+        .config(config)
+        .start();
     let status = eventually("the status", async || {
         let response = service.request("GET", "/v1/status").send().await.ok()?;
         response.json::<serde_json::Value>().await.ok()
     });
     let problems = status.await["problems"].as_array().unwrap().clone();
-    let titles: Vec<&str> = problems.iter().map(|problem| problem["title"].as_str().unwrap()).collect();
+    let titles: Vec<&str> = problems
+        .iter()
+        .map(|problem| problem["title"].as_str().unwrap())
+        .collect();
     assert_eq!(titles.len(), 2, "{problems:#?}");
     assert!(
-        titles[0].contains("no partition for") && titles[1].contains("an expired day can be removed"),
+        titles[0].contains("no partition for")
+            && titles[1].contains("an expired day can be removed"),
         "{titles:?}"
     );
     for problem in &problems {
@@ -139,49 +186,116 @@ async fn a_service_that_only_reports_needs_no_rights_on_the_inbox_and_has_the_sq
 #[tokio::test]
 async fn plan_shows_the_days_to_come() {
     let database = inbox().await;
-    let steps = run(&database, &["plan", "--days", "30", "--json"]).await.success().json();
-    let count = |action| steps.as_array().unwrap().iter().filter(|step| step["action"] == action).count();
+    let steps = run(&database, &["plan", "--days", "30", "--json"])
+        .await
+        .success()
+        .json();
+    let count = |action| {
+        steps
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|step| step["action"] == action)
+            .count()
+    };
     assert_eq!(count("create"), 30);
     // The first day expires after 1 + 7 days, and is removed a day later.
     assert_eq!((count("detach"), count("drop")), (22, 22));
-    assert!(run(&database, &["plan", "--days", "1"]).await.success().stdout.contains("create public.inbox_"));
+    assert!(
+        run(&database, &["plan", "--days", "1"])
+            .await
+            .success()
+            .stdout
+            .contains("create public.inbox_")
+    );
 }
 
 #[tokio::test]
 async fn the_exit_code_of_status_is_the_verdict() {
     let database = inbox().await;
     let status = run(&database, &["status"]).await.success();
-    assert!(status.stdout.contains("public.inbox is healthy"), "{status:?}");
+    assert!(
+        status.stdout.contains("public.inbox is healthy"),
+        "{status:?}"
+    );
     drop_day(&database, 2).await;
     assert_eq!(run(&database, &["status"]).await.code, Some(1));
     drop_day(&database, 0).await;
     let failing = run(&database, &["status", "--json"]).await;
-    assert_eq!((failing.code, &failing.json()["status"]), (Some(2), &"failing".into()));
-    let away = inboxd(&database, &["status"]).env("DATABASE_URL", "postgres://a@127.0.0.1:1/b").run().await;
+    assert_eq!(
+        (failing.code, &failing.json()["status"]),
+        (Some(2), &"failing".into())
+    );
+    let away = inboxd(&database, &["status"])
+        .env("DATABASE_URL", "postgres://a@127.0.0.1:1/b")
+        .run()
+        .await;
     assert_eq!(away.code, Some(2));
 }
 
 #[tokio::test]
 async fn operators_can_hold_a_day_pause_and_forget_a_message() {
     let database = inbox().await;
-    let today: String = database.value("select (now() at time zone 'UTC')::date::text").await;
-    run(&database, &["hold", &today, "--reason", "audit"]).await.success();
-    assert!(run(&database, &["status", "--json"]).await.stdout.contains("\"held\""));
+    let today: String = database
+        .value("select (now() at time zone 'UTC')::date::text")
+        .await;
+    run(&database, &["hold", &today, "--reason", "audit"])
+        .await
+        .success();
+    assert!(
+        run(&database, &["status", "--json"])
+            .await
+            .stdout
+            .contains("\"held\"")
+    );
     run(&database, &["release", &today]).await.success();
-    assert_fails(&run(&database, &["release", &today]).await, 1, "is not on hold");
-    assert_fails(&run(&database, &["hold", "2020-01-01"]).await, 1, "2020-01-01 of public.inbox has no partition");
-    assert_fails(&run(&database, &["acknowledge", &today]).await, 1, "is not lost");
-    assert_fails(&run(&database, &["pause", "--for", "9d"]).await, 1, "choose a shorter pause");
+    assert_fails(
+        &run(&database, &["release", &today]).await,
+        1,
+        "is not on hold",
+    );
+    assert_fails(
+        &run(&database, &["hold", "2020-01-01"]).await,
+        1,
+        "2020-01-01 of public.inbox has no partition",
+    );
+    assert_fails(
+        &run(&database, &["acknowledge", &today]).await,
+        1,
+        "is not lost",
+    );
+    assert_fails(
+        &run(&database, &["pause", "--for", "9d"]).await,
+        1,
+        "choose a shorter pause",
+    );
 
     let id = Uuid::new_v4();
     let insert = format!("insert into inbox (message_id, topic) values ('{id}', 'orders')");
     let id = id.to_string();
-    assert_fails(&run(&database, &["message", &id]).await, 1, "does not know message");
+    assert_fails(
+        &run(&database, &["message", &id]).await,
+        1,
+        "does not know message",
+    );
     database.execute(&insert).await;
-    assert!(run(&database, &["message", &id]).await.success().stdout.contains("topic orders"));
-    run(&database, &["message", &id, "--forget", "--reason", "replay"]).await.success();
+    assert!(
+        run(&database, &["message", &id])
+            .await
+            .success()
+            .stdout
+            .contains("topic orders")
+    );
+    run(
+        &database,
+        &["message", &id, "--forget", "--reason", "replay"],
+    )
+    .await
+    .success();
     database.execute(&insert).await;
-    let acts: i64 = database.value("select count(*) from inboxd.audit where actor <> ''").await;
+    let acts: i64 = database
+        .value("select count(*) from inboxd.audit where actor <> ''")
+        .await;
     assert_eq!(acts, 3, "hold, release and forget");
 }
 
@@ -190,11 +304,37 @@ async fn wrong_input_is_refused_with_the_remedy() {
     let database = inbox().await;
     let two = "[[inbox]]\ntable = 'a'\n[[inbox]]\ntable = 'b'";
     let day = ["hold", "2026-12-21"];
-    assert_fails(&inboxd(&database, &day).config(two).run().await, 1, "add --inbox with one of public.a, public.b");
-    assert_fails(&run(&database, &["hold", "2026-12-21", "--inbox", "c"]).await, 1, "public.c is not configured");
-    assert_fails(&run(&database, &["hold", "21.12.2026"]).await, 2, "write it as YYYY-MM-DD");
-    assert_fails(&inboxd(&database, &["plan"]).env("DATABASE_URL", "").run().await, 1, "set DATABASE_URL");
-    assert_fails(&inboxd(&database, &["plan"]).env("INBOXD_LOG", "inof").run().await, 1, "INBOXD_LOG=inof");
+    assert_fails(
+        &inboxd(&database, &day).config(two).run().await,
+        1,
+        "add --inbox with one of public.a, public.b",
+    );
+    assert_fails(
+        &run(&database, &["hold", "2026-12-21", "--inbox", "c"]).await,
+        1,
+        "public.c is not configured",
+    );
+    assert_fails(
+        &run(&database, &["hold", "21.12.2026"]).await,
+        2,
+        "write it as YYYY-MM-DD",
+    );
+    assert_fails(
+        &inboxd(&database, &["plan"])
+            .env("DATABASE_URL", "")
+            .run()
+            .await,
+        1,
+        "set DATABASE_URL",
+    );
+    assert_fails(
+        &inboxd(&database, &["plan"])
+            .env("INBOXD_LOG", "inof")
+            .run()
+            .await,
+        1,
+        "INBOXD_LOG=inof",
+    );
     let typos = "[[inbox]]\nretension = '7d'\nahead = 0";
     let output = inboxd(&database, &["plan"]).config(typos).run().await;
     assert_fails(&output, 1, "inbox[0].retension");
@@ -206,7 +346,10 @@ async fn a_signal_ends_a_run_that_waits_for_another() {
     let database = inbox().await;
     let mut other = database.connect().await;
     // The lock of src/postgres/lock.rs.
-    sqlx::query("select pg_advisory_lock(x'696e626f7864'::bigint)").execute(&mut other).await.unwrap();
+    sqlx::query("select pg_advisory_lock(x'696e626f7864'::bigint)")
+        .execute(&mut other)
+        .await
+        .unwrap();
     let mut waiting = inboxd(&database, &["run"]).start();
     eventually("a run that waits", async || {
         let unfinished = "select count(*) from inboxd.runs where finished_at is null";
@@ -228,20 +371,39 @@ async fn a_first_look_needs_no_database() {
     let mut first_insert = None;
     // The data is kept, and so is a server that a killed process left behind.
     for (rows, signal) in [(1, "KILL"), (0, "TERM")] {
-        let program = inboxd(&nowhere, &["serve", "--embedded"]).env("XDG_DATA_HOME", folder.path());
+        let program =
+            inboxd(&nowhere, &["serve", "--embedded"]).env("XDG_DATA_HOME", folder.path());
         let mut service = program.start();
-        let log =
-            eventually("the printed commands", async || Some(service.log()).filter(|log| log.contains("http://")))
-                .await;
-        let line = |start| log.lines().map(str::trim).find(|line| line.starts_with(start)).unwrap();
+        let log = eventually("the printed commands", async || {
+            Some(service.log()).filter(|log| log.contains("http://"))
+        })
+        .await;
+        let line = |start| {
+            log.lines()
+                .map(str::trim)
+                .find(|line| line.starts_with(start))
+                .unwrap()
+        };
         let insert = first_insert.get_or_insert(line("insert into").to_owned());
         let without_clause = insert.replace(" on conflict do nothing", "");
-        let psql = format!("{0} -v VERBOSITY=sqlstate -c \"$0\"; {0} -v VERBOSITY=sqlstate -c \"$1\"", line("psql"));
-        let output = Command::new("sh").args(["-c", &psql, insert, &without_clause]).output().await.unwrap();
+        let psql = format!(
+            "{0} -v VERBOSITY=sqlstate -c \"$0\"; {0} -v VERBOSITY=sqlstate -c \"$1\"",
+            line("psql")
+        );
+        let output = Command::new("sh")
+            .args(["-c", &psql, insert, &without_clause])
+            .output()
+            .await
+            .unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(printed, format!("INSERT 0 {rows}\nERROR:  23505\n"));
         service.signal(signal);
-        assert_eq!(service.ended().await.success(), signal == "TERM", "{}", service.log());
+        assert_eq!(
+            service.ended().await.success(),
+            signal == "TERM",
+            "{}",
+            service.log()
+        );
     }
     let is_running = folder.path().join("inboxd/data/postmaster.pid").exists();
     assert!(!is_running, "PostgreSQL stops with the service");
@@ -250,27 +412,50 @@ async fn a_first_look_needs_no_database() {
 #[tokio::test]
 async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let database = database().await;
-    let as_role = |role: &str| Database::at(&database.url.replace("postgres@", &format!("{role}@")));
+    let as_role =
+        |role: &str| Database::at(&database.url.replace("postgres@", &format!("{role}@")));
     // As on managed servers, nobody is a superuser.
     let administrator = "create role administrator login createrole;
         do $$ begin execute format('alter database %I owner to administrator', current_database()); end $$";
     database.execute(administrator).await;
-    psql(&as_role("administrator"), include_str!("../../deploy/roles.sql")).await;
+    psql(
+        &as_role("administrator"),
+        include_str!("../../deploy/roles.sql"),
+    )
+    .await;
     let config = "[[inbox]]\nconsumer_roles = ['inbox_consumer']";
-    inboxd(&as_role("inboxd"), &["init"]).config(config).run().await.success();
-    database.execute("create role orders login; grant inbox_consumer to orders").await;
+    inboxd(&as_role("inboxd"), &["init"])
+        .config(config)
+        .run()
+        .await
+        .success();
+    database
+        .execute("create role orders login; grant inbox_consumer to orders")
+        .await;
     let orders = as_role("orders");
     orders
         .execute("insert into inbox (message_id, topic) values (gen_random_uuid(), 'orders') on conflict do nothing")
         .await;
     for forbidden in ["delete from inbox", "table inboxd.runs"] {
-        let error = sqlx::query(forbidden).execute(&orders.pool).await.unwrap_err();
-        assert_eq!(error.as_database_error().unwrap().code().unwrap(), "42501", "{forbidden}");
+        let error = sqlx::query(forbidden)
+            .execute(&orders.pool)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            error.as_database_error().unwrap().code().unwrap(),
+            "42501",
+            "{forbidden}"
+        );
     }
     // The owner's own policies would hide rows from the guard. The server's hint names the way out.
-    database.execute("alter table inbox enable row level security, force row level security").await;
+    database
+        .execute("alter table inbox enable row level security, force row level security")
+        .await;
     let status = run(&as_role("inboxd"), &["status"]).await;
     assert_eq!(status.code, Some(2), "{status:?}");
-    assert!(status.stdout.contains("NO FORCE ROW LEVEL SECURITY"), "{status:?}");
+    assert!(
+        status.stdout.contains("NO FORCE ROW LEVEL SECURITY"),
+        "{status:?}"
+    );
     database.execute("drop owned by inboxd, inbox_consumer, orders; drop role inboxd, inbox_consumer, orders").await;
 }

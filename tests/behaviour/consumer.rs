@@ -8,7 +8,8 @@ use std::{
 };
 
 use inboxd::consumer::{
-    BoxError, Claim, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message, MessageId, Outcome, commit,
+    BoxError, Claim, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message, MessageId,
+    Outcome, commit,
 };
 use sqlx::{Connection, PgPool, Row, postgres::PgPoolOptions};
 
@@ -17,7 +18,9 @@ use crate::support::{Database, Proxy, Server, database, eventually, free_port, i
 /// An inbox as `inboxd init` creates it, and a table in which handlers record their work without any check.
 pub(crate) async fn create_tables(database: &Database) -> Inbox {
     inboxd(database, &["init"]).run().await.success();
-    database.execute("create table work (message_id uuid not null)").await;
+    database
+        .execute("create table work (message_id uuid not null)")
+        .await;
     Inbox::new("inbox").unwrap()
 }
 
@@ -35,12 +38,17 @@ async fn work(
 }
 
 async fn process(inbox: &Inbox, pool: &PgPool, message: &Message) -> Result<Outcome<()>, Error> {
-    inbox.process(pool, message, |transaction| work(transaction, message.id)).await
+    inbox
+        .process(pool, message, |transaction| work(transaction, message.id))
+        .await
 }
 
 async fn pool(database: &Database, connections: u32) -> PgPool {
     let options = PgPoolOptions::new().max_connections(connections);
-    options.connect_with(database.options.clone()).await.unwrap()
+    options
+        .connect_with(database.options.clone())
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -48,31 +56,52 @@ async fn a_message_is_processed_once_and_is_a_duplicate_afterwards() {
     let database = database().await;
     let inbox = create_tables(&database).await;
     let message = message("order-1");
-    assert_eq!(process(&inbox, &database.pool, &message).await.unwrap(), Outcome::Processed(()));
-    assert_eq!(process(&inbox, &database.pool, &message).await.unwrap(), Outcome::Duplicate);
+    assert_eq!(
+        process(&inbox, &database.pool, &message).await.unwrap(),
+        Outcome::Processed(())
+    );
+    assert_eq!(
+        process(&inbox, &database.pool, &message).await.unwrap(),
+        Outcome::Duplicate
+    );
     let mut transaction = database.pool.begin().await.unwrap();
-    assert_eq!(inbox.claim(&mut transaction, &message).await.unwrap(), Claim::Duplicate);
+    assert_eq!(
+        inbox.claim(&mut transaction, &message).await.unwrap(),
+        Claim::Duplicate
+    );
     assert_eq!(database.value::<i64>("select count(*) from work").await, 1);
 }
 
 #[tokio::test]
 async fn a_message_in_progress_is_neither_new_nor_a_duplicate_and_holds_up_no_other() {
     let database = database().await;
-    let inbox = create_tables(&database).await.with_lock_timeout(Duration::from_millis(300));
+    let inbox = create_tables(&database)
+        .await
+        .with_lock_timeout(Duration::from_millis(300));
     let (slow, other) = (message("slow"), message("other"));
     let mut owner = database.pool.begin().await.unwrap();
     assert_eq!(inbox.claim(&mut owner, &slow).await.unwrap(), Claim::New);
 
     let pool = pool(&database, 4).await;
     let waiting = (0..4).map(|_| process(&inbox, &pool, &slow));
-    let (waited, other) = tokio::join!(futures_util::future::join_all(waiting), process(&inbox, &pool, &other));
+    let (waited, other) = tokio::join!(
+        futures_util::future::join_all(waiting),
+        process(&inbox, &pool, &other)
+    );
     for error in waited.into_iter().map(Result::unwrap_err) {
-        assert_eq!((error.kind(), error.disposition()), (ErrorKind::InProgress, Disposition::Retry), "{error}");
+        assert_eq!(
+            (error.kind(), error.disposition()),
+            (ErrorKind::InProgress, Disposition::Retry),
+            "{error}"
+        );
     }
     assert_eq!(other.unwrap(), Outcome::Processed(()));
 
     drop(owner);
-    assert_eq!(process(&inbox, &pool, &slow).await.unwrap(), Outcome::Processed(()));
+    assert_eq!(
+        process(&inbox, &pool, &slow).await.unwrap(),
+        Outcome::Processed(())
+    );
 }
 
 #[tokio::test]
@@ -86,7 +115,9 @@ async fn a_batch_is_processed_together_and_contains_each_message_once() {
     assert_eq!(process().await.unwrap(), Outcome::Processed(vec![&c, &a]));
     assert_eq!(process().await.unwrap(), Outcome::Duplicate);
 
-    let too_many: Vec<_> = (0..=Inbox::MAX_BATCH).map(|number| message(&number.to_string())).collect();
+    let too_many: Vec<_> = (0..=Inbox::MAX_BATCH)
+        .map(|number| message(&number.to_string()))
+        .collect();
     let result = inbox.process_batch(&database.pool, &too_many, async |_, _| Ok(()));
     assert_eq!(result.await.unwrap_err().kind(), ErrorKind::TooManyMessages);
 }
@@ -105,14 +136,29 @@ async fn an_sql_error_that_a_handler_ignores_is_not_taken_for_a_commit() {
         let result = inbox.process(&database.pool, &message, async |mut transaction| {
             Ok(sqlx::raw_sql(ending).execute(&mut *transaction).await?)
         });
-        assert_eq!(result.await.unwrap_err().kind(), ErrorKind::RolledBack, "{ending}");
-        database.execute("delete from inbox where topic = 'orders'").await;
+        assert_eq!(
+            result.await.unwrap_err().kind(),
+            ErrorKind::RolledBack,
+            "{ending}"
+        );
+        database
+            .execute("delete from inbox where topic = 'orders'")
+            .await;
     }
     let mut transaction = database.pool.begin().await.unwrap();
-    assert_eq!(inbox.claim(&mut transaction, &message).await.unwrap(), Claim::New);
+    assert_eq!(
+        inbox.claim(&mut transaction, &message).await.unwrap(),
+        Claim::New
+    );
     let _ = sqlx::query("select 1 / 0").execute(&mut *transaction).await;
-    assert_eq!(commit(transaction).await.unwrap_err().kind(), ErrorKind::RolledBack);
-    assert_eq!(process(&inbox, &database.pool, &message).await.unwrap(), Outcome::Processed(()));
+    assert_eq!(
+        commit(transaction).await.unwrap_err().kind(),
+        ErrorKind::RolledBack
+    );
+    assert_eq!(
+        process(&inbox, &database.pool, &message).await.unwrap(),
+        Outcome::Processed(())
+    );
 }
 
 #[tokio::test]
@@ -127,7 +173,10 @@ async fn a_transaction_that_its_handler_keeps_is_rolled_back() {
     });
     assert_eq!(result.await.unwrap_err().kind(), ErrorKind::RolledBack);
     drop(kept);
-    assert_eq!(process(&inbox, &database.pool, &message).await.unwrap(), Outcome::Processed(()));
+    assert_eq!(
+        process(&inbox, &database.pool, &message).await.unwrap(),
+        Outcome::Processed(())
+    );
 }
 
 #[tokio::test]
@@ -135,21 +184,35 @@ async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_sa
     let database = database().await;
     let inbox = create_tables(&database).await;
     let message = message("order-1");
-    let result = inbox.process(&database.pool, &message, async |_| Err::<(), _>("no stock".into()));
+    let result = inbox.process(&database.pool, &message, async |_| {
+        Err::<(), _>("no stock".into())
+    });
     let error = result.await.unwrap_err();
-    assert_eq!((error.kind(), error.disposition()), (ErrorKind::Handler, Disposition::Retry));
+    assert_eq!(
+        (error.kind(), error.disposition()),
+        (ErrorKind::Handler, Disposition::Retry)
+    );
     assert_eq!(error.to_string(), "the handler failed: no stock");
 
     let result = inbox.process(&database.pool, &message, async |mut transaction| {
-        sqlx::query("insert into work values (null)").execute(&mut *transaction).await?;
+        sqlx::query("insert into work values (null)")
+            .execute(&mut *transaction)
+            .await?;
         Ok(())
     });
     let text = result.await.unwrap_err().to_string();
-    assert!(text.contains("(23502); Failing row contains (null)"), "{text}");
+    assert!(
+        text.contains("(23502); Failing row contains (null)"),
+        "{text}"
+    );
 
     database.execute("drop table inbox").await;
     let error = process(&inbox, &database.pool, &message).await.unwrap_err();
-    assert_eq!((error.kind(), error.disposition()), (ErrorKind::Unusable, Disposition::Pause), "{error}");
+    assert_eq!(
+        (error.kind(), error.disposition()),
+        (ErrorKind::Unusable, Disposition::Pause),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -161,15 +224,35 @@ async fn a_missing_partition_is_told_from_a_message_that_is_too_old() {
     let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
     let [now, old]: [chrono::DateTime<chrono::Utc>; 2] = [
         database.value("select clock_timestamp()").await,
-        database.value("select clock_timestamp() - interval '8 days'").await,
+        database
+            .value("select clock_timestamp() - interval '8 days'")
+            .await,
     ];
     for (message, kind, disposition) in [
-        (MessageId::from_event(now, "a"), ErrorKind::NoPartition, Disposition::Pause),
-        (MessageId::from_event(old, "a"), ErrorKind::OutsideRetention, Disposition::Reject),
-        (MessageId::from_name("not a UUIDv7"), ErrorKind::OutsideRetention, Disposition::Reject),
+        (
+            MessageId::from_event(now, "a"),
+            ErrorKind::NoPartition,
+            Disposition::Pause,
+        ),
+        (
+            MessageId::from_event(old, "a"),
+            ErrorKind::OutsideRetention,
+            Disposition::Reject,
+        ),
+        (
+            MessageId::from_name("not a UUIDv7"),
+            ErrorKind::OutsideRetention,
+            Disposition::Reject,
+        ),
     ] {
-        let error = process(&inbox, &database.pool, &Message::new(message.unwrap(), "a")).await.unwrap_err();
-        assert_eq!((error.kind(), error.disposition()), (kind, disposition), "{error}");
+        let error = process(&inbox, &database.pool, &Message::new(message.unwrap(), "a"))
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (error.kind(), error.disposition()),
+            (kind, disposition),
+            "{error}"
+        );
     }
 }
 
@@ -177,7 +260,9 @@ async fn a_missing_partition_is_told_from_a_message_that_is_too_old() {
 async fn transactions_that_collide_run_again() {
     let database = database().await;
     let inbox = create_tables(&database).await;
-    database.execute("create table stock (item int); insert into stock values (1), (2)").await;
+    database
+        .execute("create table stock (item int); insert into stock values (1), (2)")
+        .await;
     let runs = AtomicU32::new(0);
     let both_began = tokio::sync::Barrier::new(2);
     let move_stock = async |name, items: [i32; 2]| {
@@ -214,14 +299,19 @@ async fn a_lost_answer_to_commit_is_an_unknown_outcome_that_the_next_delivery_se
         Ok(())
     });
     let committed = async {
-        let count = async || Some(direct.value::<i64>("select count(*) from work").await).filter(|count| *count > 0);
+        let count = async || {
+            Some(direct.value::<i64>("select count(*) from work").await).filter(|count| *count > 0)
+        };
         eventually("the commit", count).await;
         proxy.cut();
     };
     let (result, ()) = tokio::join!(processing, committed);
     assert_eq!(result.unwrap_err().kind(), ErrorKind::CommitUnknown);
     proxy.restore();
-    assert_eq!(process(&inbox, &cut.pool, &message).await.unwrap(), Outcome::Duplicate);
+    assert_eq!(
+        process(&inbox, &cut.pool, &message).await.unwrap(),
+        Outcome::Duplicate
+    );
 }
 
 #[tokio::test]
@@ -231,7 +321,11 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
     let pool = pool(&database, 1).await;
     for micros in (0..2_000).step_by(10) {
         let message = message(&micros.to_string());
-        let _ = tokio::time::timeout(Duration::from_micros(micros), process(&inbox, &pool, &message)).await;
+        let _ = tokio::time::timeout(
+            Duration::from_micros(micros),
+            process(&inbox, &pool, &message),
+        )
+        .await;
         // A simple query, because only that has one timestamp if it is a transaction of its own.
         let query = sqlx::raw_sql("select transaction_timestamp() <> statement_timestamp()");
         let in_transaction: bool = query.fetch_one(&pool).await.unwrap().get(0);
@@ -248,7 +342,9 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
 async fn every_message_is_processed_once_whatever_fails() {
     const MESSAGES: u32 = 150;
     let database = database().await;
-    let inbox = create_tables(&database).await.with_lock_timeout(Duration::from_millis(200));
+    let inbox = create_tables(&database)
+        .await
+        .with_lock_timeout(Duration::from_millis(200));
     let pool = pool(&database, 8).await;
     let killer = tokio::spawn({
         let database = database.clone();
@@ -268,7 +364,11 @@ async fn every_message_is_processed_once_whatever_fails() {
             let mut open: HashMap<u32, u32> = (0..MESSAGES).map(|number| (number, 2)).collect();
             let start = Instant::now();
             while !open.is_empty() {
-                assert!(start.elapsed() < Duration::from_secs(60), "{} messages are left", open.len());
+                assert!(
+                    start.elapsed() < Duration::from_secs(60),
+                    "{} messages are left",
+                    open.len()
+                );
                 for number in open.keys().copied().collect::<Vec<_>>() {
                     let message = message(&number.to_string());
                     let handling = inbox.process(&pool, &message, async |transaction| {
@@ -281,7 +381,11 @@ async fn every_message_is_processed_once_whatever_fails() {
                     });
                     let handling = std::panic::AssertUnwindSafe(handling);
                     let limit = Duration::from_millis(rand::random_range(1..100));
-                    let result = tokio::time::timeout(limit, futures_util::FutureExt::catch_unwind(handling)).await;
+                    let result = tokio::time::timeout(
+                        limit,
+                        futures_util::FutureExt::catch_unwind(handling),
+                    )
+                    .await;
                     if let Ok(Ok(Ok(_))) = result {
                         let left = open.get_mut(&number).unwrap();
                         *left -= 1;
@@ -298,9 +402,13 @@ async fn every_message_is_processed_once_whatever_fails() {
         consumer.await.unwrap();
     }
     killer.abort();
-    let once = "select count(*) from (select from work group by message_id having count(*) = 1) once";
+    let once =
+        "select count(*) from (select from work group by message_id having count(*) = 1) once";
     assert_eq!(database.value::<i64>(once).await, i64::from(MESSAGES));
-    assert_eq!(database.value::<i64>("select count(*) from work").await, i64::from(MESSAGES));
+    assert_eq!(
+        database.value::<i64>("select count(*) from work").await,
+        i64::from(MESSAGES)
+    );
 }
 
 #[tokio::test]
@@ -310,7 +418,13 @@ async fn an_inbox_works_in_a_transaction_of_a_connection_without_a_pool() {
     let mut connection = database.connect().await;
     for claim in [Claim::New, Claim::Duplicate] {
         let mut transaction = connection.begin().await.unwrap();
-        assert_eq!(inbox.claim(&mut transaction, &message("order-1")).await.unwrap(), claim);
+        assert_eq!(
+            inbox
+                .claim(&mut transaction, &message("order-1"))
+                .await
+                .unwrap(),
+            claim
+        );
         commit(transaction).await.unwrap();
     }
 }
@@ -333,23 +447,40 @@ async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transac
     // It refuses to run as root.
     let start = r#"if [ "$(id -u)" = 0 ]; then exec pgbouncer -q -u nobody "$0"; else exec pgbouncer -q "$0"; fi"#;
     let mut command = tokio::process::Command::new("sh");
-    let _pgbouncer = command.args(["-c", start]).arg(&file).kill_on_drop(true).spawn().unwrap();
-    let connects = async || tokio::net::TcpStream::connect(("127.0.0.1", port)).await.ok();
+    let _pgbouncer = command
+        .args(["-c", start])
+        .arg(&file)
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let connects = async || {
+        tokio::net::TcpStream::connect(("127.0.0.1", port))
+            .await
+            .ok()
+    };
     eventually("pgbouncer", connects).await;
 
     let name = database.options.get_database().unwrap();
     let pool = pool(&Database::on_port(port, name), 8).await;
-    let messages: Vec<_> = (0..200).map(|number| message(&number.to_string())).collect();
+    let messages: Vec<_> = (0..200)
+        .map(|number| message(&number.to_string()))
+        .collect();
     let process = messages.iter().map(async |message| {
         let handler = async |mut transaction: HandlerTransaction| {
-            let insert = sqlx::query("insert into work values ($1)").bind(message.id.uuid()).persistent(false);
+            let insert = sqlx::query("insert into work values ($1)")
+                .bind(message.id.uuid())
+                .persistent(false);
             insert.execute(&mut *transaction).await?;
             Ok(())
         };
         inbox.process(&pool, message, handler).await.unwrap()
     });
     let outcomes = futures_util::future::join_all(process).await;
-    assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Processed(())));
+    assert!(
+        outcomes
+            .iter()
+            .all(|outcome| *outcome == Outcome::Processed(()))
+    );
 }
 
 #[tokio::test]
@@ -374,7 +505,14 @@ async fn an_error_of_the_server_decides_what_becomes_of_the_message() {
     ] {
         let message = Message::new(message("order-1").id, code);
         let error = process(&inbox, &database.pool, &message).await.unwrap_err();
-        assert_eq!((error.kind(), error.disposition()), (kind, disposition), "{error}");
-        assert!(error.to_string().ends_with(&format!("raised ({code})")), "{error}");
+        assert_eq!(
+            (error.kind(), error.disposition()),
+            (kind, disposition),
+            "{error}"
+        );
+        assert!(
+            error.to_string().ends_with(&format!("raised ({code})")),
+            "{error}"
+        );
     }
 }

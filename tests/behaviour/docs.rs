@@ -15,15 +15,27 @@ use crate::support::{Database, PATIENCE, Server, free_port, inboxd};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// What a driver puts into a statement.
-const VALUES: [(&str, &str); 3] =
-    [("$1::uuid[]", "array[gen_random_uuid()]"), ("$1", "gen_random_uuid()"), ("$2", "'orders'")];
+const VALUES: [(&str, &str); 3] = [
+    ("$1::uuid[]", "array[gen_random_uuid()]"),
+    ("$1", "gen_random_uuid()"),
+    ("$2", "'orders'"),
+];
 
 /// What is not run here, and why. Each must occur.
 const NOT_RUN: [(&str, &str); 4] = [
-    ("deploy/quickstart", "builds the program and runs `inboxd serve --embedded`, which tests/behaviour/cli.rs does"),
+    (
+        "deploy/quickstart",
+        "builds the program and runs `inboxd serve --embedded`, which tests/behaviour/cli.rs does",
+    ),
     ("tests/all", "runs this test"),
-    ("select create_distributed_table('inbox', 'message_id');", "needs Citus"),
-    ("delete from partman.part_config where parent_table = 'public.inbox';", "needs pg_partman"),
+    (
+        "select create_distributed_table('inbox', 'message_id');",
+        "needs Citus",
+    ),
+    (
+        "delete from partman.part_config where parent_table = 'public.inbox';",
+        "needs pg_partman",
+    ),
 ];
 
 /// `inboxd serve` does not end. Here it ends once it answers.
@@ -43,16 +55,23 @@ const DEPENDENCY: &str = r#"bash -euo pipefail -c '
 
 /// The pages that users read, with those for contributors if `all`.
 fn pages(all: bool) -> Vec<PathBuf> {
-    let files =
-        |folder: &str| std::fs::read_dir(Path::new(ROOT).join(folder)).unwrap().map(|file| file.unwrap().path());
+    let files = |folder: &str| {
+        std::fs::read_dir(Path::new(ROOT).join(folder))
+            .unwrap()
+            .map(|file| file.unwrap().path())
+    };
     let is_page = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "md");
-    let pages = files("").filter(|path| all || path.ends_with("README.md")).chain(files("docs"));
+    let pages = files("")
+        .filter(|path| all || path.ends_with("README.md"))
+        .chain(files("docs"));
     pages.filter(is_page).collect()
 }
 
 /// The name that GitHub gives to a heading.
 fn anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|character| character.is_alphanumeric() || " -_".contains(*character));
+    let kept = heading
+        .chars()
+        .filter(|character| character.is_alphanumeric() || " -_".contains(*character));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
@@ -62,11 +81,15 @@ fn anchors_and_links(markdown: &str) -> (BTreeSet<String>, Vec<String>) {
     for event in Parser::new(markdown) {
         match event {
             Event::Start(Tag::Heading { .. }) => heading = Some(String::new()),
-            Event::End(TagEnd::Heading(_)) => anchors.extend(heading.take().map(|text| anchor(&text))),
+            Event::End(TagEnd::Heading(_)) => {
+                anchors.extend(heading.take().map(|text| anchor(&text)))
+            }
             Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
                 links.push(dest_url.into_string())
             }
-            Event::Text(text) | Event::Code(text) => heading.iter_mut().for_each(|heading| heading.push_str(&text)),
+            Event::Text(text) | Event::Code(text) => heading
+                .iter_mut()
+                .for_each(|heading| heading.push_str(&text)),
             _ => {}
         }
     }
@@ -80,10 +103,16 @@ fn every_link_between_the_files_resolves() {
         let (_, links) = anchors_and_links(&std::fs::read_to_string(&page).unwrap());
         for link in links.iter().filter(|link| !link.contains("://")) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
+            let target = if file.is_empty() {
+                page.clone()
+            } else {
+                page.parent().unwrap().join(file)
+            };
             assert!(target.exists(), "{}: {link}", page.display());
-            let leads =
-                anchor.is_empty() || anchors_and_links(&std::fs::read_to_string(target).unwrap()).0.contains(anchor);
+            let leads = anchor.is_empty()
+                || anchors_and_links(&std::fs::read_to_string(target).unwrap())
+                    .0
+                    .contains(anchor);
             assert!(leads, "{}: {link}", page.display());
             checked += 1;
         }
@@ -97,9 +126,15 @@ fn snippets(markdown: &str) -> Vec<(String, String)> {
     let mut language = None;
     for event in Parser::new(markdown) {
         match event {
-            Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(name))) => language = Some(name.into_string()),
+            Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(name))) => {
+                language = Some(name.into_string())
+            }
             Event::End(TagEnd::CodeBlock) => language = None,
-            Event::Text(text) => snippets.extend(language.clone().map(|language| (language, text.into_string()))),
+            Event::Text(text) => snippets.extend(
+                language
+                    .clone()
+                    .map(|language| (language, text.into_string())),
+            ),
             Event::Code(text) if text.contains(['…', '<']) => {} // stands for any value
             Event::Code(text) => match text.split_once(' ') {
                 Some(("inboxd", _)) => snippets.push(("arguments".into(), text.into_string())),
@@ -122,9 +157,15 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
             .execute("create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)")
             .await;
     } else if ["sh", "sql", "toml"].contains(&language)
-        && !["create table inbox", "inboxd init"].iter().any(|own| snippet.contains(own))
+        && !["create table inbox", "inboxd init"]
+            .iter()
+            .any(|own| snippet.contains(own))
     {
-        inboxd(&database, &["init"]).clock(&server.clock).run().await.success();
+        inboxd(&database, &["init"])
+            .clock(&server.clock)
+            .run()
+            .await
+            .success();
     }
     database
 }
@@ -135,18 +176,29 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
         "sh" => ("bash -euo pipefail", format!("{SERVE}{snippet}")),
         "console" => (
             "bash -euo pipefail",
-            snippet.lines().filter_map(|line| line.strip_prefix("$ ")).collect::<Vec<_>>().join("\n"),
+            snippet
+                .lines()
+                .filter_map(|line| line.strip_prefix("$ "))
+                .collect::<Vec<_>>()
+                .join("\n"),
         ),
         // `--help` comes last, so that everything before it must be valid.
         "arguments" => ("bash -e", format!("{snippet} --help")),
         "sql" => {
             let replace = |sql: String, (from, to): (&str, &str)| sql.replace(from, to);
-            ("psql -X -v ON_ERROR_STOP=1 \"$DATABASE_URL\"", VALUES.into_iter().fold(snippet, replace))
+            (
+                "psql -X -v ON_ERROR_STOP=1 \"$DATABASE_URL\"",
+                VALUES.into_iter().fold(snippet, replace),
+            )
         }
-        "python" => ("python3 -c 'import sys; compile(sys.stdin.read(), \"snippet\", \"exec\")'", snippet),
-        "toml" if snippet.contains("[[inbox]]") => {
-            ("bash -c 'cat >inboxd.toml; inboxd plan --config inboxd.toml'", snippet)
-        }
+        "python" => (
+            "python3 -c 'import sys; compile(sys.stdin.read(), \"snippet\", \"exec\")'",
+            snippet,
+        ),
+        "toml" if snippet.contains("[[inbox]]") => (
+            "bash -c 'cat >inboxd.toml; inboxd plan --config inboxd.toml'",
+            snippet,
+        ),
         "toml" => (DEPENDENCY, snippet.replace("../inboxd", ROOT)),
         other => panic!("nothing here runs {other:?}: {snippet}"),
     }
@@ -155,9 +207,18 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
 #[tokio::test]
 async fn every_command_and_snippet_works() {
     let server = Server::start(&[]);
-    server.clock.set(Utc.with_ymd_and_hms(2026, 12, 22, 12, 0, 0).unwrap()); // the day in the documents
-    server.database().await.execute("create role inboxd login; create role orders login").await;
-    let program = Path::new(env!("CARGO_BIN_EXE_inboxd")).parent().unwrap().display();
+    server
+        .clock
+        .set(Utc.with_ymd_and_hms(2026, 12, 22, 12, 0, 0).unwrap()); // the day in the documents
+    server
+        .database()
+        .await
+        .execute("create role inboxd login; create role orders login")
+        .await;
+    let program = Path::new(env!("CARGO_BIN_EXE_inboxd"))
+        .parent()
+        .unwrap()
+        .display();
     let path = format!("{program}:{}", std::env::var("PATH").unwrap());
     let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
     for page in pages(false) {
@@ -168,25 +229,58 @@ async fn every_command_and_snippet_works() {
             }
             let database = database_for(&server, &language, &snippet).await;
             snippet = snippet.replace("postgres://user:password@host/database", &database.url);
-            snippet = snippet.replace("user:password@host", &format!("postgres@127.0.0.1:{}", server.port));
-            let expected = snippet.lines().filter(|line| language == "console" && !line.starts_with(['$', '…']));
+            snippet = snippet.replace(
+                "user:password@host",
+                &format!("postgres@127.0.0.1:{}", server.port),
+            );
+            let expected = snippet
+                .lines()
+                .filter(|line| language == "console" && !line.starts_with(['$', '…']));
             let expected: Vec<_> = expected.map(str::to_owned).collect();
             let (command, input) = runner(&language, snippet);
 
             let folder = tempfile::tempdir().unwrap();
-            std::fs::copy(Path::new(ROOT).join("Cargo.lock"), folder.path().join("Cargo.lock")).unwrap();
+            std::fs::copy(
+                Path::new(ROOT).join("Cargo.lock"),
+                folder.path().join("Cargo.lock"),
+            )
+            .unwrap();
             let mut process = Command::new("setpriv");
-            process.args(["--pdeathsig=KILL", "sh", "-c", &format!("exec {command}")]).current_dir(&folder);
-            process.env("PATH", &path).env("DATABASE_URL", &database.url).envs(server.clock.environment());
+            process
+                .args(["--pdeathsig=KILL", "sh", "-c", &format!("exec {command}")])
+                .current_dir(&folder);
+            process
+                .env("PATH", &path)
+                .env("DATABASE_URL", &database.url)
+                .envs(server.clock.environment());
             process.env("INBOXD_HTTP__LISTEN", format!("127.0.0.1:{}", free_port()));
-            process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+            process
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .kill_on_drop(true);
             let mut process = process.spawn().unwrap();
-            process.stdin.take().unwrap().write_all(input.as_bytes()).await.unwrap();
-            let output = timeout(PATIENCE, process.wait_with_output()).await.expect(&input).unwrap();
+            process
+                .stdin
+                .take()
+                .unwrap()
+                .write_all(input.as_bytes())
+                .await
+                .unwrap();
+            let output = timeout(PATIENCE, process.wait_with_output())
+                .await
+                .expect(&input)
+                .unwrap();
             let errors = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{}:\n{input}\n{errors}", page.display());
+            assert!(
+                output.status.success(),
+                "{}:\n{input}\n{errors}",
+                page.display()
+            );
             let text = String::from_utf8_lossy(&output.stdout);
-            expected.iter().for_each(|line| assert!(text.contains(line), "{}: {line}\n{text}", page.display()));
+            expected.iter().for_each(|line| {
+                assert!(text.contains(line), "{}: {line}\n{text}", page.display())
+            });
         }
     }
     assert!(unused.is_empty(), "no longer in the documents: {unused:?}");

@@ -24,14 +24,23 @@ async fn a_foreign_key_of_the_inbox_does_not_hold_up_the_referenced_table() {
              alter table inbox add foreign key (topic) references topics",
         )
         .await;
-    let longer = Policy { ahead: 8, ..policy() };
+    let longer = Policy {
+        ahead: 8,
+        ..policy()
+    };
     let plan = inboxd(&database, &["plan"]).run().await.success().stdout;
-    assert!(plan.contains("waits up to 100 ms for a lock on public.topics"), "{plan}");
+    assert!(
+        plan.contains("waits up to 100 ms for a lock on public.topics"),
+        "{plan}"
+    );
 
     let mut other = database.connect().await;
     let mut transaction = other.begin().await.unwrap();
     let update = "update topics set name = name where name = 'old'";
-    sqlx::query(update).execute(&mut *transaction).await.unwrap();
+    sqlx::query(update)
+        .execute(&mut *transaction)
+        .await
+        .unwrap();
     let report = run_once(&database, &longer).await;
     assert!(done(&report, Action::Create).is_empty(), "{report:?}");
     transaction.rollback().await.unwrap();
@@ -58,15 +67,24 @@ async fn a_foreign_key_of_the_inbox_does_not_hold_up_the_referenced_table() {
     let (report, longest) = tokio::join!(run, inserts);
     assert_eq!(done(&report, Action::Create).len(), 1, "{report:?}");
     assert!(done(&report, Action::Drop).is_empty(), "{report:?}");
-    assert!(longest < Duration::from_secs(1), "an insert took {longest:?}");
+    assert!(
+        longest < Duration::from_secs(1),
+        "an insert took {longest:?}"
+    );
 
     transaction.rollback().await.unwrap();
-    assert_eq!(done(&run_once(&database, &longer).await, Action::Drop), [expired]);
+    assert_eq!(
+        done(&run_once(&database, &longer).await, Action::Drop),
+        [expired]
+    );
 }
 
 #[tokio::test]
 async fn a_day_that_another_table_references_stays_and_the_other_expired_days_go() {
-    let remembering = Policy { partition_by: PartitionBy::MessageId, ..policy() };
+    let remembering = Policy {
+        partition_by: PartitionBy::MessageId,
+        ..policy()
+    };
     let database = inbox(&remembering).await;
     // An id of the first day that has a partition.
     database
@@ -79,14 +97,29 @@ async fn a_day_that_another_table_references_stays_and_the_other_expired_days_go
              insert into orders select message_id from message",
         )
         .await;
-    let shorter = Policy { retention: Duration::from_secs(86_400), removal_delay: Duration::ZERO, ..remembering };
+    let shorter = Policy {
+        retention: Duration::from_secs(86_400),
+        removal_delay: Duration::ZERO,
+        ..remembering
+    };
     let report = run_once(&database, &shorter).await;
-    let failed: Vec<_> = report.steps.iter().filter(|step| step.outcome != Outcome::Done).collect();
-    let [step] = failed.as_slice() else { panic!("{report:?}") };
-    let Outcome::Failed(error) = &step.outcome else { panic!() };
+    let failed: Vec<_> = report
+        .steps
+        .iter()
+        .filter(|step| step.outcome != Outcome::Done)
+        .collect();
+    let [step] = failed.as_slice() else {
+        panic!("{report:?}")
+    };
+    let Outcome::Failed(error) = &step.outcome else {
+        panic!()
+    };
     assert!(error.to_string().contains("orders"), "{error}");
     assert_eq!(done(&report, Action::Drop).len(), 5, "{report:?}");
 
     database.execute("delete from orders").await;
-    assert_eq!(done(&run_once(&database, &shorter).await, Action::Drop).len(), 1);
+    assert_eq!(
+        done(&run_once(&database, &shorter).await, Action::Drop).len(),
+        1
+    );
 }

@@ -20,11 +20,20 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
     let start = Utc.with_ymd_and_hms(2028, 2, 10, 0, 0, 0).unwrap();
     server.clock.set(start);
     let database = server.database().await;
-    inboxd(&database, &["init"]).clock(&server.clock).run().await.success();
+    inboxd(&database, &["init"])
+        .clock(&server.clock)
+        .run()
+        .await
+        .success();
     create_work(&database).await;
     let consumers = Database::at(&format!("{}&application_name=consumer", database.url));
-    let background = [tokio::spawn(insert(consumers.clone())), tokio::spawn(watch(database.clone()))];
-    let _guards = background.each_ref().map(|task| AbortOnDrop(task.abort_handle()));
+    let background = [
+        tokio::spawn(insert(consumers.clone())),
+        tokio::spawn(watch(database.clone())),
+    ];
+    let _guards = background
+        .each_ref()
+        .map(|task| AbortOnDrop(task.abort_handle()));
 
     let mut before = partitions(&database).await;
     for half_day in 0..80 {
@@ -33,7 +42,13 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
         // A statement that asks for an exclusive lock on the inbox would wait for this handler, and hold up all inserts.
         let mut handler = consumers.connect().await;
         sqlx::raw_sql("begin").execute(&mut handler).await.unwrap();
-        process(&mut handler, Style::Skip, &[Uuid::from_u128(rand::random())]).await.unwrap();
+        process(
+            &mut handler,
+            Style::Skip,
+            &[Uuid::from_u128(rand::random())],
+        )
+        .await
+        .unwrap();
         let run = tokio::spawn(inboxd(&database, &["run"]).clock(&server.clock).run());
         let waiting = "select count(*) from pg_stat_activity
                        where wait_event_type = 'Lock' and application_name <> 'consumer'";
@@ -50,16 +65,28 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
         let after = partitions(&database).await;
         for (name, upper_bound) in before.iter().filter(|(name, _)| !after.contains_key(*name)) {
             let expired_for = server.clock.now() - RETENTION - *upper_bound;
-            assert!(expired_for >= REMOVAL_DELAY, "{name} was removed {expired_for} after it had expired");
+            assert!(
+                expired_for >= REMOVAL_DELAY,
+                "{name} was removed {expired_for} after it had expired"
+            );
         }
         let last = *after.values().max().unwrap();
-        assert!(last >= now + DAYS_AHEAD, "on {now} the last partition ends on {last}");
+        assert!(
+            last >= now + DAYS_AHEAD,
+            "on {now} the last partition ends on {last}"
+        );
         before = after;
-        assert!(background.iter().all(|task| !task.is_finished()), "see the panic above");
+        assert!(
+            background.iter().all(|task| !task.is_finished()),
+            "see the panic above"
+        );
     }
     let first = *before.values().min().unwrap();
     let expected = server.clock.now() - RETENTION - REMOVAL_DELAY - TimeDelta::days(1);
-    assert!(first >= expected, "a day that ended on {first} was not removed");
+    assert!(
+        first >= expected,
+        "a day that ended on {first} was not removed"
+    );
 }
 
 /// Aborts a task when the test ends.
@@ -76,7 +103,13 @@ async fn insert(database: Database) {
     let mut connection = database.connect().await;
     loop {
         let ids = [(); 5].map(|()| Uuid::from_u128(rand::random()));
-        assert_eq!(process(&mut connection, Style::Batch, &ids).await.unwrap().len(), ids.len());
+        assert_eq!(
+            process(&mut connection, Style::Batch, &ids)
+                .await
+                .unwrap()
+                .len(),
+            ids.len()
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -14,7 +14,10 @@ async fn start(config: &str) -> (Database, Service) {
     let database = database().await;
     inboxd(&database, &["init"]).run().await.success();
     let service = inboxd(&database, &["serve"]).config(config).start();
-    eventually("the service answers", async || service.request("GET", "/livez").send().await.ok()).await;
+    eventually("the service answers", async || {
+        service.request("GET", "/livez").send().await.ok()
+    })
+    .await;
     (database, service)
 }
 
@@ -23,9 +26,17 @@ async fn json(response: Response) -> Value {
 }
 
 /// Sends a request and expects a status code.
-async fn call(service: &Service, method: &str, path: &str, body: Option<Value>, status: u16) -> Response {
+async fn call(
+    service: &Service,
+    method: &str,
+    path: &str,
+    body: Option<Value>,
+    status: u16,
+) -> Response {
     let request = service.request(method, path);
-    let request = body.iter().fold(request, |request, body| request.json(body));
+    let request = body
+        .iter()
+        .fold(request, |request, body| request.json(body));
     let response = request.send().await.unwrap();
     assert_eq!(response.status().as_u16(), status, "{method} {path}");
     response
@@ -34,20 +45,47 @@ async fn call(service: &Service, method: &str, path: &str, body: Option<Value>, 
 #[tokio::test]
 async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
     let (database, service) = start("").await;
-    let day: String = database.value("select to_char(now() at time zone 'UTC', 'YYYY-MM-DD')").await;
+    let day: String = database
+        .value("select to_char(now() at time zone 'UTC', 'YYYY-MM-DD')")
+        .await;
     let hold = format!("/v1/inboxes/inbox/partitions/{day}/hold");
     let today = async || {
-        let partitions = json(call(&service, "GET", "/v1/inboxes/public.inbox/partitions", None, 200).await).await;
+        let partitions = json(
+            call(
+                &service,
+                "GET",
+                "/v1/inboxes/public.inbox/partitions",
+                None,
+                200,
+            )
+            .await,
+        )
+        .await;
         partitions["items"][0].clone()
     };
-    assert_eq!((today().await["state"].clone(), today().await["day"].clone()), (json!("today"), json!(day)));
-    call(&service, "PUT", &hold, Some(json!({ "reason": "case 4711" })), 200).await;
+    assert_eq!(
+        (today().await["state"].clone(), today().await["day"].clone()),
+        (json!("today"), json!(day))
+    );
+    call(
+        &service,
+        "PUT",
+        &hold,
+        Some(json!({ "reason": "case 4711" })),
+        200,
+    )
+    .await;
     assert_eq!(today().await["hold"], "case 4711");
     assert_eq!(today().await["removal_at"], Value::Null);
     call(&service, "DELETE", &hold, None, 204).await;
     call(&service, "DELETE", &hold, None, 404).await;
     assert_eq!(today().await["hold"], Value::Null);
-    assert_eq!(database.value::<i64>("select count(*) from inboxd.audit where actor = 'local'").await, 2);
+    assert_eq!(
+        database
+            .value::<i64>("select count(*) from inboxd.audit where actor = 'local'")
+            .await,
+        2
+    );
 }
 
 #[tokio::test]
@@ -56,17 +94,42 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
     let id = Uuid::from_u128(1);
     let path = format!("/v1/inboxes/inbox/messages/{id}");
     call(&service, "GET", &path, None, 404).await;
-    let insert = format!("insert into inbox (message_id, topic) values ('{id}', 'orders') on conflict do nothing");
+    let insert = format!(
+        "insert into inbox (message_id, topic) values ('{id}', 'orders') on conflict do nothing"
+    );
     database.execute(&insert).await;
-    assert_eq!(json(call(&service, "GET", &path, None, 200).await).await["topic"], "orders");
+    assert_eq!(
+        json(call(&service, "GET", &path, None, 200).await).await["topic"],
+        "orders"
+    );
     call(&service, "DELETE", &path, None, 400).await;
 
     let mut redelivery = database.pool.begin().await.unwrap();
-    sqlx::raw_sql(sqlx::AssertSqlSafe(insert)).execute(&mut *redelivery).await.unwrap();
-    let problem = json(call(&service, "DELETE", &format!("{path}?reason=replay"), None, 409).await).await;
+    sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
+        .execute(&mut *redelivery)
+        .await
+        .unwrap();
+    let problem = json(
+        call(
+            &service,
+            "DELETE",
+            &format!("{path}?reason=replay"),
+            None,
+            409,
+        )
+        .await,
+    )
+    .await;
     assert_eq!(problem["type"], "urn:inboxd:in-progress");
     redelivery.rollback().await.unwrap();
-    call(&service, "DELETE", &format!("{path}?reason=replay"), None, 204).await;
+    call(
+        &service,
+        "DELETE",
+        &format!("{path}?reason=replay"),
+        None,
+        204,
+    )
+    .await;
     call(&service, "GET", &path, None, 404).await;
 }
 
@@ -85,7 +148,9 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
     finished().await;
 
     let in_hours = async |hours: i32| -> DateTime<Utc> {
-        database.value(&format!("select now() + interval '{hours} hours'")).await
+        database
+            .value(&format!("select now() + interval '{hours} hours'"))
+            .await
     };
     let too_long = json!({ "reason": "upgrade", "until": in_hours(720).await });
     call(&service, "PUT", "/v1/pause", Some(too_long), 400).await;
@@ -98,11 +163,18 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
     database.execute(&format!("drop table {table}")).await;
     assert_eq!(finished().await["steps"], json!([]));
     let plan = json(call(&service, "GET", "/v1/plan", None, 200).await).await;
-    assert_eq!((&plan["steps"][0]["action"], &plan["steps"][1]), (&json!("create"), &Value::Null), "{plan}");
+    assert_eq!(
+        (&plan["steps"][0]["action"], &plan["steps"][1]),
+        (&json!("create"), &Value::Null),
+        "{plan}"
+    );
 
     call(&service, "DELETE", "/v1/pause", None, 204).await;
     eventually("the partition is there again", async || {
-        database.value::<bool>(&format!("select to_regclass('{table}') is not null")).await.then_some(())
+        database
+            .value::<bool>(&format!("select to_regclass('{table}') is not null"))
+            .await
+            .then_some(())
     })
     .await;
     let runs = json(call(&service, "GET", "/v1/runs", None, 200).await).await;
@@ -116,18 +188,42 @@ async fn tokens_decide_who_reads_and_who_changes() {
     let database = database().await;
     inboxd(&database, &["init"]).run().await.success();
     let (reader, admin) = ("a-token-that-reads", "a-token-that-changes");
-    let service = inboxd(&database, &["serve"]).config(config).env("READ", reader).env("ADMIN", admin).start();
-    eventually("the service answers", async || service.request("GET", "/livez").send().await.ok()).await;
+    let service = inboxd(&database, &["serve"])
+        .config(config)
+        .env("READ", reader)
+        .env("ADMIN", admin)
+        .start();
+    eventually("the service answers", async || {
+        service.request("GET", "/livez").send().await.ok()
+    })
+    .await;
 
-    for path in ["/livez", "/readyz", "/healthz", "/metrics", "/openapi.json", "/page.css"] {
+    for path in [
+        "/livez",
+        "/readyz",
+        "/healthz",
+        "/metrics",
+        "/openapi.json",
+        "/page.css",
+    ] {
         call(&service, "GET", path, None, 200).await;
     }
-    for (method, path) in [("GET", "/"), ("GET", "/v1/status"), ("GET", "/v1/plan"), ("POST", "/v1/runs")] {
+    for (method, path) in [
+        ("GET", "/"),
+        ("GET", "/v1/status"),
+        ("GET", "/v1/plan"),
+        ("POST", "/v1/runs"),
+    ] {
         let response = call(&service, method, path, None, 401).await;
         assert!(response.headers().contains_key("www-authenticate"));
     }
     let status = async |method: &str, path: &str, token: &str| {
-        let response = service.request(method, path).bearer_auth(token).send().await.unwrap();
+        let response = service
+            .request(method, path)
+            .bearer_auth(token)
+            .send()
+            .await
+            .unwrap();
         response.status().as_u16()
     };
     assert_eq!(status("GET", "/v1/status", "a-token-that-readz").await, 401);
@@ -135,17 +231,29 @@ async fn tokens_decide_who_reads_and_who_changes() {
     assert_eq!(status("POST", "/v1/runs", reader).await, 403);
     assert_eq!(status("POST", "/v1/runs", admin).await, 202);
     // A browser sends the token as a password, also with requests that other sites cause.
-    let page = service.request("GET", "/").basic_auth("anyone", Some(admin)).send().await.unwrap();
+    let page = service
+        .request("GET", "/")
+        .basic_auth("anyone", Some(admin))
+        .send()
+        .await
+        .unwrap();
     assert!(page.status().is_success());
-    let foreign =
-        service.request("POST", "/v1/runs").basic_auth("", Some(admin)).header("origin", "https://example.org");
+    let foreign = service
+        .request("POST", "/v1/runs")
+        .basic_auth("", Some(admin))
+        .header("origin", "https://example.org");
     assert_eq!(foreign.send().await.unwrap().status().as_u16(), 403);
 }
 
 #[tokio::test]
 async fn without_tokens_a_name_that_leads_here_gives_no_access() {
     let (_database, service) = start("").await;
-    let renamed = service.request("GET", "/v1/status").header("host", "evil.example.org:8087").send().await.unwrap();
+    let renamed = service
+        .request("GET", "/v1/status")
+        .header("host", "evil.example.org:8087")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(renamed.status().as_u16(), 403);
 }
 
@@ -155,20 +263,40 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
     let cases = [
         ("GET", "/v1/nothing", 404, "not-found"),
         ("GET", "/v1/inboxes/other", 404, "not-found"),
-        ("GET", "/v1/inboxes/inbox/messages/1", 400, "invalid-request"),
+        (
+            "GET",
+            "/v1/inboxes/inbox/messages/1",
+            400,
+            "invalid-request",
+        ),
         ("GET", "/v1/runs/x", 400, "invalid-request"),
         ("PATCH", "/v1/status", 405, "method-not-allowed"),
         ("PUT", "/v1/pause", 415, "invalid-request"),
     ];
     for (method, path, status, kind) in cases {
         let response = call(&service, method, path, None, status).await;
-        assert_eq!(response.headers()["content-type"], "application/problem+json", "{method} {path}");
+        assert_eq!(
+            response.headers()["content-type"],
+            "application/problem+json",
+            "{method} {path}"
+        );
         let problem = json(response).await;
-        assert_eq!((&problem["type"], &problem["status"]), (&json!(format!("urn:inboxd:{kind}")), &json!(status)));
+        assert_eq!(
+            (&problem["type"], &problem["status"]),
+            (&json!(format!("urn:inboxd:{kind}")), &json!(status))
+        );
     }
     let document = json(call(&service, "GET", "/openapi.json", None, 200).await).await;
-    assert_eq!(document["openapi"].as_str().unwrap().split('.').next(), Some("3"));
-    assert_eq!(document["paths"].as_object().unwrap().len(), 10, "{:?}", document["paths"]);
+    assert_eq!(
+        document["openapi"].as_str().unwrap().split('.').next(),
+        Some("3")
+    );
+    assert_eq!(
+        document["paths"].as_object().unwrap().len(),
+        10,
+        "{:?}",
+        document["paths"]
+    );
 }
 
 #[tokio::test]
@@ -181,8 +309,14 @@ async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_das
                where application_name = 'inboxd' and datname = current_database()";
     database.execute(end).await;
     let metrics = eventually("duplicates are counted", async || {
-        let metrics = call(&service, "GET", "/metrics", None, 200).await.text().await.unwrap();
-        metrics.contains("inboxd_duplicates_total{").then_some(metrics)
+        let metrics = call(&service, "GET", "/metrics", None, 200)
+            .await
+            .text()
+            .await
+            .unwrap();
+        metrics
+            .contains("inboxd_duplicates_total{")
+            .then_some(metrics)
     })
     .await;
     let mut promtool = Command::new("promtool")
@@ -192,47 +326,84 @@ async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_das
         .stderr(Stdio::piped())
         .spawn()
         .expect("promtool: run tests/setup");
-    promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).await.unwrap();
+    promtool
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(metrics.as_bytes())
+        .await
+        .unwrap();
     let output = promtool.wait_with_output().await.unwrap();
-    assert!(output.status.success() && output.stdout.is_empty() && output.stderr.is_empty(), "{output:?}");
+    assert!(
+        output.status.success() && output.stdout.is_empty() && output.stderr.is_empty(),
+        "{output:?}"
+    );
 
-    let used = [include_str!("../../deploy/alerts.yml"), include_str!("../../deploy/dashboard.json")].concat();
+    let used = [
+        include_str!("../../deploy/alerts.yml"),
+        include_str!("../../deploy/dashboard.json"),
+    ]
+    .concat();
     let names: BTreeSet<&str> = used
         .split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
         .filter(|word| word.starts_with("inboxd_"))
         .collect();
     assert!(names.len() > 5, "{names:?}");
     for name in names {
-        assert!(metrics.contains(&format!("# TYPE {name} ")), "{name} in {metrics}");
+        assert!(
+            metrics.contains(&format!("# TYPE {name} ")),
+            "{name} in {metrics}"
+        );
     }
 }
 
 #[tokio::test]
 async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
-    const CHECKS: &str =
-        "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
+    const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
     let (database, service) = start("").await;
-    let day: String = database.value("select (now() at time zone 'UTC')::date::text").await;
+    let day: String = database
+        .value("select (now() at time zone 'UTC')::date::text")
+        .await;
     // Names that nobody would guess. Now and then others are tried too.
-    let mut config = format!("dictionaries.name.values = ['public.inbox']\ndictionaries.day.values = ['{day}']\n");
+    let mut config = format!(
+        "dictionaries.name.values = ['public.inbox']\ndictionaries.day.values = ['{day}']\n"
+    );
     for name in ["name", "day"] {
-        config += &format!("parameters.'path.{name}' = {{ dictionary = '{name}', probability = 0.8 }}\n");
+        config +=
+            &format!("parameters.'path.{name}' = {{ dictionary = '{name}', probability = 0.8 }}\n");
     }
     std::fs::write(service.folder().join("schemathesis.toml"), config).unwrap();
     let mut schemathesis = Command::new("python3");
     schemathesis
-        .args(["-m", "schemathesis.cli", "run", &format!("{}/openapi.json", service.url)])
-        .args(["--checks", CHECKS, "--max-examples", "5", "--generation-deterministic", "--no-color"])
+        .args([
+            "-m",
+            "schemathesis.cli",
+            "run",
+            &format!("{}/openapi.json", service.url),
+        ])
+        .args([
+            "--checks",
+            CHECKS,
+            "--max-examples",
+            "5",
+            "--generation-deterministic",
+            "--no-color",
+        ])
         .env("PYTHONPATH", "/var/tmp/inboxd-schemathesis")
         .current_dir(service.folder())
         .kill_on_drop(true);
-    let output = timeout(PATIENCE * 3, schemathesis.output()).await.expect("it ends").unwrap();
+    let output = timeout(PATIENCE * 3, schemathesis.output())
+        .await
+        .expect("it ends")
+        .unwrap();
     assert!(
         output.status.success(),
         "{}{}",
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
-    let acts: i64 = database.value("select count(distinct act) from inboxd.audit").await;
+    let acts: i64 = database
+        .value("select count(distinct act) from inboxd.audit")
+        .await;
     assert!(acts >= 3, "only {acts} acts were accepted");
 }

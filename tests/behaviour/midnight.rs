@@ -31,16 +31,26 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
     let new_year = Utc.with_ymd_and_hms(2028, 1, 1, 0, 0, 0).unwrap();
     server.clock.set(new_year - TimeDelta::hours(12));
     let database = server.database().await;
-    inboxd(&database, &["init"]).clock(&server.clock).run().await.success();
+    inboxd(&database, &["init"])
+        .clock(&server.clock)
+        .run()
+        .await
+        .success();
     create_work(&database).await;
 
-    let ids: Vec<Uuid> = (0..MESSAGES).map(|_| Uuid::from_u128(random.random())).collect();
+    let ids: Vec<Uuid> = (0..MESSAGES)
+        .map(|_| Uuid::from_u128(random.random()))
+        .collect();
     let mut deliveries = ids.repeat(3);
     deliveries.shuffle(&mut random);
-    let mut parts = deliveries.chunks(deliveries.len() / 4).map(<[Uuid]>::to_vec);
+    let mut parts = deliveries
+        .chunks(deliveries.len() / 4)
+        .map(<[Uuid]>::to_vec);
     for midnight in [new_year, new_year + TimeDelta::days(1)] {
         // Two more copies of what the long handlers work on: one while they do, and one afterwards.
-        let long: Vec<Uuid> = (0..LONG_HANDLERS).map(|_| Uuid::from_u128(random.random())).collect();
+        let long: Vec<Uuid> = (0..LONG_HANDLERS)
+            .map(|_| Uuid::from_u128(random.random()))
+            .collect();
         let mut with_copies = || {
             let mut part = [parts.next().unwrap(), long.clone()].concat();
             part.shuffle(&mut random);
@@ -52,19 +62,33 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
 
     let count = i64::try_from(MESSAGES + 2 * LONG_HANDLERS).unwrap();
     let worked = "select count(*) || ' of ' || count(distinct message_id) from work";
-    assert_eq!(database.value::<String>(worked).await, format!("{count} of {count}"));
-    let rows = "select count(*) from inbox where message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
+    assert_eq!(
+        database.value::<String>(worked).await,
+        format!("{count} of {count}")
+    );
+    let rows =
+        "select count(*) from inbox where message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
     assert_eq!(database.value::<i64>(rows).await, count);
 }
 
 /// Consumers work through the queue while midnight passes and, an hour later, a run closes the day.
-async fn night(server: &Server, database: &Database, midnight: DateTime<Utc>, long: &[Uuid], queue: Queue, seed: u64) {
+async fn night(
+    server: &Server,
+    database: &Database,
+    midnight: DateTime<Utc>,
+    long: &[Uuid],
+    queue: Queue,
+    seed: u64,
+) {
     server.clock.set(midnight - TimeDelta::seconds(30));
     let mut handlers = Vec::new();
     for id in long {
         let mut handler = database.connect().await;
         sqlx::raw_sql("begin").execute(&mut handler).await.unwrap();
-        assert_eq!(process(&mut handler, Style::Skip, &[*id]).await.unwrap(), [*id]);
+        assert_eq!(
+            process(&mut handler, Style::Skip, &[*id]).await.unwrap(),
+            [*id]
+        );
         handlers.push((*id, handler));
     }
 
@@ -76,7 +100,10 @@ async fn night(server: &Server, database: &Database, midnight: DateTime<Utc>, lo
     };
     remaining(deliveries * 3 / 4).await;
     server.clock.set(midnight - TimeDelta::milliseconds(200));
-    eventually("midnight", async || (server.clock.now() > midnight).then_some(())).await;
+    eventually("midnight", async || {
+        (server.clock.now() > midnight).then_some(())
+    })
+    .await;
     remaining(deliveries / 2).await;
 
     server.clock.set(midnight + TimeDelta::minutes(65));
@@ -118,14 +145,22 @@ async fn join(mut consumers: JoinSet<()>) {
 
 /// Starts consumers that end once the queue is empty.
 fn consume(database: &Database, queue: &Queue, seed: u64) -> JoinSet<()> {
-    let consumer = |number| consumer(database.clone(), queue.clone(), StdRng::seed_from_u64(seed + number));
+    let consumer = |number| {
+        consumer(
+            database.clone(),
+            queue.clone(),
+            StdRng::seed_from_u64(seed + number),
+        )
+    };
     (0..CONSUMERS).map(consumer).collect()
 }
 
 async fn consumer(database: Database, queue: Queue, mut random: StdRng) {
     let mut connection = database.connect().await;
     loop {
-        let style = *[Style::Skip, Style::Catch, Style::Batch].choose(&mut random).unwrap();
+        let style = *[Style::Skip, Style::Catch, Style::Batch]
+            .choose(&mut random)
+            .unwrap();
         let ids: Vec<Uuid> = {
             let mut queue = queue.lock().unwrap();
             let count = if style == Style::Batch { 20 } else { 1 };
@@ -147,9 +182,16 @@ async fn consumer(database: Database, queue: Queue, mut random: StdRng) {
 }
 
 /// Processes messages in a transaction. Returns whether it was committed.
-async fn deliver(connection: &mut PgConnection, style: Style, ids: &[Uuid], random: &mut StdRng) -> sqlx::Result<bool> {
+async fn deliver(
+    connection: &mut PgConnection,
+    style: Style,
+    ids: &[Uuid],
+    random: &mut StdRng,
+) -> sqlx::Result<bool> {
     let mut transaction = connection.begin().await?;
-    sqlx::raw_sql("set local lock_timeout = '100ms'").execute(&mut *transaction).await?;
+    sqlx::raw_sql("set local lock_timeout = '100ms'")
+        .execute(&mut *transaction)
+        .await?;
     if random.random_ratio(1, 20) {
         let mut savepoint = transaction.begin().await?;
         process(&mut savepoint, style, ids).await?;

@@ -55,9 +55,17 @@ fn action() -> impl Strategy<Value = Action> {
 #[test]
 fn a_message_is_a_duplicate_exactly_while_the_inbox_remembers_it() {
     let server = Server::start(&[]);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let cases = std::env::var("PROPTEST_CASES").map_or(10, |cases| cases.parse().unwrap());
-    let config = Config { cases, max_shrink_iters: 100, failure_persistence: None, ..Config::default() };
+    let config = Config {
+        cases,
+        max_shrink_iters: 100,
+        failure_persistence: None,
+        ..Config::default()
+    };
     let sequences = proptest::collection::vec(action(), 20..40);
     let result = TestRunner::new(config).run(&sequences, |actions| {
         runtime.block_on(async {
@@ -66,7 +74,9 @@ fn a_message_is_a_duplicate_exactly_while_the_inbox_remembers_it() {
                 world.apply(action).await;
             }
             world.run().await;
-            world.deliver(Style::Skip, &[Uuid::from_u128(rand::random())]).await;
+            world
+                .deliver(Style::Skip, &[Uuid::from_u128(rand::random())])
+                .await;
         });
         Ok(())
     });
@@ -95,7 +105,11 @@ impl<'a> World<'a> {
         let start = Utc.with_ymd_and_hms(2027, 12, 25, 12, 0, 0).unwrap();
         server.clock.set(start);
         let database = server.database().await;
-        inboxd(&database, &["init"]).clock(&server.clock).run().await.success();
+        inboxd(&database, &["init"])
+            .clock(&server.clock)
+            .run()
+            .await
+            .success();
         create_work(&database).await;
         let (processed, lost) = (BTreeMap::new(), BTreeSet::new());
         Self {
@@ -114,7 +128,9 @@ impl<'a> World<'a> {
     async fn apply(&mut self, action: Action) {
         match action {
             Action::Deliver(style, count) => {
-                let ids: Vec<Uuid> = (0..count).map(|_| Uuid::from_u128(rand::random())).collect();
+                let ids: Vec<Uuid> = (0..count)
+                    .map(|_| Uuid::from_u128(rand::random()))
+                    .collect();
                 self.deliver(style, &ids).await;
             }
             Action::Redeliver(style, messages) if !self.processed.is_empty() => {
@@ -129,9 +145,12 @@ impl<'a> World<'a> {
                 self.server.crash();
                 self.server.resume();
             }
-            Action::DropPartition(index) => drop(self.remove_partition(index, "drop table {}").await),
+            Action::DropPartition(index) => {
+                drop(self.remove_partition(index, "drop table {}").await)
+            }
             Action::DetachPartition(index) => {
-                self.remove_partition(index, "alter table inbox detach partition {}").await;
+                self.remove_partition(index, "alter table inbox detach partition {}")
+                    .await;
             }
             Action::TakePartition(index) => {
                 let take = "alter table inbox detach partition {}; comment on table {} is null";
@@ -142,7 +161,9 @@ impl<'a> World<'a> {
                 for (partition, bound) in self.taken.drain(..) {
                     // Fails if another partition holds these days by now.
                     let attach = format!("alter table inbox attach partition {partition} {bound}");
-                    let result = sqlx::query(AssertSqlSafe(attach)).execute(&self.database.pool).await;
+                    let result = sqlx::query(AssertSqlSafe(attach))
+                        .execute(&self.database.pool)
+                        .await;
                     self.partition_returned |= result.is_ok();
                 }
             }
@@ -159,19 +180,33 @@ impl<'a> World<'a> {
         let now = self.server.clock.now();
         match process(&mut transaction, style, ids).await {
             Ok(new) => {
-                let right = new.len() == expected || (self.partition_returned && new.len() > expected);
-                assert!(right, "{style:?} of {ids:?} on {now}: {} are new, not {expected}", new.len());
+                let right =
+                    new.len() == expected || (self.partition_returned && new.len() > expected);
+                assert!(
+                    right,
+                    "{style:?} of {ids:?} on {now}: {} are new, not {expected}",
+                    new.len()
+                );
                 transaction.commit().await.unwrap();
                 self.lost.retain(|id| !distinct.contains(id));
-                self.processed.extend(distinct.difference(&remembered).map(|id| (*id, now)));
+                self.processed
+                    .extend(distinct.difference(&remembered).map(|id| (*id, now)));
             }
             Err(error) => {
                 let excused = match code(&error).as_str() {
-                    "23514" => self.partition_removed || now >= self.last_run + DAYS_AHEAD || now < self.last_run,
+                    "23514" => {
+                        self.partition_removed
+                            || now >= self.last_run + DAYS_AHEAD
+                            || now < self.last_run
+                    }
                     "IX002" => now < self.latest_run,
                     _ => false,
                 };
-                assert!(excused, "on {now}, with the last run on {}: {error}", self.last_run);
+                assert!(
+                    excused,
+                    "on {now}, with the last run on {}: {error}",
+                    self.last_run
+                );
             }
         }
     }
@@ -180,31 +215,57 @@ impl<'a> World<'a> {
     async fn run(&mut self) {
         self.last_run = self.server.clock.now();
         self.latest_run = self.latest_run.max(self.last_run);
-        let output = inboxd(&self.database, &["run"]).clock(&self.server.clock).run().await;
-        assert!(output.code.is_some() && !output.stderr.contains("panicked"), "{output:?}");
+        let output = inboxd(&self.database, &["run"])
+            .clock(&self.server.clock)
+            .run()
+            .await;
+        assert!(
+            output.code.is_some() && !output.stderr.contains("panicked"),
+            "{output:?}"
+        );
         (self.partition_removed, self.partition_returned) = (false, false);
         let remembered = self.remembered().await;
-        let retained = |processed: &DateTime<Utc>| *processed + RETENTION + REMOVAL_DELAY > self.latest_run;
-        for (id, processed) in self.processed.iter().filter(|(id, _)| !self.lost.contains(*id)) {
+        let retained =
+            |processed: &DateTime<Utc>| *processed + RETENTION + REMOVAL_DELAY > self.latest_run;
+        for (id, processed) in self
+            .processed
+            .iter()
+            .filter(|(id, _)| !self.lost.contains(*id))
+        {
             let forgotten = retained(processed) && !remembered.contains(id);
-            assert!(!forgotten, "a message of {processed} is forgotten on {}", self.last_run);
+            assert!(
+                !forgotten,
+                "a message of {processed} is forgotten on {}",
+                self.last_run
+            );
         }
     }
 
     async fn remembered(&self) -> BTreeSet<Uuid> {
         let ids = "select message_id from inbox where message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
-        sqlx::query_scalar(ids).fetch_all(&self.database.pool).await.unwrap().into_iter().collect()
+        sqlx::query_scalar(ids)
+            .fetch_all(&self.database.pool)
+            .await
+            .unwrap()
+            .into_iter()
+            .collect()
     }
 
     /// Returns the partition with its bounds.
     async fn remove_partition(&mut self, index: Index, statement: &str) -> (String, String) {
         let partitions = "select oid::regclass::text, pg_get_expr(relpartbound, oid)
              from pg_class join pg_inherits on oid = inhrelid where inhparent = 'inbox'::regclass order by 1";
-        let partitions = sqlx::query_as(partitions).fetch_all(&self.database.pool).await.unwrap();
+        let partitions = sqlx::query_as(partitions)
+            .fetch_all(&self.database.pool)
+            .await
+            .unwrap();
         let partition: &(String, String) = index.get(&partitions);
         let before = self.remembered().await;
-        self.database.execute(&statement.replace("{}", &partition.0)).await;
-        self.lost.extend(before.difference(&self.remembered().await));
+        self.database
+            .execute(&statement.replace("{}", &partition.0))
+            .await;
+        self.lost
+            .extend(before.difference(&self.remembered().await));
         self.partition_removed = true;
         partition.clone()
     }

@@ -31,10 +31,21 @@ const INBOX: &str = r#"
 SQL"#;
 
 /// Delivers a message. Returns whether the consumer came to its end, and so would acknowledge it.
-async fn deliver(consumer: &str, crash: &str, message: Uuid, folder: &Path, database: &Database) -> bool {
+async fn deliver(
+    consumer: &str,
+    crash: &str,
+    message: Uuid,
+    folder: &Path,
+    database: &Database,
+) -> bool {
     let mut process = Command::new("bash");
-    process.args(["-ec", &consumer.replace("CRASH", crash)]).current_dir(folder).kill_on_drop(true);
-    process.env("MESSAGE", message.to_string()).env("DATABASE_URL", &database.url);
+    process
+        .args(["-ec", &consumer.replace("CRASH", crash)])
+        .current_dir(folder)
+        .kill_on_drop(true);
+    process
+        .env("MESSAGE", message.to_string())
+        .env("DATABASE_URL", &database.url);
     process.output().await.unwrap().status.success()
 }
 
@@ -42,21 +53,45 @@ async fn deliver(consumer: &str, crash: &str, message: Uuid, folder: &Path, data
 async fn a_crash_loses_or_doubles_a_message_whose_key_is_in_redis_and_not_one_in_the_inbox() {
     let folder = tempfile::tempdir().unwrap();
     let mut redis = Command::new("setpriv");
-    redis.args(["--pdeathsig=KILL", "redis-server", "--port", "0", "--unixsocket", "socket", "--save", ""]);
-    let _redis = redis.current_dir(&folder).stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap();
-    eventually("Redis listens", async || folder.path().join("socket").exists().then_some(())).await;
+    redis.args([
+        "--pdeathsig=KILL",
+        "redis-server",
+        "--port",
+        "0",
+        "--unixsocket",
+        "socket",
+        "--save",
+        "",
+    ]);
+    let _redis = redis
+        .current_dir(&folder)
+        .stdout(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    eventually("Redis listens", async || {
+        folder.path().join("socket").exists().then_some(())
+    })
+    .await;
     let database = database().await;
     create_work(&database).await;
     inboxd(&database, &["init"]).run().await.success();
 
     let kill = ["kill -9 $$", "kill -9 $PPID"];
-    let consumers = [(KEY_THEN_WORK, kill[0], 0), (WORK_THEN_KEY, kill[0], 2), (INBOX, kill[1], 1)];
+    let consumers = [
+        (KEY_THEN_WORK, kill[0], 0),
+        (WORK_THEN_KEY, kill[0], 2),
+        (INBOX, kill[1], 1),
+    ];
     for (consumer, kill, times_after_crash) in consumers {
         for (crash, times) in [("true", 1), (kill, times_after_crash)] {
             let message = Uuid::new_v4();
             let acknowledged = deliver(consumer, crash, message, folder.path(), &database).await;
             assert_eq!(acknowledged, crash == "true", "{consumer}");
-            assert!(deliver(consumer, "true", message, folder.path(), &database).await, "{consumer}");
+            assert!(
+                deliver(consumer, "true", message, folder.path(), &database).await,
+                "{consumer}"
+            );
             let count = format!("select count(*) from work where message_id = '{message}'");
             assert_eq!(database.value::<i64>(&count).await, times, "{consumer}");
         }

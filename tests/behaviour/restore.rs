@@ -13,7 +13,10 @@ use crate::support::{
 
 async fn deliver(database: &Database, messages: &[Uuid]) -> usize {
     let mut connection = database.connect().await;
-    process(&mut connection, Style::Batch, messages).await.unwrap().len()
+    process(&mut connection, Style::Batch, messages)
+        .await
+        .unwrap()
+        .len()
 }
 
 /// Everything goes on: duplicates of any day are recognised, and days come and go.
@@ -21,8 +24,13 @@ async fn deliver(database: &Database, messages: &[Uuid]) -> usize {
 async fn a_dump_goes_on_in_another_database_with_another_owner() {
     let server = Server::start(&[]);
     let original = server.database().await;
-    let run =
-        async |database: &Database, command| inboxd(database, &[command]).clock(&server.clock).run().await.success();
+    let run = async |database: &Database, command| {
+        inboxd(database, &[command])
+            .clock(&server.clock)
+            .run()
+            .await
+            .success()
+    };
     run(&original, "init").await;
     create_work(&original).await;
     let mut messages = Vec::new();
@@ -38,8 +46,16 @@ async fn a_dump_goes_on_in_another_database_with_another_owner() {
     copy.execute("create role staging login; do $$ begin execute format('alter database %I owner to staging', current_database()); end $$").await;
     let copy = copy.as_role("staging");
     let restore = "set -o pipefail; pg_dump --no-owner \"$0\" | psql -Xq -v ON_ERROR_STOP=1 \"$1\"";
-    let output = Command::new("bash").args(["-c", restore, &original.url, &copy.url]).output().await.unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("bash")
+        .args(["-c", restore, &original.url, &copy.url])
+        .output()
+        .await
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 
     messages.push(Uuid::new_v4());
     assert_eq!(deliver(&copy, &messages).await, 1, "before any run");
@@ -51,7 +67,11 @@ async fn a_dump_goes_on_in_another_database_with_another_owner() {
         assert_eq!(deliver(&copy, &messages[messages.len() - 5..]).await, 1);
         server.clock.step(TimeDelta::days(1));
     }
-    assert_ne!(partitions(&copy).await.into_keys().next(), first, "expired days are removed");
+    assert_ne!(
+        partitions(&copy).await.into_keys().next(),
+        first,
+        "expired days are removed"
+    );
 
     // As if the dump was old.
     server.clock.step(TimeDelta::days(20));

@@ -5,7 +5,10 @@ use crate::support::scenario::{Scenario, attempt, insert};
 #[tokio::test]
 async fn inserts_go_on_after_a_run_under_another_role() {
     let scenario = Scenario::inbox().await;
-    scenario.admin.execute("create role dba login in role app").await;
+    scenario
+        .admin
+        .execute("create role dba login in role app")
+        .await;
     for (number, role) in [(2, "postgres"), (3, "dba"), (4, "app")] {
         scenario.skip_days(1);
         scenario.inboxd_as(role, &["run"]).run().await.success();
@@ -34,9 +37,13 @@ async fn the_guard_resolves_no_name_to_an_object_of_a_consumer() {
         "trap() returns boolean",
     ] {
         let body = "language plpgsql as $$ begin raise 'called'; end $$";
-        mallory.execute(&format!("create function {function} {body}")).await;
+        mallory
+            .execute(&format!("create function {function} {body}"))
+            .await;
     }
-    mallory.execute("create operator = (function = equal, leftarg = uuid, rightarg = uuid)").await;
+    mallory
+        .execute("create operator = (function = equal, leftarg = uuid, rightarg = uuid)")
+        .await;
     let types = ["uuid", "text", "bytea", "timestamptz", "regclass", "oid"]
         .map(|name| format!("create domain pg_temp.{name} as pg_catalog.{name} check (trap());"));
     let path = "set search_path = pg_temp, public, pg_catalog";
@@ -53,6 +60,9 @@ async fn the_guard_leaves_the_settings_of_a_consumer_as_they_were() {
     let duplicate = format!("set local search_path = mine, public; {}", insert(1));
     let mut transaction = scenario.open_transaction(&duplicate).await;
     let query = "select current_setting('search_path'), current_setting('enable_seqscan')";
-    let settings: (String, String) = sqlx::query_as(query).fetch_one(&mut transaction).await.unwrap();
+    let settings: (String, String) = sqlx::query_as(query)
+        .fetch_one(&mut transaction)
+        .await
+        .unwrap();
     assert_eq!(settings, ("mine, public".into(), "on".into()));
 }

@@ -22,7 +22,11 @@ struct Faces {
 
 impl Faces {
     async fn start(database: Database) -> Self {
-        inboxd(&database, &["init"]).config(CONFIG).run().await.success();
+        inboxd(&database, &["init"])
+            .config(CONFIG)
+            .run()
+            .await
+            .success();
         let service = inboxd(&database, &["serve"]).config(CONFIG).start();
         let faces = Self { database, service };
         faces.agree("healthy", None).await;
@@ -30,7 +34,12 @@ impl Faces {
     }
 
     async fn status(&self) -> Option<Value> {
-        let response = self.service.request("GET", "/v1/status").send().await.ok()?;
+        let response = self
+            .service
+            .request("GET", "/v1/status")
+            .send()
+            .await
+            .ok()?;
         response.json().await.ok()
     }
 
@@ -40,7 +49,9 @@ impl Faces {
         let problems = eventually(&expected, async || {
             let status = self.status().await?;
             let problems = status["problems"].as_array()?.clone();
-            let found = problems.iter().filter_map(|problem| problem["title"].as_str());
+            let found = problems
+                .iter()
+                .filter_map(|problem| problem["title"].as_str());
             let is_expected = found.eq(title) && status["status"] == verdict;
             is_expected.then_some(problems)
         });
@@ -49,25 +60,67 @@ impl Faces {
 
         let page = self.service.request("GET", "/").send().await.unwrap();
         let page = page.text().await.unwrap();
-        assert!(page.contains(&format!("<div id=\"state\" class=\"{verdict}")), "{page}");
-        let on_page: Vec<&str> = page.split("<h3>").skip(1).filter_map(|part| part.split("</h3>").next()).collect();
+        assert!(
+            page.contains(&format!("<div id=\"state\" class=\"{verdict}")),
+            "{page}"
+        );
+        let on_page: Vec<&str> = page
+            .split("<h3>")
+            .skip(1)
+            .filter_map(|part| part.split("</h3>").next())
+            .collect();
         assert_eq!(on_page, Vec::from_iter(title));
 
-        let health = self.service.request("GET", "/healthz").send().await.unwrap();
-        assert_eq!(health.status().as_u16(), if verdict == "failing" { 503 } else { 200 });
+        let health = self
+            .service
+            .request("GET", "/healthz")
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(
+            health.status().as_u16(),
+            if verdict == "failing" { 503 } else { 200 }
+        );
         let health: Value = health.json().await.unwrap();
         let titles: Vec<&str> = title.into_iter().collect();
-        assert_eq!(health, serde_json::json!({ "status": verdict, "problems": titles }));
+        assert_eq!(
+            health,
+            serde_json::json!({ "status": verdict, "problems": titles })
+        );
 
-        let metrics = self.service.request("GET", "/metrics").send().await.unwrap();
+        let metrics = self
+            .service
+            .request("GET", "/metrics")
+            .send()
+            .await
+            .unwrap();
         let metrics = metrics.text().await.unwrap();
-        assert!(metrics.contains(&format!("inboxd_status{{status=\"{verdict}\"}} 1\n")), "{metrics}");
+        assert!(
+            metrics.contains(&format!("inboxd_status{{status=\"{verdict}\"}} 1\n")),
+            "{metrics}"
+        );
 
-        let program = inboxd(&self.database, &["status", "--json"]).config(CONFIG).run().await;
-        let code = ["healthy", "warning", "failing"].iter().position(|name| *name == verdict);
+        let program = inboxd(&self.database, &["status", "--json"])
+            .config(CONFIG)
+            .run()
+            .await;
+        let code = ["healthy", "warning", "failing"]
+            .iter()
+            .position(|name| *name == verdict);
         assert_eq!(program.code.map(|code| code as usize), code, "{program:?}");
-        let same = |problem: &Value| [problem["id"].clone(), problem["title"].clone(), problem["remedy"].clone()];
-        let shown: Vec<_> = program.json()["problems"].as_array().unwrap().iter().map(same).collect();
+        let same = |problem: &Value| {
+            [
+                problem["id"].clone(),
+                problem["title"].clone(),
+                problem["remedy"].clone(),
+            ]
+        };
+        let shown: Vec<_> = program.json()["problems"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(same)
+            .collect();
         assert_eq!(shown, problems.iter().map(same).collect::<Vec<_>>());
         problems.into_iter().next().unwrap_or_default()
     }
@@ -75,7 +128,9 @@ impl Faces {
 
 /// The name of the partition for a day relative to today.
 async fn partition(database: &Database, days: i32) -> String {
-    let query = format!("select 'inbox_' || to_char(now() at time zone 'UTC' + interval '{days} days', 'YYYY_MM_DD')");
+    let query = format!(
+        "select 'inbox_' || to_char(now() at time zone 'UTC' + interval '{days} days', 'YYYY_MM_DD')"
+    );
     database.value(&query).await
 }
 
@@ -83,29 +138,57 @@ async fn partition(database: &Database, days: i32) -> String {
 async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
     let faces = Faces::start(database().await).await;
     let database = &faces.database;
-    let (today, third, fourth) =
-        (partition(database, 0).await, partition(database, 3).await, partition(database, 4).await);
-    database.execute(&format!("drop table {today}, {third}")).await;
+    let (today, third, fourth) = (
+        partition(database, 0).await,
+        partition(database, 3).await,
+        partition(database, 4).await,
+    );
+    database
+        .execute(&format!("drop table {today}, {third}"))
+        .await;
     eventually("the partitions are there again", async || {
         database
-            .value::<bool>(&format!("select to_regclass('{today}') is not null and to_regclass('{third}') is not null"))
+            .value::<bool>(&format!(
+                "select to_regclass('{today}') is not null and to_regclass('{third}') is not null"
+            ))
             .await
             .then_some(())
     })
     .await;
-    assert!(!faces.service.log().contains("WARN"), "{}", faces.service.log());
+    assert!(
+        !faces.service.log().contains("WARN"),
+        "{}",
+        faces.service.log()
+    );
 
     // Consumers fill the new column. The first row of a new partition cannot.
-    database.execute("alter table inbox add payload jsonb not null default '1'").await;
-    database.execute("alter table inbox alter payload drop default").await;
+    database
+        .execute("alter table inbox add payload jsonb not null default '1'")
+        .await;
+    database
+        .execute("alter table inbox alter payload drop default")
+        .await;
     database.execute(&format!("drop table {fourth}")).await;
-    let day: String =
-        database.value("select to_char(now() at time zone 'UTC' + interval '4 days', 'Dy FMDD Mon')").await;
-    let problem = faces.agree("warning", Some(&format!("inbox: no partition for {day}"))).await;
-    assert!(problem["detail"].as_str().unwrap().contains("\"payload\""), "{problem}");
+    let day: String = database
+        .value("select to_char(now() at time zone 'UTC' + interval '4 days', 'Dy FMDD Mon')")
+        .await;
+    let problem = faces
+        .agree("warning", Some(&format!("inbox: no partition for {day}")))
+        .await;
+    assert!(
+        problem["detail"].as_str().unwrap().contains("\"payload\""),
+        "{problem}"
+    );
 
-    database.execute("alter table inbox alter payload set default '1'").await;
-    faces.service.request("POST", "/v1/runs").send().await.unwrap();
+    database
+        .execute("alter table inbox alter payload set default '1'")
+        .await;
+    faces
+        .service
+        .request("POST", "/v1/runs")
+        .send()
+        .await
+        .unwrap();
     faces.agree("healthy", None).await;
 }
 
@@ -122,11 +205,29 @@ async fn a_day_that_cannot_be_removed_is_a_warning_with_the_reason() {
              create view report as table {expired}"
         ))
         .await;
-    faces.service.request("POST", "/v1/runs").send().await.unwrap();
-    let problem = faces.agree("warning", Some("inbox: an expired day cannot be removed")).await;
-    assert!(problem["detail"].as_str().unwrap().contains("view public.report depends on"), "{problem}");
+    faces
+        .service
+        .request("POST", "/v1/runs")
+        .send()
+        .await
+        .unwrap();
+    let problem = faces
+        .agree("warning", Some("inbox: an expired day cannot be removed"))
+        .await;
+    assert!(
+        problem["detail"]
+            .as_str()
+            .unwrap()
+            .contains("view public.report depends on"),
+        "{problem}"
+    );
     faces.database.execute("drop view report").await;
-    faces.service.request("POST", "/v1/runs").send().await.unwrap();
+    faces
+        .service
+        .request("POST", "/v1/runs")
+        .send()
+        .await
+        .unwrap();
     faces.agree("healthy", None).await;
 }
 
@@ -136,31 +237,83 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_advice_is_followe
     let database = &faces.database;
     let today = partition(database, 0).await;
 
-    database.execute(&format!("alter table {today} drop constraint {today}_pkey")).await;
-    let problem = faces.agree("failing", Some("inbox: a partition has no unique key on message_id")).await;
-    let statement = problem["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
+    database
+        .execute(&format!("alter table {today} drop constraint {today}_pkey"))
+        .await;
+    let problem = faces
+        .agree(
+            "failing",
+            Some("inbox: a partition has no unique key on message_id"),
+        )
+        .await;
+    let statement = problem["remedy"]
+        .as_str()
+        .unwrap()
+        .split('`')
+        .nth(1)
+        .unwrap();
     database.execute(statement).await;
     faces.agree("healthy", None).await;
 
-    database.execute("alter table inbox disable trigger inboxd_guard").await;
-    faces.agree("failing", Some("inbox: the guard is missing or disabled")).await;
-    inboxd(database, &["init"]).config(CONFIG).run().await.success();
+    database
+        .execute("alter table inbox disable trigger inboxd_guard")
+        .await;
+    faces
+        .agree("failing", Some("inbox: the guard is missing or disabled"))
+        .await;
+    inboxd(database, &["init"])
+        .config(CONFIG)
+        .run()
+        .await
+        .success();
     faces.agree("healthy", None).await;
 
-    database.execute(&format!("create unique index one_per_topic on {today} (topic)")).await;
-    let problem = faces.agree("failing", Some("inbox: a further unique index drops new messages")).await;
-    assert!(problem["remedy"].as_str().unwrap().contains("one_per_topic"), "{problem}");
+    database
+        .execute(&format!(
+            "create unique index one_per_topic on {today} (topic)"
+        ))
+        .await;
+    let problem = faces
+        .agree(
+            "failing",
+            Some("inbox: a further unique index drops new messages"),
+        )
+        .await;
+    assert!(
+        problem["remedy"]
+            .as_str()
+            .unwrap()
+            .contains("one_per_topic"),
+        "{problem}"
+    );
     database.execute("drop index one_per_topic").await;
     faces.agree("healthy", None).await;
 
     // The partitions carry our marker, whatever the name of their table.
-    database.execute("alter table inbox rename to inbox_old").await;
-    let problem = faces.agree("failing", Some("inbox: the table does not exist")).await;
-    assert!(problem["remedy"].as_str().unwrap().contains("give it its old name again"), "{problem}");
+    database
+        .execute("alter table inbox rename to inbox_old")
+        .await;
+    let problem = faces
+        .agree("failing", Some("inbox: the table does not exist"))
+        .await;
+    assert!(
+        problem["remedy"]
+            .as_str()
+            .unwrap()
+            .contains("give it its old name again"),
+        "{problem}"
+    );
     inboxd(database, &["run"]).config(CONFIG).run().await;
-    database.execute("alter table inbox_old rename to inbox").await;
+    database
+        .execute("alter table inbox_old rename to inbox")
+        .await;
     faces.agree("healthy", None).await;
-    assert_eq!(database.value::<i64>("select count(*) from pg_inherits where inhparent = 'inbox'::regclass").await, 8);
+    assert_eq!(
+        database
+            .value::<i64>("select count(*) from pg_inherits where inhparent = 'inbox'::regclass")
+            .await,
+        8
+    );
 
     let rule = "alter table inbox add constraint rule check (topic in ('orders')) not valid";
     database.execute(rule).await;
@@ -174,22 +327,42 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
     let database = &faces.database;
 
     let name: String = database.value("select current_database()::text").await;
-    database.execute(&format!("alter database {name} set default_transaction_read_only = on")).await;
-    let disconnect = "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'inboxd'";
+    database
+        .execute(&format!(
+            "alter database {name} set default_transaction_read_only = on"
+        ))
+        .await;
+    let disconnect =
+        "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'inboxd'";
     database.execute(disconnect).await;
     let problem = faces.agree("failing", Some("inbox: inserts fail")).await;
-    assert!(problem["detail"].as_str().unwrap().contains("read-only"), "{problem}");
+    assert!(
+        problem["detail"].as_str().unwrap().contains("read-only"),
+        "{problem}"
+    );
 
     server.stop();
-    faces.agree("failing", Some("The database cannot be reached")).await;
+    faces
+        .agree("failing", Some("The database cannot be reached"))
+        .await;
     let status = faces.status().await.unwrap();
     assert_eq!(status["stale"], true);
-    assert_eq!(status["inboxes"][0]["partitions"].as_array().unwrap().len(), 8);
-    let ready = faces.service.request("GET", "/readyz").send().await.unwrap();
+    assert_eq!(
+        status["inboxes"][0]["partitions"].as_array().unwrap().len(),
+        8
+    );
+    let ready = faces
+        .service
+        .request("GET", "/readyz")
+        .send()
+        .await
+        .unwrap();
     assert!(ready.status().is_success());
 
     server.resume();
-    let reset = format!("begin read write; alter database {name} reset default_transaction_read_only; commit");
+    let reset = format!(
+        "begin read write; alter database {name} reset default_transaction_read_only; commit"
+    );
     database.execute(&reset).await;
     database.execute(disconnect).await;
     faces.agree("healthy", None).await;
@@ -200,7 +373,12 @@ async fn different_clocks_are_a_warning() {
     let server = Server::start(&[]);
     let faces = Faces::start(server.database().await).await;
     server.clock.step(TimeDelta::minutes(10));
-    faces.agree("warning", Some("The clocks of database and host differ by 10 minutes")).await;
+    faces
+        .agree(
+            "warning",
+            Some("The clocks of database and host differ by 10 minutes"),
+        )
+        .await;
     server.clock.step(TimeDelta::minutes(-10));
     faces.agree("healthy", None).await;
 }
@@ -210,22 +388,43 @@ async fn a_change_of_the_verdict_is_posted_to_the_webhook() {
     let (sender, mut messages) = tokio::sync::mpsc::unbounded_channel();
     let receiver = axum::Router::new().route(
         "/hook",
-        axum::routing::post(async move |axum::Json(message): axum::Json<Value>| sender.send(message).unwrap()),
+        axum::routing::post(async move |axum::Json(message): axum::Json<Value>| {
+            sender.send(message).unwrap()
+        }),
     );
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let config = format!("{CONFIG}\n[webhook]\nurl = 'http://{}/hook'", listener.local_addr().unwrap());
+    let config = format!(
+        "{CONFIG}\n[webhook]\nurl = 'http://{}/hook'",
+        listener.local_addr().unwrap()
+    );
     tokio::spawn(async { axum::serve(listener, receiver).await.unwrap() });
-    let mut next = async || tokio::time::timeout(crate::support::PATIENCE, messages.recv()).await.unwrap().unwrap();
+    let mut next = async || {
+        tokio::time::timeout(crate::support::PATIENCE, messages.recv())
+            .await
+            .unwrap()
+            .unwrap()
+    };
 
     let database = database().await;
-    inboxd(&database, &["init"]).config(CONFIG).run().await.success();
+    inboxd(&database, &["init"])
+        .config(CONFIG)
+        .run()
+        .await
+        .success();
     let _service = inboxd(&database, &["serve"]).config(&config).start();
-    database.execute("alter table inbox disable trigger inboxd_guard").await;
+    database
+        .execute("alter table inbox disable trigger inboxd_guard")
+        .await;
     let failing = next().await;
     assert_eq!(failing["status"], "failing");
     let text = failing["text"].as_str().unwrap();
-    assert!(text.ends_with("failing\n• inbox: the guard is missing or disabled"), "{text}");
-    database.execute("alter table inbox enable trigger inboxd_guard").await;
+    assert!(
+        text.ends_with("failing\n• inbox: the guard is missing or disabled"),
+        "{text}"
+    );
+    database
+        .execute("alter table inbox enable trigger inboxd_guard")
+        .await;
     assert_eq!(next().await["status"], "healthy");
 }
 
@@ -241,18 +440,39 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
              alter table {yesterday} add primary key (message_id)"
         ))
         .await;
-    let remembered = format!("select exists (select from inboxd.partitions where name = 'public.{yesterday}')");
-    faces.service.request("POST", "/v1/runs").send().await.unwrap();
-    eventually("a run has seen it", async || database.value::<bool>(&remembered).await.then_some(())).await;
+    let remembered =
+        format!("select exists (select from inboxd.partitions where name = 'public.{yesterday}')");
+    faces
+        .service
+        .request("POST", "/v1/runs")
+        .send()
+        .await
+        .unwrap();
+    eventually("a run has seen it", async || {
+        database.value::<bool>(&remembered).await.then_some(())
+    })
+    .await;
     faces.agree("healthy", None).await;
 
     database.execute(&format!("drop table {yesterday}")).await;
     let day = "now() at time zone 'UTC' - interval '1 day'";
-    let shown: String = database.value(&format!("select to_char({day}, 'Dy FMDD Mon')")).await;
+    let shown: String = database
+        .value(&format!("select to_char({day}, 'Dy FMDD Mon')"))
+        .await;
     let title = format!("inbox: the messages of {shown} are gone");
     let problem = faces.agree("failing", Some(&title)).await;
-    let advice = problem["remedy"].as_str().unwrap().split('`').nth(1).unwrap().to_owned();
+    let advice = problem["remedy"]
+        .as_str()
+        .unwrap()
+        .split('`')
+        .nth(1)
+        .unwrap()
+        .to_owned();
     let arguments: Vec<&str> = advice.split(' ').skip(1).collect();
-    inboxd(database, &arguments).config(CONFIG).run().await.success();
+    inboxd(database, &arguments)
+        .config(CONFIG)
+        .run()
+        .await
+        .success();
     faces.agree("healthy", None).await;
 }

@@ -20,11 +20,18 @@ const ALWAYS_ALLOWED: [&str; 7] = ["", "57P01", "57P02", "57P03", "55P03", "40P0
 pub(crate) type Allowed = Arc<Mutex<Vec<&'static str>>>;
 
 /// Consumes until the messages have ended. Panics when an insert fails for no good reason.
-pub(crate) async fn consume(database: Database, messages: Arc<Mutex<Messages>>, allowed: Allowed, seed: u64) {
+pub(crate) async fn consume(
+    database: Database,
+    messages: Arc<Mutex<Messages>>,
+    allowed: Allowed,
+    seed: u64,
+) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut connection = None;
     loop {
-        let style = *[Style::Skip, Style::Catch, Style::Batch].choose(&mut random).unwrap();
+        let style = *[Style::Skip, Style::Catch, Style::Batch]
+            .choose(&mut random)
+            .unwrap();
         let count = if style == Style::Batch { 10 } else { 1 };
         let ids = messages.lock().unwrap().next(count, &mut random);
         if ids.is_empty() {
@@ -37,8 +44,9 @@ pub(crate) async fn consume(database: Database, messages: Arc<Mutex<Messages>>, 
             Err(error) => {
                 let code = code(&error);
                 let is_allowed = |codes: &[&str]| codes.contains(&code.as_str());
-                let excused =
-                    is_allowed(&ALWAYS_ALLOWED) || is_allowed(&before) || is_allowed(&allowed.lock().unwrap());
+                let excused = is_allowed(&ALWAYS_ALLOWED)
+                    || is_allowed(&before)
+                    || is_allowed(&allowed.lock().unwrap());
                 assert!(excused, "an insert failed: {error}");
                 let lost_session = code.is_empty() || code.starts_with("57P");
                 messages.lock().unwrap().reject(ids, lost_session);
@@ -63,7 +71,9 @@ async fn deliver(
         None => connection.insert(database.options.connect().await?),
     };
     let mut transaction = connection.begin().await?;
-    sqlx::raw_sql("set local lock_timeout = '200ms'").execute(&mut *transaction).await?;
+    sqlx::raw_sql("set local lock_timeout = '200ms'")
+        .execute(&mut *transaction)
+        .await?;
     let new = process(&mut transaction, style, ids).await?;
     if random.random_ratio(1, 20) {
         transaction.rollback().await?;

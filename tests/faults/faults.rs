@@ -29,22 +29,39 @@ enum Undo {
 /// Lets something happen. Returns it if it lasts.
 pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
     let until = day + world.random.random_range(0..4);
-    let standing = |name, session, undo| Some(Standing { until, name, session, undo });
+    let standing = |name, session, undo| {
+        Some(Standing {
+            until,
+            name,
+            session,
+            undo,
+        })
+    };
     let partitions = partitions(&world.admin).await;
     let today = format!("inbox_{}", world.now.format("%Y_%m_%d"));
     let past: Vec<&String> = partitions.keys().filter(|name| **name < today).collect();
-    let any_past = (!past.is_empty()).then(|| past[world.random.random_range(0..past.len())].clone());
+    let any_past =
+        (!past.is_empty()).then(|| past[world.random.random_range(0..past.len())].clone());
     let number = world.random.random_range(0..13);
-    world.note(format!("  fault {number} until day {until}, with {any_past:?}"));
+    world.note(format!(
+        "  fault {number} until day {until}, with {any_past:?}"
+    ));
     match number {
         0 => {
-            let session =
-                transaction(world, "set transaction isolation level repeatable read; select count(*) from inbox").await;
+            let session = transaction(
+                world,
+                "set transaction isolation level repeatable read; select count(*) from inbox",
+            )
+            .await;
             standing("a long reader", Some(session), Undo::Nothing)
         }
         1 if partitions.contains_key(&today) => {
             // After a wrong clock, a pause keeps today closed.
-            if !world.admin.value::<bool>("select first_open <= clock_timestamp() from inboxd.inboxes").await {
+            if !world
+                .admin
+                .value::<bool>("select first_open <= clock_timestamp() from inboxd.inboxes")
+                .await
+            {
                 return None;
             }
             // The closing of a day waits for it.
@@ -59,17 +76,38 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
             None
         }
         // The partitions outlast it.
-        3 if partitions.contains_key(&format!("inbox_{}", (world.now + TimeDelta::days(5)).format("%Y_%m_%d"))) => {
-            world.admin.execute("revoke create on schema public from inboxd").await;
-            standing("a revoked right", None, Undo::Sql("grant create on schema public to inboxd".into()))
+        3 if partitions.contains_key(&format!(
+            "inbox_{}",
+            (world.now + TimeDelta::days(5)).format("%Y_%m_%d")
+        )) =>
+        {
+            world
+                .admin
+                .execute("revoke create on schema public from inboxd")
+                .await;
+            standing(
+                "a revoked right",
+                None,
+                Undo::Sql("grant create on schema public to inboxd".into()),
+            )
         }
         4 => {
             let partition = any_past?;
-            world.admin.execute(&format!("create or replace view dependent as table {partition}")).await;
-            standing("a dependent view", None, Undo::Sql("drop view if exists dependent".into()))
+            world
+                .admin
+                .execute(&format!(
+                    "create or replace view dependent as table {partition}"
+                ))
+                .await;
+            standing(
+                "a dependent view",
+                None,
+                Undo::Sql("drop view if exists dependent".into()),
+            )
         }
         5 if world.host_clock_error.is_zero() => {
-            world.host_clock_error = TimeDelta::minutes(if world.random.random() { 50 } else { -50 });
+            world.host_clock_error =
+                TimeDelta::minutes(if world.random.random() { 50 } else { -50 });
             world.show(world.now);
             standing("clocks that differ", None, Undo::HostClock)
         }
@@ -82,7 +120,10 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
             standing("a hold", None, Undo::Program(vec!["release".into(), day]))
         }
         7 => {
-            let pause = inboxd(&world.service, &["pause", "--for", "20h", "--reason", "fault harness"]);
+            let pause = inboxd(
+                &world.service,
+                &["pause", "--for", "20h", "--reason", "fault harness"],
+            );
             if pause.clock(&world.host_clock).run().await.code != Some(0) {
                 return None; // it is refused while partitions are about to run out
             }
@@ -90,9 +131,14 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
         }
         8 => {
             world.allowed.lock().unwrap().push("23514");
-            let tomorrow = format!("inbox_{}", (world.now + TimeDelta::days(1)).format("%Y_%m_%d"));
+            let tomorrow = format!(
+                "inbox_{}",
+                (world.now + TimeDelta::days(1)).format("%Y_%m_%d")
+            );
             if partitions.contains_key(&tomorrow) {
-                world.remove_by_hand(&tomorrow, &format!("drop table {tomorrow}")).await;
+                world
+                    .remove_by_hand(&tomorrow, &format!("drop table {tomorrow}"))
+                    .await;
             }
             None
         }
@@ -112,10 +158,23 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
             None
         }
         _ => {
-            let id = world.messages.lock().unwrap().any_processed(&mut world.random)?;
+            let id = world
+                .messages
+                .lock()
+                .unwrap()
+                .any_processed(&mut world.random)?;
             world.messages.lock().unwrap().forgotten.insert(id);
-            let forget = ["message", &id.to_string(), "--forget", "--reason", "fault harness"];
-            inboxd(&world.service, &forget).clock(&world.host_clock).run().await;
+            let forget = [
+                "message",
+                &id.to_string(),
+                "--forget",
+                "--reason",
+                "fault harness",
+            ];
+            inboxd(&world.service, &forget)
+                .clock(&world.host_clock)
+                .run()
+                .await;
             None
         }
     }
@@ -133,10 +192,12 @@ async fn wrong_clock(world: &mut World, by: TimeDelta) {
 /// An open transaction of a consumer or reader that has run these statements.
 async fn transaction(world: &World, sql: &str) -> PgConnection {
     let mut session = world.admin.connect().await;
-    sqlx::raw_sql(sqlx::AssertSqlSafe(format!("begin; set application_name = consumer; {sql}")))
-        .execute(&mut session)
-        .await
-        .unwrap();
+    sqlx::raw_sql(sqlx::AssertSqlSafe(format!(
+        "begin; set application_name = consumer; {sql}"
+    )))
+    .execute(&mut session)
+    .await
+    .unwrap();
     session
 }
 
@@ -156,7 +217,10 @@ impl Standing {
             Undo::Sql(sql) => world.admin.execute(&sql).await,
             Undo::Program(arguments) => {
                 let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-                inboxd(&world.service, &arguments).clock(&world.host_clock).run().await;
+                inboxd(&world.service, &arguments)
+                    .clock(&world.host_clock)
+                    .run()
+                    .await;
                 if arguments[0] == "release" {
                     world.held = None;
                 }

@@ -4,7 +4,11 @@
 //! `cargo test --test faults -- --seeds 20 --days 60`. A seed decides what happens when. Add `--from 7` to start with
 //! seed 7. What must never happen is checked throughout, and a violation ends the program with the seed's history.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test fails by panicking"
+)]
 
 mod consumers;
 mod faults;
@@ -34,14 +38,22 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     for seed in arguments.from..arguments.from + arguments.seeds {
         let world = runtime.block_on(World::create(seed));
         let history = world.history.clone();
         let limit = Duration::from_secs(60 + 10 * arguments.days.unsigned_abs());
-        let life = async { tokio::time::timeout(limit, tokio::spawn(world.live(arguments.days))).await };
+        let life =
+            async { tokio::time::timeout(limit, tokio::spawn(world.live(arguments.days))).await };
         if !matches!(runtime.block_on(life), Ok(Ok(()))) {
-            println!("seed {seed} failed:\n{}", history.lock().unwrap().join("\n"));
+            println!(
+                "seed {seed} failed:\n{}",
+                history.lock().unwrap().join("\n")
+            );
             return ExitCode::FAILURE;
         }
         let history = history.lock().unwrap();

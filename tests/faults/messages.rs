@@ -53,7 +53,8 @@ impl Messages {
     /// A transaction with this many deliveries was committed, and these messages were new.
     pub(crate) fn acknowledge(&mut self, new: &[Uuid], deliveries: usize) {
         self.acknowledged += deliveries;
-        self.processed.extend(new.iter().map(|id| (self.today, *id)));
+        self.processed
+            .extend(new.iter().map(|id| (self.today, *id)));
         self.done.extend(new);
     }
 

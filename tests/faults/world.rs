@@ -59,15 +59,24 @@ impl World {
             .execute("do $$ begin execute format('grant create on database %I to inboxd', current_database()); end $$")
             .await;
         let (service, consumer) = (admin.as_role("inboxd"), admin.as_role("consumer"));
-        inboxd(&service, &["init"]).clock(&host_clock).run().await.success();
+        inboxd(&service, &["init"])
+            .clock(&host_clock)
+            .run()
+            .await
+            .success();
         create_work(&admin).await;
-        let grants =
-            "grant select, insert on inbox, work to consumer; grant usage on sequence work_number_seq to consumer";
+        let grants = "grant select, insert on inbox, work to consumer; grant usage on sequence work_number_seq to consumer";
         admin.execute(grants).await;
 
         let (messages, allowed) = (Arc::<Mutex<Messages>>::default(), Allowed::default());
-        let start =
-            |number| tokio::spawn(consume(consumer.clone(), messages.clone(), allowed.clone(), seed * 100 + number));
+        let start = |number| {
+            tokio::spawn(consume(
+                consumer.clone(),
+                messages.clone(),
+                allowed.clone(),
+                seed * 100 + number,
+            ))
+        };
         let mut background: Vec<_> = (0..CONSUMERS).map(start).collect();
         background.push(tokio::spawn(watch(admin.clone(), messages.clone())));
         let partitions = partitions(&admin).await;
@@ -98,14 +107,20 @@ impl World {
         let mut standing: Vec<Standing> = Vec::new();
         for day in 1..=days {
             self.begin_day(day);
-            for time in [TimeDelta::minutes(20), TimeDelta::minutes(90), TimeDelta::hours(14)] {
+            for time in [
+                TimeDelta::minutes(20),
+                TimeDelta::minutes(90),
+                TimeDelta::hours(14),
+            ] {
                 self.set_clocks(self.midnight() + time);
                 if self.random.random_ratio(1, 3) {
                     standing.extend(faults::begin(&mut self, day).await);
                 }
                 self.disturbed_run().await;
             }
-            let ended = standing.extract_if(.., |fault| fault.until <= day).collect::<Vec<_>>();
+            let ended = standing
+                .extract_if(.., |fault| fault.until <= day)
+                .collect::<Vec<_>>();
             for fault in ended {
                 fault.end(&mut self).await;
             }
@@ -130,11 +145,17 @@ impl World {
     }
 
     pub(crate) fn midnight(&self) -> DateTime<Utc> {
-        self.now.date_naive().and_time(chrono::NaiveTime::MIN).and_utc()
+        self.now
+            .date_naive()
+            .and_time(chrono::NaiveTime::MIN)
+            .and_utc()
     }
 
     pub(crate) fn note(&self, text: String) {
-        self.history.lock().unwrap().push(format!("{:4} s  {text}", self.start.elapsed().as_secs()));
+        self.history
+            .lock()
+            .unwrap()
+            .push(format!("{:4} s  {text}", self.start.elapsed().as_secs()));
     }
 
     /// Lets the true time be `now`, and all clocks show it.
@@ -151,12 +172,21 @@ impl World {
 
     /// Runs maintenance. Afterwards inserts must work.
     pub(crate) async fn run(&mut self) -> Output {
-        let output = inboxd(&self.service, &["run"]).clock(&self.host_clock).run().await;
-        assert!(output.code.is_some() && !output.stderr.contains("panicked"), "{output:?}");
+        let output = inboxd(&self.service, &["run"])
+            .clock(&self.host_clock)
+            .run()
+            .await;
+        assert!(
+            output.code.is_some() && !output.stderr.contains("panicked"),
+            "{output:?}"
+        );
         if output.code == Some(0) {
             self.allowed.lock().unwrap().clear();
         } else {
-            self.note(format!("  a run failed: {}{}", output.stdout, output.stderr));
+            self.note(format!(
+                "  a run failed: {}{}",
+                output.stdout, output.stderr
+            ));
         }
         self.check().await;
         output
@@ -165,7 +195,11 @@ impl World {
     /// A run while something kills it or its sessions, or another run works.
     async fn disturbed_run(&mut self) {
         let delay = Duration::from_millis(self.random.random_range(0..150));
-        let run = tokio::spawn(inboxd(&self.service, &["run"]).clock(&self.host_clock).run());
+        let run = tokio::spawn(
+            inboxd(&self.service, &["run"])
+                .clock(&self.host_clock)
+                .run(),
+        );
         tokio::time::sleep(delay).await;
         match self.random.random_range(0..8) {
             0 | 1 => {
@@ -173,12 +207,16 @@ impl World {
                 run.abort(); // which drops the process, and so kills it
             }
             2 => {
-                self.note(format!("  the sessions of a run are terminated after {delay:?}"));
+                self.note(format!(
+                    "  the sessions of a run are terminated after {delay:?}"
+                ));
                 let terminate = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'inboxd'";
                 self.admin.execute(terminate).await;
             }
             3 => {
-                self.note(format!("  the server crashes {delay:?} after the start of a run"));
+                self.note(format!(
+                    "  the server crashes {delay:?} after the start of a run"
+                ));
                 self.server.crash();
                 self.server.resume();
             }
@@ -198,12 +236,30 @@ impl World {
         // A detach that was begun is ended also while the clocks differ.
         let leaving = "select coalesce(max(inhrelid::regclass::text), '') from pg_inherits where inhdetachpending";
         partitions.remove(&self.admin.value::<String>(leaving).await);
-        let delay = if self.leapt { TimeDelta::zero() } else { REMOVAL_DELAY };
-        for (name, end) in self.partitions.iter().filter(|(name, _)| !partitions.contains_key(*name)) {
+        let delay = if self.leapt {
+            TimeDelta::zero()
+        } else {
+            REMOVAL_DELAY
+        };
+        for (name, end) in self
+            .partitions
+            .iter()
+            .filter(|(name, _)| !partitions.contains_key(*name))
+        {
             let expired_for = self.now - RETENTION - *end;
-            assert!(expired_for >= delay, "{name} was removed {expired_for} after it had expired");
-            assert!(self.host_clock_error.is_zero(), "{name} was removed while the clocks differed");
-            assert_ne!(self.held.as_ref(), Some(name), "a partition on hold was removed");
+            assert!(
+                expired_for >= delay,
+                "{name} was removed {expired_for} after it had expired"
+            );
+            assert!(
+                self.host_clock_error.is_zero(),
+                "{name} was removed while the clocks differed"
+            );
+            assert_ne!(
+                self.held.as_ref(),
+                Some(name),
+                "a partition on hold was removed"
+            );
         }
         self.partitions = partitions;
         let failed = self.background.iter().position(JoinHandle::is_finished);
@@ -217,15 +273,22 @@ impl World {
     /// be processed again.
     pub(crate) async fn remove_by_hand(&mut self, name: &str, statement: &str) {
         let mut session = self.admin.connect().await;
-        let lock = "set application_name = consumer; set lock_timeout = '500ms'; begin; lock table inbox";
+        let lock =
+            "set application_name = consumer; set lock_timeout = '500ms'; begin; lock table inbox";
         if sqlx::raw_sql(lock).execute(&mut session).await.is_err() {
             return;
         }
         let ids = sqlx::AssertSqlSafe(format!("select message_id from {name}"));
-        let ids: Vec<Uuid> = sqlx::query_scalar(ids).fetch_all(&mut session).await.unwrap();
+        let ids: Vec<Uuid> = sqlx::query_scalar(ids)
+            .fetch_all(&mut session)
+            .await
+            .unwrap();
         self.messages.lock().unwrap().forgotten.extend(ids);
         let statement = sqlx::AssertSqlSafe(format!("{statement}; commit"));
-        sqlx::raw_sql(statement).execute(&mut session).await.unwrap();
+        sqlx::raw_sql(statement)
+            .execute(&mut session)
+            .await
+            .unwrap();
         self.partitions.remove(name);
     }
 
@@ -236,19 +299,42 @@ impl World {
         }
         let twice = "select message_id, string_agg(at::text, ' and ' order by at) from work
                      group by message_id having count(*) > 1";
-        let twice: Vec<(Uuid, String)> = sqlx::query_as(twice).fetch_all(&self.admin.pool).await.unwrap();
-        let worked: i64 = self.admin.value("select count(distinct message_id) from work").await;
+        let twice: Vec<(Uuid, String)> = sqlx::query_as(twice)
+            .fetch_all(&self.admin.pool)
+            .await
+            .unwrap();
+        let worked: i64 = self
+            .admin
+            .value("select count(distinct message_id) from work")
+            .await;
         let (created, acknowledged) = {
             let messages = self.messages.lock().unwrap();
-            let unexplained: Vec<_> = twice.iter().filter(|(id, _)| !messages.forgotten.contains(id)).collect();
-            assert!(unexplained.is_empty(), "{} messages were processed twice: {unexplained:?}", unexplained.len());
+            let unexplained: Vec<_> = twice
+                .iter()
+                .filter(|(id, _)| !messages.forgotten.contains(id))
+                .collect();
+            assert!(
+                unexplained.is_empty(),
+                "{} messages were processed twice: {unexplained:?}",
+                unexplained.len()
+            );
             (messages.created, messages.acknowledged)
         };
-        assert_eq!(usize::try_from(worked).unwrap(), created, "messages were lost");
+        assert_eq!(
+            usize::try_from(worked).unwrap(),
+            created,
+            "messages were lost"
+        );
         let first = *partitions(&self.admin).await.values().min().unwrap();
         let expected = self.now - RETENTION - REMOVAL_DELAY - TimeDelta::days(1);
-        assert!(first >= expected, "a partition that ended on {first} was not removed");
-        let status = inboxd(&self.service, &["status"]).clock(&self.host_clock).run().await;
+        assert!(
+            first >= expected,
+            "a partition that ended on {first} was not removed"
+        );
+        let status = inboxd(&self.service, &["status"])
+            .clock(&self.host_clock)
+            .run()
+            .await;
         assert_eq!(status.code, Some(0), "{}{}", status.stdout, status.stderr);
         self.note(format!("{created} messages, {acknowledged} deliveries"));
     }
@@ -257,12 +343,14 @@ impl World {
 /// Panics when a consumer waits for maintenance.
 async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
     // A moment in which locks are released, or a person forgets the message that is inserted.
-    let is_brief = |wait: &str| wait.ends_with("waits for COMMIT") || wait.contains("waits for delete from");
+    let is_brief =
+        |wait: &str| wait.ends_with("waits for COMMIT") || wait.contains("waits for delete from");
     let mut last_free = Instant::now();
     while !messages.lock().unwrap().ended {
         match blocked(&database).await {
             Ok(found) if !found.is_empty() => {
-                let is_brief = found.split("; ").all(is_brief) && last_free.elapsed() < Duration::from_millis(100);
+                let is_brief = found.split("; ").all(is_brief)
+                    && last_free.elapsed() < Duration::from_millis(100);
                 assert!(is_brief, "{found}");
             }
             _ => last_free = Instant::now(),

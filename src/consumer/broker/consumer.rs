@@ -16,7 +16,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Delivery, IdSource, Receipt, Source};
-use crate::consumer::{BoxError, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message, backoff};
+use crate::consumer::{
+    BoxError, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message, backoff,
+};
 
 /// The longest wait for a broker's answer to an acknowledgement, and for a source to close.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +65,14 @@ impl Consumer {
     /// A consumer with the defaults. The pool should have a connection for each delivery that is processed at the same time.
     #[must_use]
     pub fn new(inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
-        Self { inbox, pool, id_source, concurrency: 10, attempts: 8, timeout: Duration::from_secs(300) }
+        Self {
+            inbox,
+            pool,
+            id_source,
+            concurrency: 10,
+            attempts: 8,
+            timeout: Duration::from_secs(300),
+        }
     }
 
     /// How many deliveries are processed at the same time. The default is 10. Only 1 keeps the broker's order.
@@ -98,9 +107,13 @@ impl Consumer {
         handler: impl Fn(HandlerTransaction, Arc<Delivery>) -> F,
     ) {
         let stopping = CancellationToken::new();
-        let deliveries = stream::unfold(&mut source, async |source| Some((self.next(source).await?, source)));
+        let deliveries = stream::unfold(&mut source, async |source| {
+            Some((self.next(source).await?, source))
+        });
         let handle = |(delivery, receipt)| self.handle(delivery, receipt, &stopping, &handler);
-        let handling = deliveries.take_until(stopping.cancelled()).for_each_concurrent(self.concurrency, handle);
+        let handling = deliveries
+            .take_until(stopping.cancelled())
+            .for_each_concurrent(self.concurrency, handle);
         let too_late = async {
             shutdown.await;
             stopping.cancel();
@@ -144,7 +157,8 @@ impl Consumer {
                 settlement => return settlement,
             };
             tracing::error!(topic = delivery.topic, reason, "a message is dead-lettered");
-            self.dead_letter(&receipt, &delivery, &reason, stopping).await
+            self.dead_letter(&receipt, &delivery, &reason, stopping)
+                .await
         };
         let settlement = tokio::select! {
             settlement = settling => settlement,
@@ -152,7 +166,9 @@ impl Consumer {
         };
         if let Settlement::Ack = settlement {
             let acknowledged = timeout(BROKER_TIMEOUT, receipt.ack()).await;
-            if let Err(error) = acknowledged.unwrap_or_else(|_| Err("the broker does not answer".into())) {
+            if let Err(error) =
+                acknowledged.unwrap_or_else(|_| Err("the broker does not answer".into()))
+            {
                 tracing::warn!(topic = delivery.topic, %error, "a processed message will be delivered again");
             }
         }
@@ -203,12 +219,14 @@ impl Consumer {
         let may_be = match error.kind() {
             ErrorKind::Database => true,
             // A connection may be lost because of the work itself, which must not be repeated for ever.
-            ErrorKind::Handler | ErrorKind::RolledBack | ErrorKind::Unavailable | ErrorKind::CommitUnknown => {
-                handler_ran
-            }
+            ErrorKind::Handler
+            | ErrorKind::RolledBack
+            | ErrorKind::Unavailable
+            | ErrorKind::CommitUnknown => handler_ran,
             _ => false,
         };
-        let answer = async { timeout(BROKER_TIMEOUT, sqlx::raw_sql("select").execute(&self.pool)).await };
+        let answer =
+            async { timeout(BROKER_TIMEOUT, sqlx::raw_sql("select").execute(&self.pool)).await };
         may_be && matches!(answer.await, Ok(Ok(_)))
     }
 
@@ -222,7 +240,8 @@ impl Consumer {
         let mut failures = 0;
         loop {
             let stored = timeout(BROKER_TIMEOUT, receipt.dead_letter(delivery, reason)).await;
-            let Err(error) = stored.unwrap_or_else(|_| Err("the broker does not answer".into())) else {
+            let Err(error) = stored.unwrap_or_else(|_| Err("the broker does not answer".into()))
+            else {
                 return Settlement::Ack;
             };
             failures += 1;

@@ -68,22 +68,39 @@ impl KafkaSource {
         topic: impl Into<String>,
         dead_letter_topic: impl Into<String>,
     ) -> Result<Self, BoxError> {
-        let settings = settings.into_iter().map(|(key, value)| (key.into(), value.into()));
+        let settings = settings
+            .into_iter()
+            .map(|(key, value)| (key.into(), value.into()));
         let mut config: ClientConfig = settings.collect();
-        let dead_letters = DeadLetters { producer: config.create()?, topic: dead_letter_topic.into() };
+        let dead_letters = DeadLetters {
+            producer: config.create()?,
+            topic: dead_letter_topic.into(),
+        };
         if config.get("auto.offset.reset").is_none() {
             // The default skips the messages from before the group.
             config.set("auto.offset.reset", "earliest");
         }
         // Commits the offsets that are handed to it each second, and no others.
-        config.set("enable.auto.commit", "true").set("auto.commit.interval.ms", "1000");
+        config
+            .set("enable.auto.commit", "true")
+            .set("auto.commit.interval.ms", "1000");
         config.set("enable.auto.offset.store", "false");
-        Ok(Self { config, topic: topic.into(), dead_letters, member: None })
+        Ok(Self {
+            config,
+            topic: topic.into(),
+            dead_letters,
+            member: None,
+        })
     }
 
     fn join(&self) -> Result<Member, BoxError> {
-        let group = Group { topic: self.topic.clone(), partitions: Mutex::default() };
-        let consumer = self.config.create_with_context::<_, BaseConsumer<_>>(group)?;
+        let group = Group {
+            topic: self.topic.clone(),
+            partitions: Mutex::default(),
+        };
+        let consumer = self
+            .config
+            .create_with_context::<_, BaseConsumer<_>>(group)?;
         consumer.subscribe(&[&self.topic])?;
         let (sender, messages) = mpsc::channel(BUFFER);
         let (end, ended) = oneshot::channel();
@@ -93,7 +110,9 @@ impl KafkaSource {
             drop(consumer);
             let _ = end.send(());
         };
-        thread::Builder::new().name("inboxd-kafka".to_owned()).spawn(work)?;
+        thread::Builder::new()
+            .name("inboxd-kafka".to_owned())
+            .spawn(work)?;
         Ok(Member { messages, ended })
     }
 }
@@ -111,7 +130,11 @@ impl Source for KafkaSource {
             self.member = None;
             return Err("the Kafka client has failed".into());
         };
-        let receipt = KafkaReceipt { message, offsets, dead_letters: self.dead_letters.clone() };
+        let receipt = KafkaReceipt {
+            message,
+            offsets,
+            dead_letters: self.dead_letters.clone(),
+        };
         Ok(Some((delivery(&receipt.message), receipt)))
     }
 
@@ -134,14 +157,21 @@ impl Receipt for KafkaReceipt {
         let own = self.message.headers().into_iter().flat_map(Headers::iter);
         let headers = own
             .fold(OwnedHeaders::new(), OwnedHeaders::insert)
-            .insert(Header { key: REASON_HEADER, value: Some(reason) });
+            .insert(Header {
+                key: REASON_HEADER,
+                value: Some(reason),
+            });
         let record = FutureRecord::<[u8], [u8]> {
             key: self.message.key(),
             payload: self.message.payload(),
             headers: Some(headers),
             ..FutureRecord::to(&self.dead_letters.topic)
         };
-        let sent = self.dead_letters.producer.send(record, Duration::ZERO).await;
+        let sent = self
+            .dead_letters
+            .producer
+            .send(record, Duration::ZERO)
+            .await;
         sent.map(drop).map_err(|(error, _)| error.into())
     }
 }
@@ -169,7 +199,9 @@ fn consume(consumer: &BaseConsumer<Group>, messages: &mpsc::Sender<(OwnedMessage
         match consumer.poll(POLL_TIMEOUT) {
             Some(Ok(message)) => {
                 let message = message.detach();
-                let (offsets, was_truncated) = consumer.context().receive(message.partition(), message.offset());
+                let (offsets, was_truncated) = consumer
+                    .context()
+                    .receive(message.partition(), message.offset());
                 if was_truncated {
                     commit_back(consumer, &message, offsets.lock().position());
                 }
@@ -185,10 +217,21 @@ fn consume(consumer: &BaseConsumer<Group>, messages: &mpsc::Sender<(OwnedMessage
             None => {}
         }
         consumer.context().store_offsets(consumer, |_| true);
-        let is_full = if is_paused { messages.capacity() < BUFFER / 2 } else { !has_place(messages) };
+        let is_full = if is_paused {
+            messages.capacity() < BUFFER / 2
+        } else {
+            !has_place(messages)
+        };
         if is_full || is_paused {
-            let set = if is_full { BaseConsumer::pause } else { BaseConsumer::resume };
-            if let Err(error) = consumer.assignment().and_then(|partitions| set(consumer, &partitions)) {
+            let set = if is_full {
+                BaseConsumer::pause
+            } else {
+                BaseConsumer::resume
+            };
+            if let Err(error) = consumer
+                .assignment()
+                .and_then(|partitions| set(consumer, &partitions))
+            {
                 tracing::warn!(%error, "partitions were not paused or resumed");
             }
             is_paused = is_full;
@@ -213,7 +256,12 @@ fn has_place<T>(messages: &mpsc::Sender<T>) -> bool {
 /// itself commits only forward, and after a restart the group would skip what is new before its old offset.
 fn commit_back(consumer: &BaseConsumer<Group>, message: &OwnedMessage, offset: i64) {
     let (topic, partition) = (message.topic(), message.partition());
-    tracing::warn!(topic, partition, offset, "the log was cut; the group continues from here");
+    tracing::warn!(
+        topic,
+        partition,
+        offset,
+        "the log was cut; the group continues from here"
+    );
     let mut list = TopicPartitionList::new();
     let added = list.add_partition_offset(topic, partition, Offset::Offset(offset));
     if let Err(error) = added.and_then(|()| consumer.commit(&list, CommitMode::Async)) {
@@ -260,7 +308,10 @@ impl Offsets {
 impl Range {
     /// The offset before which every message is settled that is still in the log.
     fn position(&self) -> i64 {
-        let earlier = self.earlier.as_ref().map(|offsets| offsets.lock().position());
+        let earlier = self
+            .earlier
+            .as_ref()
+            .map(|offsets| offsets.lock().position());
         let own = self.unsettled.first().copied().unwrap_or(self.end);
         earlier.filter(|offset| *offset < self.start).unwrap_or(own)
     }
@@ -268,7 +319,9 @@ impl Range {
 
 impl Group {
     fn partitions(&self) -> MutexGuard<'_, HashMap<i32, Arc<Offsets>>> {
-        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.partitions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a received message. Returns `true` if its offset is lower than an earlier one, which means that the log was
@@ -276,9 +329,17 @@ impl Group {
     fn receive(&self, partition: i32, offset: i64) -> (Arc<Offsets>, bool) {
         let mut partitions = self.partitions();
         let earlier = partitions.get(&partition).cloned();
-        let was_truncated = earlier.as_ref().is_some_and(|offsets| offset < offsets.lock().end);
+        let was_truncated = earlier
+            .as_ref()
+            .is_some_and(|offsets| offset < offsets.lock().end);
         if earlier.is_none() || was_truncated {
-            let mut range = Range { earlier, start: offset, unsettled: BTreeSet::new(), end: offset, stored: offset };
+            let mut range = Range {
+                earlier,
+                start: offset,
+                unsettled: BTreeSet::new(),
+                end: offset,
+                stored: offset,
+            };
             range.stored = range.position();
             partitions.insert(partition, Arc::new(Offsets(Mutex::new(range))));
         }
@@ -299,7 +360,9 @@ impl Group {
             (position != before).then_some((*partition, position))
         };
         let partitions = self.partitions();
-        let included = partitions.iter().filter(|(partition, _)| is_included(**partition));
+        let included = partitions
+            .iter()
+            .filter(|(partition, _)| is_included(**partition));
         included.filter_map(advance).collect()
     }
 
@@ -317,14 +380,21 @@ impl ClientContext for Group {}
 
 impl ConsumerContext for Group {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        let Rebalance::Revoke(revoked) = rebalance else { return };
+        let Rebalance::Revoke(revoked) = rebalance else {
+            return;
+        };
         // A partition that comes back later would still be paused.
         if let Err(error) = consumer.resume(revoked) {
             tracing::warn!(%error, "revoked partitions stay paused");
         }
-        let revoked: BTreeSet<i32> = revoked.elements().iter().map(|element| element.partition()).collect();
+        let revoked: BTreeSet<i32> = revoked
+            .elements()
+            .iter()
+            .map(|element| element.partition())
+            .collect();
         self.store_offsets(consumer, |partition| revoked.contains(&partition));
-        self.partitions().retain(|partition, _| !revoked.contains(partition));
+        self.partitions()
+            .retain(|partition, _| !revoked.contains(partition));
     }
 }
 
@@ -333,7 +403,10 @@ mod tests {
     use super::*;
 
     fn group() -> Group {
-        Group { topic: "orders".to_owned(), partitions: Mutex::default() }
+        Group {
+            topic: "orders".to_owned(),
+            partitions: Mutex::default(),
+        }
     }
 
     #[test]
@@ -355,7 +428,11 @@ mod tests {
         let (new, was_truncated) = group.receive(0, 7);
         assert!(was_truncated);
         new.lock().unsettled.clear();
-        assert_eq!(group.settled(|_| true), [], "5 is still in the log, and not settled");
+        assert_eq!(
+            group.settled(|_| true),
+            [],
+            "5 is still in the log, and not settled"
+        );
         old.lock().unsettled.remove(&5);
         assert_eq!(group.settled(|_| true), [(0, 8)]);
     }

@@ -97,7 +97,11 @@ pub trait Receipt: Send + Sync {
     ///
     /// # Errors
     /// If the broker did not confirm that it stored the copy.
-    fn dead_letter(&self, delivery: &Delivery, reason: &str) -> impl Future<Output = Result<(), BoxError>> + Send;
+    fn dead_letter(
+        &self,
+        delivery: &Delivery,
+        reason: &str,
+    ) -> impl Future<Output = Result<(), BoxError>> + Send;
 
     /// How often the broker expects to hear that the delivery is still worked on. `None` if it does not.
     fn progress_interval(&self) -> Option<Duration> {

@@ -67,20 +67,38 @@ impl NatsSource {
         let consumer: PullConsumer = stream.get_consumer(&self.consumer).await?;
         let config = &consumer.cached_info().config;
         if config.ack_policy != AckPolicy::Explicit {
-            return Err(format!("the consumer {} needs the ack policy `explicit`", self.consumer).into());
+            return Err(format!(
+                "the consumer {} needs the ack policy `explicit`",
+                self.consumer
+            )
+            .into());
         }
         let ack_wait = config.ack_wait;
-        let stream_id = format!("{}@{}", self.stream, stream.cached_info().created.unix_timestamp_nanos());
-        let messages =
-            consumer.stream().max_messages_per_batch(batch).expires(PULL_EXPIRES).heartbeat(PULL_EXPIRES / 5);
-        Ok(Open { messages: messages.messages().await?, ack_wait, stream_id })
+        let stream_id = format!(
+            "{}@{}",
+            self.stream,
+            stream.cached_info().created.unix_timestamp_nanos()
+        );
+        let messages = consumer
+            .stream()
+            .max_messages_per_batch(batch)
+            .expires(PULL_EXPIRES)
+            .heartbeat(PULL_EXPIRES / 5);
+        Ok(Open {
+            messages: messages.messages().await?,
+            ack_wait,
+            stream_id,
+        })
     }
 }
 
 impl Source for NatsSource {
     type Receipt = NatsReceipt;
 
-    async fn next(&mut self, concurrency: usize) -> Result<Option<(Delivery, NatsReceipt)>, BoxError> {
+    async fn next(
+        &mut self,
+        concurrency: usize,
+    ) -> Result<Option<(Delivery, NatsReceipt)>, BoxError> {
         let open = match self.open.take() {
             Some(open) => open,
             None => self.open(concurrency).await?,
@@ -91,23 +109,34 @@ impl Source for NatsSource {
             failure => {
                 // The next call opens the consumer again.
                 self.open = None;
-                return Err(failure.map_or("the consumer has ended".into(), |error| format!("{error:?}").into()));
+                return Err(failure.map_or("the consumer has ended".into(), |error| {
+                    format!("{error:?}").into()
+                }));
             }
         };
         let headers = message.headers.iter().flat_map(HeaderMap::iter);
-        let headers =
-            headers.flat_map(|(name, values)| values.iter().map(|value| (name.to_string(), value.to_string())));
+        let headers = headers.flat_map(|(name, values)| {
+            values
+                .iter()
+                .map(|value| (name.to_string(), value.to_string()))
+        });
         let headers: Vec<_> = headers.collect();
         let sequence = message.info()?.stream_sequence;
         let delivery = Delivery {
             topic: message.subject.to_string(),
-            id_property: headers.iter().find(|(name, _)| name == ID_HEADER).map(|(_, id)| id.clone()),
+            id_property: headers
+                .iter()
+                .find(|(name, _)| name == ID_HEADER)
+                .map(|(_, id)| id.clone()),
             headers,
             position: Some(format!("nats:{}:{sequence}", open.stream_id)),
             payload: std::mem::take(&mut message.message.payload).into(),
         };
-        let receipt =
-            NatsReceipt { message, dead_letter_subject: self.dead_letter_subject.clone(), ack_wait: open.ack_wait };
+        let receipt = NatsReceipt {
+            message,
+            dead_letter_subject: self.dead_letter_subject.clone(),
+            ack_wait: open.ack_wait,
+        };
         Ok(Some((delivery, receipt)))
     }
 }
@@ -126,7 +155,11 @@ impl Receipt for NatsReceipt {
             headers.insert(ID_HEADER, format!("{id} dead letter"));
         }
         let payload = delivery.payload.clone().into();
-        let publish = self.message.context.publish_with_headers(self.dead_letter_subject.clone(), headers, payload);
+        let publish = self.message.context.publish_with_headers(
+            self.dead_letter_subject.clone(),
+            headers,
+            payload,
+        );
         publish.await?.await?;
         Ok(())
     }

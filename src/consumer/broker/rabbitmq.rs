@@ -6,7 +6,10 @@ use futures_util::StreamExt;
 use lapin::{
     BasicProperties, Confirmation, Connection, ConnectionProperties,
     message::Delivery as Inner,
-    options::{BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions},
+    options::{
+        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
+        ConfirmSelectOptions,
+    },
     types::{AMQPValue, FieldTable},
 };
 
@@ -36,19 +39,38 @@ pub struct RabbitReceipt {
 impl RabbitSource {
     /// An existing queue of the broker at `uri`, such as `amqp://user:password@host:5672/%2f`. Messages that cannot be processed
     /// go to `dead_letter_queue`, which must exist as well.
-    pub fn new(uri: impl Into<String>, queue: impl Into<String>, dead_letter_queue: impl Into<String>) -> Self {
-        Self { uri: uri.into(), queue: queue.into(), dead_letter_queue: dead_letter_queue.into(), open: None }
+    pub fn new(
+        uri: impl Into<String>,
+        queue: impl Into<String>,
+        dead_letter_queue: impl Into<String>,
+    ) -> Self {
+        Self {
+            uri: uri.into(),
+            queue: queue.into(),
+            dead_letter_queue: dead_letter_queue.into(),
+            open: None,
+        }
     }
 
-    async fn connect(&self, prefetch: usize) -> Result<(Arc<Connection>, lapin::Consumer), BoxError> {
+    async fn connect(
+        &self,
+        prefetch: usize,
+    ) -> Result<(Arc<Connection>, lapin::Consumer), BoxError> {
         let name = format!("inboxd {}", self.queue);
         let properties = ConnectionProperties::default().with_connection_name(name.into());
         let connection = Connection::connect(&self.uri, properties).await?;
         let channel = connection.create_channel().await?;
         let prefetch = u16::try_from(prefetch).unwrap_or(u16::MAX);
-        channel.basic_qos(prefetch, BasicQosOptions::default()).await?;
+        channel
+            .basic_qos(prefetch, BasicQosOptions::default())
+            .await?;
         let options = BasicConsumeOptions::default();
-        let consumer = channel.basic_consume(self.queue.as_str().into(), "".into(), options, FieldTable::default());
+        let consumer = channel.basic_consume(
+            self.queue.as_str().into(),
+            "".into(),
+            options,
+            FieldTable::default(),
+        );
         Ok((Arc::new(connection), consumer.await?))
     }
 }
@@ -56,7 +78,10 @@ impl RabbitSource {
 impl Source for RabbitSource {
     type Receipt = RabbitReceipt;
 
-    async fn next(&mut self, concurrency: usize) -> Result<Option<(Delivery, RabbitReceipt)>, BoxError> {
+    async fn next(
+        &mut self,
+        concurrency: usize,
+    ) -> Result<Option<(Delivery, RabbitReceipt)>, BoxError> {
         let open = match self.open.take() {
             Some(open) => open,
             None => tokio::time::timeout(CONNECT_TIMEOUT, self.connect(concurrency)).await??,
@@ -67,7 +92,9 @@ impl Source for RabbitSource {
             lost => {
                 // The next call connects again.
                 self.open = None;
-                return Err(lost.and_then(Result::err).map_or("the queue was closed".into(), Into::into));
+                return Err(lost
+                    .and_then(Result::err)
+                    .map_or("the queue was closed".into(), Into::into));
             }
         };
         let payload = std::mem::take(&mut inner.data);
@@ -103,11 +130,22 @@ impl Receipt for RabbitReceipt {
         }
         // A channel of its own, because the broker closes it if the queue does not exist.
         let channel = self.connection.create_channel().await?;
-        channel.confirm_select(ConfirmSelectOptions::default()).await?;
-        let options = BasicPublishOptions { mandatory: true, ..Default::default() };
+        channel
+            .confirm_select(ConfirmSelectOptions::default())
+            .await?;
+        let options = BasicPublishOptions {
+            mandatory: true,
+            ..Default::default()
+        };
         let properties = dead_letter_properties(&self.inner.properties, reason);
         let queue = self.dead_letter_queue.as_str();
-        let publish = channel.basic_publish("".into(), queue.into(), options, &delivery.payload, properties);
+        let publish = channel.basic_publish(
+            "".into(),
+            queue.into(),
+            options,
+            &delivery.payload,
+            properties,
+        );
         let confirmation = publish.await?.await?;
         channel.close(200, "".into()).await?;
         match confirmation {
@@ -119,7 +157,11 @@ impl Receipt for RabbitReceipt {
 }
 
 fn delivery(inner: &Inner, payload: Vec<u8>) -> Delivery {
-    let headers = inner.properties.headers().iter().flat_map(FieldTable::inner);
+    let headers = inner
+        .properties
+        .headers()
+        .iter()
+        .flat_map(FieldTable::inner);
     let text = |value: &AMQPValue| match value {
         AMQPValue::LongString(text) => String::from_utf8(text.as_bytes().to_vec()).ok(),
         AMQPValue::ShortString(text) => Some(text.to_string()),
@@ -132,8 +174,14 @@ fn delivery(inner: &Inner, payload: Vec<u8>) -> Delivery {
             routing_key => routing_key.to_owned(),
         },
         payload,
-        headers: headers.filter_map(|(name, value)| Some((name.to_string(), text(value)?))).collect(),
-        id_property: inner.properties.message_id().as_ref().map(ToString::to_string),
+        headers: headers
+            .filter_map(|(name, value)| Some((name.to_string(), text(value)?)))
+            .collect(),
+        id_property: inner
+            .properties
+            .message_id()
+            .as_ref()
+            .map(ToString::to_string),
         position: None,
     }
 }
@@ -144,10 +192,18 @@ fn dead_letter_properties(own: &BasicProperties, reason: &str) -> BasicPropertie
     let mut headers = own.headers().clone().unwrap_or_default();
     headers.insert(REASON_HEADER.into(), AMQPValue::LongString(reason.into()));
     let persistent = 2;
-    let mut properties = BasicProperties::default().with_headers(headers).with_delivery_mode(persistent);
+    let mut properties = BasicProperties::default()
+        .with_headers(headers)
+        .with_delivery_mode(persistent);
     let copies = [
-        (own.content_type(), BasicProperties::with_content_type as fn(_, _) -> _),
-        (own.content_encoding(), BasicProperties::with_content_encoding),
+        (
+            own.content_type(),
+            BasicProperties::with_content_type as fn(_, _) -> _,
+        ),
+        (
+            own.content_encoding(),
+            BasicProperties::with_content_encoding,
+        ),
         (own.correlation_id(), BasicProperties::with_correlation_id),
         (own.reply_to(), BasicProperties::with_reply_to),
         (own.message_id(), BasicProperties::with_message_id),

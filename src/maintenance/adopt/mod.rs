@@ -36,7 +36,9 @@ pub async fn adopt(
     let mut connection = postgres::connect(options).await?;
     postgres::acquire_run_lock(&mut connection, &CancellationToken::new()).await?;
     // If this process ends, its statement ends soon and gives the locks back. Not every platform has this.
-    let _ = sqlx::query("set client_connection_check_interval = '5s'").execute(&mut connection).await;
+    let _ = sqlx::query("set client_connection_check_interval = '5s'")
+        .execute(&mut connection)
+        .await;
     let mut table = examine(&mut connection, policy).await?;
     while !table.is_adopted() {
         let now = postgres::now(&mut connection).await?;
@@ -92,18 +94,29 @@ async fn apply(
                     Some("23505") => "This message was processed twice: delete one of its rows",
                     _ => "A row has no message_id, or a time in the future: delete or change it",
                 };
-                return Err(DbError { hint: Some(format!("{hint}. Then run `inboxd adopt` again")), ..error });
+                return Err(DbError {
+                    hint: Some(format!("{hint}. Then run `inboxd adopt` again")),
+                    ..error
+                });
             }
             result => return result,
         }
     }
 }
 
-async fn try_apply(connection: &mut PgConnection, policy: &Policy, step: &AdoptionStep) -> Result<(), DbError> {
+async fn try_apply(
+    connection: &mut PgConnection,
+    policy: &Policy,
+    step: &AdoptionStep,
+) -> Result<(), DbError> {
     let attempt = || step.title.clone();
     let mut statements = step.statements.join(";\n");
     if step.kind == StepKind::Online {
-        return sqlx::raw_sql(AssertSqlSafe(statements)).execute(connection).await.map(|_| ()).attempt(attempt);
+        return sqlx::raw_sql(AssertSqlSafe(statements))
+            .execute(connection)
+            .await
+            .map(|_| ())
+            .attempt(attempt);
     }
     // Sent together, so that no round trip prolongs the lock. The transaction that is left for us to commit is empty.
     statements.push_str(";\ncommit and chain");
@@ -116,7 +129,10 @@ async fn try_apply(connection: &mut PgConnection, policy: &Policy, step: &Adopti
         // A run may have seen the partitions that the old table takes along.
         postgres::forget_partitions(&mut transaction, &policy.table).await?;
     }
-    sqlx::raw_sql(AssertSqlSafe(statements)).execute(&mut *transaction).await.attempt(attempt)?;
+    sqlx::raw_sql(AssertSqlSafe(statements))
+        .execute(&mut *transaction)
+        .await
+        .attempt(attempt)?;
     transaction.commit().await.attempt(attempt)
 }
 
@@ -131,14 +147,21 @@ pub async fn index_progress(connection: &mut PgConnection) -> Result<Option<Stri
             'session ' || nullif(current_locker_pid, 0)
         )
         from pg_stat_progress_create_index join pg_stat_activity using (pid) where application_name = 'inboxd'";
-    sqlx::query_scalar(query).fetch_optional(connection).await.attempt(|| "look at the progress".into())
+    sqlx::query_scalar(query)
+        .fetch_optional(connection)
+        .await
+        .attempt(|| "look at the progress".into())
 }
 
 /// Takes back what an adoption did before its last step. The valid indexes stay.
 ///
 /// # Errors
 /// If a statement fails, or if the adoption is complete.
-pub async fn abandon(options: &PgConnectOptions, policy: &Policy, lock_timeout: Duration) -> Result<(), DbError> {
+pub async fn abandon(
+    options: &PgConnectOptions,
+    policy: &Policy,
+    lock_timeout: Duration,
+) -> Result<(), DbError> {
     let mut connection = postgres::connect(options).await?;
     // The server may still be executing a statement of the process that was interrupted.
     postgres::acquire_run_lock(&mut connection, &CancellationToken::new()).await?;

@@ -80,33 +80,57 @@ pub async fn examine(connection: &mut PgConnection, policy: &Policy) -> Result<A
         .fetch_optional(&mut *connection)
         .await
         .attempt(attempt)?
-        .ok_or_else(|| DbError::found(attempt(), "there is no such table", "`inboxd init` creates a new inbox"))?;
+        .ok_or_else(|| {
+            DbError::found(
+                attempt(),
+                "there is no such table",
+                "`inboxd init` creates a new inbox",
+            )
+        })?;
     if policy.partition_by == PartitionBy::MessageId {
-        table.obstacles.push("it can only be partitioned by processed_at: change partition_by".into());
+        table
+            .obstacles
+            .push("it can only be partitioned by processed_at: change partition_by".into());
     }
     if table.deadline.is_some() {
         return Ok(table); // The rest was checked before the adoption began.
     }
     let tomorrow_ends = Day::containing(clock::now()).plus(1).end();
     if table.covered_until.is_some_and(|end| end < tomorrow_ends) {
-        table.obstacles.push("its partitions end soon: create those of today and tomorrow".into());
+        table
+            .obstacles
+            .push("its partitions end soon: create those of today and tomorrow".into());
     }
     if table.obstacles.is_empty() && !table.guarded {
-        table.obstacles.extend(try_first_row(connection, policy).await?);
+        table
+            .obstacles
+            .extend(try_first_row(connection, policy).await?);
     }
     Ok(table)
 }
 
 /// Tries the row that every partition of an inbox has. Returns what is in the way.
-async fn try_first_row(connection: &mut PgConnection, policy: &Policy) -> Result<Option<String>, DbError> {
+async fn try_first_row(
+    connection: &mut PgConnection,
+    policy: &Policy,
+) -> Result<Option<String>, DbError> {
     let attempt = || format!("try a row in {}", policy.table);
     let mut transaction = connection.begin().await.attempt(attempt)?;
-    let result = postgres::probe(&mut transaction, policy, Range { from: None, to: None }).await;
+    let result = postgres::probe(
+        &mut transaction,
+        policy,
+        Range {
+            from: None,
+            to: None,
+        },
+    )
+    .await;
     transaction.rollback().await.attempt(attempt)?;
     match result {
-        Err(error) if error.kind() == ErrorKind::Constraint => {
-            Ok(Some(format!("it must accept a row with the topic 'inboxd': {}", error.reason())))
-        }
+        Err(error) if error.kind() == ErrorKind::Constraint => Ok(Some(format!(
+            "it must accept a row with the topic 'inboxd': {}",
+            error.reason()
+        ))),
         result => result.map(|()| None),
     }
 }
@@ -125,19 +149,28 @@ impl Adoptable {
     ///
     /// Inserts wait for `lock_timeout` at a time.
     #[must_use]
-    pub fn steps(&self, policy: &Policy, now: DateTime<Utc>, lock_timeout: Duration) -> Vec<AdoptionStep> {
+    pub fn steps(
+        &self,
+        policy: &Policy,
+        now: DateTime<Utc>,
+        lock_timeout: Duration,
+    ) -> Vec<AdoptionStep> {
         if self.is_adopted() {
             return Vec::new();
         }
         let table = &policy.table;
-        let exclusive = |kind, title, statements| AdoptionStep::exclusive(kind, title, table, lock_timeout, statements);
+        let exclusive = |kind, title, statements| {
+            AdoptionStep::exclusive(kind, title, table, lock_timeout, statements)
+        };
         let mut steps = self.drop_interrupted_indexes();
         for (part, kind) in &self.missing_indexes.0 {
             let statement = format!("create {kind} concurrently on {part} (message_id)");
             steps.push(self.online(format!("find messages in {part} by an index"), statement));
         }
         let week = Day::containing(now).plus(DAYS_UNTIL_DEADLINE);
-        let last = self.covered_until.map_or(week, |end| Day::containing(end).min(week));
+        let last = self
+            .covered_until
+            .map_or(week, |end| Day::containing(end).min(week));
         let deadline = self.deadline.unwrap_or(last.start());
         if self.deadline.is_none() {
             let constraint = format!(
@@ -183,7 +216,11 @@ impl Adoptable {
         let title = format!(
             "make {table} an inbox; the old table becomes its first partition, which is {fate} with all its rows on {expiry}"
         );
-        steps.push(exclusive(StepKind::Exchange, title, self.exchange(policy, deadline)));
+        steps.push(exclusive(
+            StepKind::Exchange,
+            title,
+            self.exchange(policy, deadline),
+        ));
         steps
     }
 
@@ -194,7 +231,13 @@ impl Adoptable {
         if self.deadline.is_some() {
             let statement = format!("alter table {table} drop constraint inboxd_adopt");
             let title = "accept rows of all days again".into();
-            steps.push(AdoptionStep::exclusive(StepKind::Exclusive, title, table, lock_timeout, vec![statement]));
+            steps.push(AdoptionStep::exclusive(
+                StepKind::Exclusive,
+                title,
+                table,
+                lock_timeout,
+                vec![statement],
+            ));
         }
         steps
     }
@@ -220,7 +263,11 @@ impl Adoptable {
     fn exchange(&self, policy: &Policy, deadline: DateTime<Utc>) -> Vec<String> {
         let table = &policy.table;
         let old = table.sibling(&self.old_name);
-        let (from, to) = Range { from: None, to: Some(deadline) }.literals(policy.partition_by);
+        let (from, to) = Range {
+            from: None,
+            to: Some(deadline),
+        }
+        .literals(policy.partition_by);
         let mut statements = vec![
             // The scan for nulls is spared, too, since the constraint is valid.
             format!(
@@ -235,14 +282,24 @@ impl Adoptable {
             format!("alter table {table} drop constraint inboxd_adopt"),
             format!("alter table {table} alter column processed_at set default clock_timestamp()"),
             format!("alter table {table} owner to {}", quote(&self.owner)),
-            format!("alter table {table} attach partition {old} for values from ({from}) to ({to})"),
+            format!(
+                "alter table {table} attach partition {old} for values from ({from}) to ({to})"
+            ),
             format!("alter table {old} drop constraint inboxd_adopt"),
             format!("comment on table {old} is '{MARKER}'"),
         ];
         let first_of_ours = table.partition(Day::containing(deadline));
-        for name in self.names_like_ours.iter().filter(|name| **name >= first_of_ours) {
+        for name in self
+            .names_like_ours
+            .iter()
+            .filter(|name| **name >= first_of_ours)
+        {
             let new_name = format!("{}{}", self.old_name, &name[table.table().len()..]);
-            statements.push(format!("alter table {} rename to {}", table.sibling(name), quote(&new_name)));
+            statements.push(format!(
+                "alter table {} rename to {}",
+                table.sibling(name),
+                quote(&new_name)
+            ));
         }
         if self.guarded {
             statements.push(format!("drop trigger inboxd_guard on {old}"));
@@ -255,7 +312,13 @@ impl Adoptable {
 
 impl AdoptionStep {
     /// A step that needs the table for itself, for a moment.
-    fn exclusive(kind: StepKind, title: String, table: &TableName, timeout: Duration, statements: Vec<String>) -> Self {
+    fn exclusive(
+        kind: StepKind,
+        title: String,
+        table: &TableName,
+        timeout: Duration,
+        statements: Vec<String>,
+    ) -> Self {
         let timeout = timeout.as_millis().max(1); // 0 would be no limit
         let statements = vec![
             // This waits for a vacuum or an index build, without blocking inserts.
@@ -271,7 +334,9 @@ impl AdoptionStep {
         ];
         Self {
             title,
-            effect: format!("they wait for its access exclusive lock, up to {timeout} ms at a time"),
+            effect: format!(
+                "they wait for its access exclusive lock, up to {timeout} ms at a time"
+            ),
             statements,
             kind,
         }

@@ -6,12 +6,22 @@ use super::{Action, Step, is_retained, with_range};
 use crate::partition::{Day, InboxState, Partition, PartitionBy, Place, Policy, Range};
 
 /// The partitions that inserts need, now and in the next days.
-pub(super) fn create(state: &InboxState, policy: &Policy, now: DateTime<Utc>) -> impl Iterator<Item = Step> {
-    missing_ranges(state, policy, now).into_iter().map(move |range| {
-        let name = state.table.sibling(&free_name(state, range, now));
-        let reason = if range.contains(now) { "inserts need it now" } else { "inserts need it soon" };
-        Step::new(state, Action::Create, &name, range, reason)
-    })
+pub(super) fn create(
+    state: &InboxState,
+    policy: &Policy,
+    now: DateTime<Utc>,
+) -> impl Iterator<Item = Step> {
+    missing_ranges(state, policy, now)
+        .into_iter()
+        .map(move |range| {
+            let name = state.table.sibling(&free_name(state, range, now));
+            let reason = if range.contains(now) {
+                "inserts need it now"
+            } else {
+                "inserts need it soon"
+            };
+            Step::new(state, Action::Create, &name, range, reason)
+        })
 }
 
 /// The ranges that need a partition and have none, cut at UTC midnights.
@@ -55,9 +65,19 @@ fn free_name(state: &InboxState, range: Range, now: DateTime<Utc>) -> String {
     let from = range.from.unwrap_or_default();
     let name = state.table.partition(Day::containing(from));
     // The record of a past partition that vanished still uses its name.
-    let is_taken =
-        |other: &Partition| other.place != Place::Gone || other.range.is_some_and(|range| range.ends_by(now));
-    let taken = |name: &str| state.partitions.iter().any(|other| other.name == name && is_taken(other));
+    let is_taken = |other: &Partition| {
+        other.place != Place::Gone || other.range.is_some_and(|range| range.ends_by(now))
+    };
+    let taken = |name: &str| {
+        state
+            .partitions
+            .iter()
+            .any(|other| other.name == name && is_taken(other))
+    };
     let at_midnight = Day::containing(from).start() == from;
-    if at_midnight && !taken(&name) { name } else { format!("{name}_{}", from.format("%H%M")) }
+    if at_midnight && !taken(&name) {
+        name
+    } else {
+        format!("{name}_{}", from.format("%H%M"))
+    }
 }

@@ -66,8 +66,20 @@ impl fmt::Display for Action {
 }
 
 impl Step {
-    fn new(state: &InboxState, action: Action, partition: &str, range: Range, reason: impl Into<String>) -> Self {
-        Self { inbox: state.table.clone(), action, partition: partition.to_owned(), range, reason: reason.into() }
+    fn new(
+        state: &InboxState,
+        action: Action,
+        partition: &str,
+        range: Range,
+        reason: impl Into<String>,
+    ) -> Self {
+        Self {
+            inbox: state.table.clone(),
+            action,
+            partition: partition.to_owned(),
+            range,
+            reason: reason.into(),
+        }
     }
 }
 
@@ -83,7 +95,12 @@ impl Step {
 ///    holds it. Nothing else is ever removed, and nothing at all while `clocks_agree` is false.
 /// 5. An hour after midnight the past days are closed and summarised in the filter.
 #[must_use]
-pub fn plan(state: &InboxState, policy: &Policy, now: DateTime<Utc>, clocks_agree: bool) -> Vec<Step> {
+pub fn plan(
+    state: &InboxState,
+    policy: &Policy,
+    now: DateTime<Utc>,
+    clocks_agree: bool,
+) -> Vec<Step> {
     let mut steps = Vec::new();
     steps.extend(closing::reopen(state, now));
     steps.extend(interrupted(state, policy, now));
@@ -96,7 +113,11 @@ pub fn plan(state: &InboxState, policy: &Policy, now: DateTime<Utc>, clocks_agre
 }
 
 /// What was detached halfway, or although it is still needed.
-fn interrupted(state: &InboxState, policy: &Policy, now: DateTime<Utc>) -> impl Iterator<Item = Step> {
+fn interrupted(
+    state: &InboxState,
+    policy: &Policy,
+    now: DateTime<Utc>,
+) -> impl Iterator<Item = Step> {
     with_range(state).filter_map(move |(partition, range)| {
         let (action, reason) = match partition.place {
             Place::Pending => (Action::Finalize, "its detach was interrupted"),
@@ -110,5 +131,8 @@ fn interrupted(state: &InboxState, policy: &Policy, now: DateTime<Utc>) -> impl 
 }
 
 fn with_range(state: &InboxState) -> impl Iterator<Item = (&Partition, Range)> {
-    state.partitions.iter().filter_map(|partition| Some((partition, partition.range?)))
+    state
+        .partitions
+        .iter()
+        .filter_map(|partition| Some((partition, partition.range?)))
 }

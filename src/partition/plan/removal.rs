@@ -8,7 +8,11 @@ use crate::partition::{Expiry, InboxState, OnExpiry, Partition, Place, Policy, R
 /// The removal of what has expired, also if an earlier run got halfway.
 pub(super) fn remove(state: &InboxState, policy: &Policy, now: DateTime<Utc>) -> Vec<Step> {
     let hours = policy.retention.as_secs() / 3_600;
-    let retention = if hours.is_multiple_of(24) { format!("{} days", hours / 24) } else { format!("{hours} hours") };
+    let retention = if hours.is_multiple_of(24) {
+        format!("{} days", hours / 24)
+    } else {
+        format!("{hours} hours")
+    };
     let reason = format!("expired; messages are remembered for {retention}");
     let last = match policy.on_expiry {
         OnExpiry::Drop => Action::Drop,
@@ -22,7 +26,11 @@ pub(super) fn remove(state: &InboxState, policy: &Policy, now: DateTime<Utc>) ->
             Place::Detached | Place::Pending if partition.removing && is_due => &[last],
             _ => &[],
         };
-        steps.extend(actions.iter().map(|action| Step::new(state, *action, &partition.table, range, &*reason)));
+        steps.extend(
+            actions
+                .iter()
+                .map(|action| Step::new(state, *action, &partition.table, range, &*reason)),
+        );
     }
     steps
 }
@@ -43,15 +51,19 @@ pub fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>) -> Opt
         return None;
     }
     let half = TimeDelta::from_std(policy.removal_delay / 2).unwrap_or(TimeDelta::MAX);
-    let lasted = partition
-        .expiry
-        .map_or(TimeDelta::zero(), |before| before.lasted + (now - before.seen).clamp(TimeDelta::zero(), half));
+    let lasted = partition.expiry.map_or(TimeDelta::zero(), |before| {
+        before.lasted + (now - before.seen).clamp(TimeDelta::zero(), half)
+    });
     Some(Expiry { lasted, seen: now })
 }
 
 /// When a run may remove a partition, if every run until then finds it expired. `None` if nothing removes it.
 #[must_use]
-pub fn removal_at(partition: &Partition, policy: &Policy, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+pub fn removal_at(
+    partition: &Partition,
+    policy: &Policy,
+    now: DateTime<Utc>,
+) -> Option<DateTime<Utc>> {
     if !partition.managed || partition.hold.is_some() {
         return None;
     }

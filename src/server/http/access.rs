@@ -37,7 +37,10 @@ pub(super) struct Actor(pub(super) String);
 impl Actor {
     /// An act of this actor.
     pub(super) fn act<'a>(&'a self, reason: &'a str) -> Act<'a> {
-        Act { actor: &self.0, reason }
+        Act {
+            actor: &self.0,
+            reason,
+        }
     }
 }
 
@@ -49,15 +52,25 @@ impl Access {
     pub fn read(config: &Http) -> Result<Self, InvalidConfig> {
         let readers = config.read_tokens.iter().map(|source| (source, false));
         let admins = config.admin_tokens.iter().map(|source| (source, true));
-        let tokens = readers
-            .chain(admins)
-            .map(|(source, may_change)| Ok(Token { name: source.name.clone(), secret: source.read()?, may_change }));
+        let tokens = readers.chain(admins).map(|(source, may_change)| {
+            Ok(Token {
+                name: source.name.clone(),
+                secret: source.read()?,
+                may_change,
+            })
+        });
         Ok(Self(tokens.collect::<Result<_, InvalidConfig>>()?))
     }
 
-    fn decide(&self, peer: IpAddr, method: &Method, headers: &HeaderMap) -> Result<Actor, ApiError> {
+    fn decide(
+        &self,
+        peer: IpAddr,
+        method: &Method,
+        headers: &HeaderMap,
+    ) -> Result<Actor, ApiError> {
         let changes = !method.is_safe();
-        let forbidden = |kind, detail: &str| Err(ApiError::new(StatusCode::FORBIDDEN, kind, detail));
+        let forbidden =
+            |kind, detail: &str| Err(ApiError::new(StatusCode::FORBIDDEN, kind, detail));
         if changes && !is_same_origin(headers) {
             return forbidden("other-origin", "Another web site sent this request");
         }
@@ -65,7 +78,10 @@ impl Access {
             return if peer.to_canonical().is_loopback() && is_local_host(headers) {
                 Ok(Actor("local".into()))
             } else {
-                forbidden("no-tokens", "Configure http.read_tokens or http.admin_tokens for access from elsewhere")
+                forbidden(
+                    "no-tokens",
+                    "Configure http.read_tokens or http.admin_tokens for access from elsewhere",
+                )
             };
         }
         let secret = secret(headers).unwrap_or_default();
@@ -78,7 +94,9 @@ impl Access {
                 "unauthorized",
                 "Send a token as `Authorization: Bearer …`",
             )),
-            Some(token) if changes && !token.may_change => forbidden("read-only", "This token may only read"),
+            Some(token) if changes && !token.may_change => {
+                forbidden("read-only", "This token may only read")
+            }
             Some(token) => Ok(Actor(token.name.clone())),
         }
     }
@@ -100,8 +118,12 @@ pub(super) async fn check(
             let mut response = error.into_response();
             if response.status() == StatusCode::UNAUTHORIZED {
                 // A browser asks for a password, which is the token.
-                let challenge = HeaderValue::from_static("Basic realm=\"inboxd: the password is a token\", Bearer");
-                response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+                let challenge = HeaderValue::from_static(
+                    "Basic realm=\"inboxd: the password is a token\", Bearer",
+                );
+                response
+                    .headers_mut()
+                    .insert(header::WWW_AUTHENTICATE, challenge);
             }
             response
         }
@@ -110,7 +132,11 @@ pub(super) async fn check(
 
 /// The token of `Authorization: Bearer`, or the password of `Authorization: Basic`, which browsers send.
 fn secret(headers: &HeaderMap) -> Option<String> {
-    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let (scheme, value) = headers
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(value.trim().to_owned());
     }
@@ -121,18 +147,26 @@ fn secret(headers: &HeaderMap) -> Option<String> {
 
 /// Browsers add the password to requests of other web sites too, but name their origin.
 fn is_same_origin(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let text = |name| {
+        headers
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+    };
     match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => site == "same-origin",
         // Over plain HTTP, browsers send no more than this.
-        (None, Some(origin)) => origin.split_once("://").map(|(_, authority)| authority) == text("host"),
+        (None, Some(origin)) => {
+            origin.split_once("://").map(|(_, authority)| authority) == text("host")
+        }
         (None, None) => true,
     }
 }
 
 /// A web site can give its own name the address of this machine, but not change what the browser sends as `Host`.
 fn is_local_host(headers: &HeaderMap) -> bool {
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<Uri>().ok());
+    let host = headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok()?.parse::<Uri>().ok());
     let Some(host) = host.as_ref().and_then(Uri::host) else {
         return false;
     };

@@ -29,7 +29,11 @@ pub(in crate::server) struct ApiError {
 }
 
 impl ApiError {
-    pub(in crate::server) fn new(status: StatusCode, kind: &str, detail: impl Into<String>) -> Self {
+    pub(in crate::server) fn new(
+        status: StatusCode,
+        kind: &str,
+        detail: impl Into<String>,
+    ) -> Self {
         Self {
             kind: format!("urn:inboxd:{kind}"),
             title: status.canonical_reason().unwrap_or_default(),
@@ -47,7 +51,11 @@ impl ApiError {
     }
 
     pub(in crate::server) fn method_not_allowed() -> Self {
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "See /openapi.json")
+        Self::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method-not-allowed",
+            "See /openapi.json",
+        )
     }
 
     pub(in crate::server) fn conflict(detail: impl Into<String>) -> Self {
@@ -70,9 +78,15 @@ impl IntoResponse for ApiError {
 impl From<DbError> for ApiError {
     fn from(error: DbError) -> Self {
         match error.kind() {
-            ErrorKind::Busy => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error.to_string()),
+            ErrorKind::Busy => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error.to_string())
+            }
             ErrorKind::Unreachable => Self::unavailable(error.to_string()),
-            _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "database", error.to_string()),
+            _ => Self::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "database",
+                error.to_string(),
+            ),
         }
     }
 }

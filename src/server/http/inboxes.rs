@@ -48,11 +48,17 @@ pub(super) async fn list(State(api): State<Api>) -> Result<Json<Items<Inbox>>, A
     get, path = "/v1/inboxes/{name}", params(("name" = String, Path)),
     responses((status = 200, body = Inbox))
 )]
-pub(super) async fn read(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Inbox>, ApiError> {
+pub(super) async fn read(
+    State(api): State<Api>,
+    Path(name): Path<String>,
+) -> Result<Json<Inbox>, ApiError> {
     let table = api.policy(&name)?.table.to_string();
     let snapshot = api.snapshot().await?;
     let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == table);
-    inbox.cloned().map(Json).ok_or_else(|| ApiError::not_found(format!("Nothing is known of {table}")))
+    inbox
+        .cloned()
+        .map(Json)
+        .ok_or_else(|| ApiError::not_found(format!("Nothing is known of {table}")))
 }
 
 /// The partitions of an inbox, also the missing ones.
@@ -60,9 +66,14 @@ pub(super) async fn read(State(api): State<Api>, Path(name): Path<String>) -> Re
     get, path = "/v1/inboxes/{name}/partitions", params(("name" = String, Path)),
     responses((status = 200, body = Items<PartitionView>))
 )]
-pub(super) async fn partitions(api: State<Api>, name: Path<String>) -> Result<Json<Items<PartitionView>>, ApiError> {
+pub(super) async fn partitions(
+    api: State<Api>,
+    name: Path<String>,
+) -> Result<Json<Items<PartitionView>>, ApiError> {
     let Json(inbox) = read(api, name).await?;
-    Ok(Json(Items { items: inbox.partitions }))
+    Ok(Json(Items {
+        items: inbox.partitions,
+    }))
 }
 
 /// Keeps a day's partition until the hold is released.
@@ -110,7 +121,9 @@ pub(super) async fn find_message(
 ) -> Result<Json<acts::RememberedMessage>, ApiError> {
     let inbox = &api.policy(&name)?.table;
     let message = acts::find_message(&mut api.session().await?.connection, inbox, id).await?;
-    message.map(Json).ok_or_else(|| ApiError::not_found(format!("{inbox} does not remember message {id}")))
+    message
+        .map(Json)
+        .ok_or_else(|| ApiError::not_found(format!("{inbox} does not remember message {id}")))
 }
 
 /// Forgets a message, so that its next delivery is processed again.
@@ -128,17 +141,26 @@ pub(super) async fn forget_message(
     let inbox = &api.policy(&name)?.table;
     let act = actor.act(&reason);
     let done = acts::forget_message(&mut api.session().await?.connection, inbox, id, &act).await?;
-    finish(&api, done, || format!("{inbox} does not remember message {id}")).await
+    finish(&api, done, || {
+        format!("{inbox} does not remember message {id}")
+    })
+    .await
 }
 
 /// Answers an act. Whoever reads the state afterwards sees it.
-pub(super) async fn finish(api: &Api, done: Done, missing: impl FnOnce() -> String) -> Result<StatusCode, ApiError> {
+pub(super) async fn finish(
+    api: &Api,
+    done: Done,
+    missing: impl FnOnce() -> String,
+) -> Result<StatusCode, ApiError> {
     match done {
         Done::Yes => {
             api.snapshots.refresh().await;
             Ok(StatusCode::NO_CONTENT)
         }
         Done::NotFound => Err(ApiError::not_found(missing())),
-        Done::InProgress => Err(ApiError::conflict("A transaction is processing this message now")),
+        Done::InProgress => Err(ApiError::conflict(
+            "A transaction is processing this message now",
+        )),
     }
 }

@@ -50,7 +50,9 @@ pub(super) async fn plan(
 ) -> Result<Json<Plan>, ApiError> {
     let policies = &*api.policies;
     let observed = maintenance::observe(&mut api.session().await?.connection, policies).await?;
-    Ok(Json(Plan { steps: observed.forecast(policies, days) }))
+    Ok(Json(Plan {
+        steps: observed.forecast(policies, days),
+    }))
 }
 
 /// A page of runs.
@@ -74,7 +76,8 @@ pub(super) async fn runs(
     State(api): State<Api>,
     Query(Cursor { before }): Query<Cursor>,
 ) -> Result<Json<Runs>, ApiError> {
-    let runs = postgres::read_runs(&mut api.session().await?.connection, before, RUNS_PER_PAGE).await?;
+    let runs =
+        postgres::read_runs(&mut api.session().await?.connection, before, RUNS_PER_PAGE).await?;
     let is_full = runs.len() as i64 == RUNS_PER_PAGE;
     Ok(Json(Runs {
         next_cursor: runs.last().filter(|_| is_full).map(|run| run.id),
@@ -84,9 +87,14 @@ pub(super) async fn runs(
 
 /// Starts a run. If one works already, that one is returned.
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
-pub(super) async fn start_run(State(api): State<Api>) -> Result<(StatusCode, [(HeaderName, String); 1]), ApiError> {
+pub(super) async fn start_run(
+    State(api): State<Api>,
+) -> Result<(StatusCode, [(HeaderName, String); 1]), ApiError> {
     let id = api.worker.clone().start().await?;
-    Ok((StatusCode::ACCEPTED, [(header::LOCATION, format!("/v1/runs/{id}"))]))
+    Ok((
+        StatusCode::ACCEPTED,
+        [(header::LOCATION, format!("/v1/runs/{id}"))],
+    ))
 }
 
 /// One run.
@@ -94,9 +102,13 @@ pub(super) async fn start_run(State(api): State<Api>) -> Result<(StatusCode, [(H
     get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
     responses((status = 200, body = Run))
 )]
-pub(super) async fn read_run(State(api): State<Api>, Path(id): Path<i64>) -> Result<Json<Run>, ApiError> {
+pub(super) async fn read_run(
+    State(api): State<Api>,
+    Path(id): Path<i64>,
+) -> Result<Json<Run>, ApiError> {
     let run = postgres::read_run(&mut api.session().await?.connection, Some(id)).await?;
-    run.map(|run| Json(run.into())).ok_or_else(|| ApiError::not_found(format!("There is no run {id}")))
+    run.map(|run| Json(run.into()))
+        .ok_or_else(|| ApiError::not_found(format!("There is no run {id}")))
 }
 
 /// A pause of the maintenance.
@@ -118,7 +130,10 @@ pub(super) async fn pause(
     let end = snapshot.partitions_end();
     if order.until <= clock::now() || end.is_some_and(|end| order.until >= end) {
         let limit = end.map(|end| format!(", and before the partitions run out at {end}"));
-        return Err(ApiError::invalid(format!("until must be in the future{}", limit.unwrap_or_default())));
+        return Err(ApiError::invalid(format!(
+            "until must be in the future{}",
+            limit.unwrap_or_default()
+        )));
     }
     let act = actor.act(&order.reason);
     acts::pause(&mut api.session().await?.connection, order.until, &act).await?;
@@ -128,7 +143,10 @@ pub(super) async fn pause(
 
 /// Ends the pause.
 #[utoipa::path(delete, path = "/v1/pause", responses((status = 204)))]
-pub(super) async fn resume(State(api): State<Api>, Extension(actor): Extension<Actor>) -> Result<StatusCode, ApiError> {
+pub(super) async fn resume(
+    State(api): State<Api>,
+    Extension(actor): Extension<Actor>,
+) -> Result<StatusCode, ApiError> {
     let act = actor.act("");
     let done = acts::resume(&mut api.session().await?.connection, &act).await?;
     finish(&api, done, || "Maintenance is not paused".into()).await

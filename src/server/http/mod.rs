@@ -49,8 +49,19 @@ pub struct Api {
 impl Api {
     /// The state of the handlers.
     #[must_use]
-    pub fn new(snapshots: Snapshots, worker: Worker, options: PgConnectOptions, policies: &[Policy]) -> Self {
-        Self { snapshots, worker, options, policies: policies.into(), sessions: Arc::new(Semaphore::new(MAX_SESSIONS)) }
+    pub fn new(
+        snapshots: Snapshots,
+        worker: Worker,
+        options: PgConnectOptions,
+        policies: &[Policy],
+    ) -> Self {
+        Self {
+            snapshots,
+            worker,
+            options,
+            policies: policies.into(),
+            sessions: Arc::new(Semaphore::new(MAX_SESSIONS)),
+        }
     }
 
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>, ApiError> {
@@ -62,13 +73,19 @@ impl Api {
     async fn session(&self) -> Result<Session, ApiError> {
         let permit = self.sessions.clone().acquire_owned().await.ok();
         let connection = postgres::connect(&self.options).await?;
-        Ok(Session { connection, _permit: permit })
+        Ok(Session {
+            connection,
+            _permit: permit,
+        })
     }
 
     /// The policy of an inbox that is configured.
     fn policy(&self, name: &str) -> Result<&Policy, ApiError> {
         let table = name.parse().ok();
-        let policy = self.policies.iter().find(|policy| Some(&policy.table) == table.as_ref());
+        let policy = self
+            .policies
+            .iter()
+            .find(|policy| Some(&policy.table) == table.as_ref());
         policy.ok_or_else(|| ApiError::not_found(format!("No inbox {name} is configured")))
     }
 }
@@ -81,7 +98,10 @@ struct Session {
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "inboxd", description = "Exactly-once message processing with a partitioned PostgreSQL inbox"),
+    info(
+        title = "inboxd",
+        description = "Exactly-once message processing with a partitioned PostgreSQL inbox"
+    ),
     components(schemas(ApiError))
 )]
 struct Document;
@@ -91,10 +111,18 @@ fn describe_errors(document: &mut openapi::OpenApi) {
     let schema = openapi::Ref::from_schema_name("ApiError");
     let error = openapi::ResponseBuilder::new()
         .description("An error: its `type` is stable")
-        .content("application/problem+json", openapi::Content::new(Some(schema)))
+        .content(
+            "application/problem+json",
+            openapi::Content::new(Some(schema)),
+        )
         .build();
     for path in document.paths.paths.values_mut() {
-        let operations = [&mut path.get, &mut path.put, &mut path.post, &mut path.delete];
+        let operations = [
+            &mut path.get,
+            &mut path.put,
+            &mut path.post,
+            &mut path.delete,
+        ];
         for operation in operations.into_iter().flatten() {
             let responses = &mut operation.responses.responses;
             responses.insert("default".into(), error.clone().into());
@@ -116,8 +144,12 @@ pub fn router(api: Api, access: Access) -> Router {
         .routes(routes!(maintenance::read_run))
         .routes(routes!(maintenance::pause, maintenance::resume))
         .split_for_parts();
-    let protected =
-        protected.route("/", get(page::show)).layer(middleware::from_fn_with_state(Arc::new(access), access::check));
+    let protected = protected
+        .route("/", get(page::show))
+        .layer(middleware::from_fn_with_state(
+            Arc::new(access),
+            access::check,
+        ));
     describe_errors(&mut document);
     let document = Json(document);
     Router::new()
@@ -132,7 +164,10 @@ pub fn router(api: Api, access: Access) -> Router {
         .fallback(async || ApiError::not_found("There is no such endpoint"))
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(TimeoutLayer::with_status_code(StatusCode::GATEWAY_TIMEOUT, REQUEST_TIMEOUT))
+        .layer(TimeoutLayer::with_status_code(
+            StatusCode::GATEWAY_TIMEOUT,
+            REQUEST_TIMEOUT,
+        ))
         .layer(CatchPanicLayer::new())
         .with_state(api)
 }
@@ -141,8 +176,14 @@ pub fn router(api: Api, access: Access) -> Router {
 ///
 /// # Errors
 /// If the listener fails.
-pub async fn listen(listener: TcpListener, router: Router, shutdown: CancellationToken) -> anyhow::Result<()> {
+pub async fn listen(
+    listener: TcpListener,
+    router: Router,
+    shutdown: CancellationToken,
+) -> anyhow::Result<()> {
     let service = router.into_make_service_with_connect_info::<SocketAddr>();
-    axum::serve(listener, service).with_graceful_shutdown(shutdown.cancelled_owned()).await?;
+    axum::serve(listener, service)
+        .with_graceful_shutdown(shutdown.cancelled_owned())
+        .await?;
     Ok(())
 }

@@ -18,13 +18,22 @@ type File = ([(HeaderName, &'static str); 1], &'static str);
 pub(super) async fn show(State(api): State<Api>) -> Result<impl IntoResponse, ApiError> {
     let html = page::render(&*api.snapshot().await?, postgres::describe(&api.options))
         .map_err(|error| ApiError::unavailable(error.to_string()))?;
-    Ok(([(header::CONTENT_SECURITY_POLICY, SECURITY_POLICY)], Html(html)))
+    Ok((
+        [(header::CONTENT_SECURITY_POLICY, SECURITY_POLICY)],
+        Html(html),
+    ))
 }
 
 pub(super) async fn style() -> File {
-    ([(header::CONTENT_TYPE, "text/css; charset=utf-8")], page::STYLE)
+    (
+        [(header::CONTENT_TYPE, "text/css; charset=utf-8")],
+        page::STYLE,
+    )
 }
 
 pub(super) async fn script() -> File {
-    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], page::SCRIPT)
+    (
+        [(header::CONTENT_TYPE, "text/javascript; charset=utf-8")],
+        page::SCRIPT,
+    )
 }

@@ -46,8 +46,10 @@ pub(super) async fn examine(
     let paused = postgres::read_pause(connection).await?;
     let last_run = postgres::read_run(connection, None).await?;
     let activity = read_activity(connection).await?;
-    let last_steps: Vec<StepReport> =
-        last_run.as_ref().and_then(|run| serde_json::from_value(run.steps.clone()).ok()).unwrap_or_default();
+    let last_steps: Vec<StepReport> = last_run
+        .as_ref()
+        .and_then(|run| serde_json::from_value(run.steps.clone()).ok())
+        .unwrap_or_default();
     let due = observed.plan(policies);
     let problems = judge(&Evidence {
         policies,
@@ -63,7 +65,9 @@ pub(super) async fn examine(
         status: status(&problems),
         observed_at: Some(observed.now),
         stale: false,
-        inboxes: inboxes.map(|(state, policy)| inbox(state, policy, &due, &problems, observed.now)).collect(),
+        inboxes: inboxes
+            .map(|(state, policy)| inbox(state, policy, &due, &problems, observed.now))
+            .collect(),
         problems,
         last_run: last_run.map(Run::from),
         next_run_at: None,
@@ -74,7 +78,11 @@ pub(super) async fn examine(
 }
 
 /// Tries an insert into each inbox that has a partition for this moment. `None` if it succeeded or was not tried.
-async fn probe(connection: &mut PgConnection, policies: &[Policy], observed: &Observed) -> Vec<Option<DbError>> {
+async fn probe(
+    connection: &mut PgConnection,
+    policies: &[Policy],
+    observed: &Observed,
+) -> Vec<Option<DbError>> {
     let start = Instant::now();
     let mut errors = Vec::new();
     for (state, policy) in observed.inboxes.iter().zip(policies) {
@@ -108,12 +116,20 @@ async fn read_activity(connection: &mut PgConnection) -> Result<Vec<Activity>, D
         .filter_map(|run| {
             let steps: Vec<StepReport> = serde_json::from_value(run.steps).ok()?;
             let text = summary(&steps)?;
-            Some(Activity { at: run.started_at, text })
+            Some(Activity {
+                at: run.started_at,
+                text,
+            })
         })
         .collect();
     activity.extend(acts.into_iter().map(|act| {
-        let reason = act.reason.map_or(String::new(), |reason| format!(": “{reason}”"));
-        Activity { at: act.at, text: format!("{}: {}{reason}", act.actor, act.act) }
+        let reason = act
+            .reason
+            .map_or(String::new(), |reason| format!(": “{reason}”"));
+        Activity {
+            at: act.at,
+            text: format!("{}: {}{reason}", act.actor, act.act),
+        }
     }));
     activity.sort_by_key(|activity| std::cmp::Reverse(activity.at));
     activity.truncate(usize::try_from(LAST_ACTIVITIES).unwrap_or_default());
@@ -123,7 +139,9 @@ async fn read_activity(connection: &mut PgConnection) -> Result<Vec<Activity>, D
 /// A run in one line; `None` if it changed no partition. Failures are problems.
 fn summary(steps: &[StepReport]) -> Option<String> {
     let done = |actions: &[Action]| {
-        let is_done = |step: &&StepReport| step.outcome == Outcome::Done && actions.contains(&step.step.action);
+        let is_done = |step: &&StepReport| {
+            step.outcome == Outcome::Done && actions.contains(&step.step.action)
+        };
         steps.iter().filter(is_done).count()
     };
     let counts = [
@@ -131,8 +149,11 @@ fn summary(steps: &[StepReport]) -> Option<String> {
         (done(&[Action::Attach]), "attached again"),
         (done(&[Action::Drop, Action::Release]), "removed"),
     ];
-    let parts: Vec<String> =
-        counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
+    let parts: Vec<String> = counts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, what)| format!("{count} {what}"))
+        .collect();
     (!parts.is_empty()).then(|| format!("Partitions: {}", parts.join(", ")))
 }
 
@@ -150,12 +171,15 @@ pub(super) fn unreadable(
     } else {
         ("The state of the inboxes cannot be read", "")
     };
-    let detail = format!("{consequence}\n{place}: {}", error.reason()).trim().to_owned();
+    let detail = format!("{consequence}\n{place}: {}", error.reason())
+        .trim()
+        .to_owned();
     let mut problem = Problem::new("database", Status::Failing, title.into(), detail, None);
     problem.since = clock::now();
-    let mut snapshot = last
-        .cloned()
-        .unwrap_or_else(|| Snapshot { inboxes: policies.iter().map(unknown_inbox).collect(), ..Snapshot::default() });
+    let mut snapshot = last.cloned().unwrap_or_else(|| Snapshot {
+        inboxes: policies.iter().map(unknown_inbox).collect(),
+        ..Snapshot::default()
+    });
     snapshot.stale = true;
     snapshot.status = Status::Failing;
     snapshot.problems = vec![problem];

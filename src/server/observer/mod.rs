@@ -90,7 +90,12 @@ pub struct Observer {
 impl Observer {
     /// An observer that starts runs through `worker`, and the reader of its snapshots.
     #[must_use]
-    pub fn new(options: PgConnectOptions, policies: Vec<Policy>, cron: Cron, worker: Worker) -> (Self, Snapshots) {
+    pub fn new(
+        options: PgConnectOptions,
+        policies: Vec<Policy>,
+        cron: Cron,
+        worker: Worker,
+    ) -> (Self, Snapshots) {
         let (sender, receiver) = watch::channel(None);
         let (refresh, waiters) = mpsc::channel(8);
         let observer = Self {
@@ -147,7 +152,12 @@ impl Observer {
                 }
                 snapshot
             }
-            Err(error) => unreadable(self.sender.borrow().as_deref(), &self.policies, &self.options, &error),
+            Err(error) => unreadable(
+                self.sender.borrow().as_deref(),
+                &self.policies,
+                &self.options,
+                &error,
+            ),
         };
         snapshot.next_run_at = self.cron.next_after(clock::now());
         self.date_problems(&mut snapshot);
@@ -167,17 +177,30 @@ impl Observer {
             let examined = examine(&mut connection, &self.policies).await?;
             Ok((connection, examined))
         };
-        let no_answer = |_| Err(DbError::new("observe", &std::io::Error::other("no answer within 9 s").into()));
-        let (connection, examined) = timeout_at(deadline, looking).await.unwrap_or_else(no_answer)?;
+        let no_answer = |_| {
+            Err(DbError::new(
+                "observe",
+                &std::io::Error::other("no answer within 9 s").into(),
+            ))
+        };
+        let (connection, examined) = timeout_at(deadline, looking)
+            .await
+            .unwrap_or_else(no_answer)?;
         self.connection = Some(connection);
         Ok(examined)
     }
 
     /// Whether to start a run: at once if there is something new to repair, and then again from time to time.
     fn should_repair(&mut self, snapshot: &Snapshot, observed: &Observed) -> bool {
-        let mut repairs = if snapshot.paused.is_none() { repairs(observed, &self.policies) } else { Vec::new() };
+        let mut repairs = if snapshot.paused.is_none() {
+            repairs(observed, &self.policies)
+        } else {
+            Vec::new()
+        };
         repairs.extend(self.is_overdue(snapshot).then(|| "overdue".to_owned()));
-        let is_new = repairs.iter().any(|repair| !self.attempted.contains(repair));
+        let is_new = repairs
+            .iter()
+            .any(|repair| !self.attempted.contains(repair));
         let is_due = is_new || (!repairs.is_empty() && self.attempted_at.elapsed() >= RETRY);
         if is_due {
             self.attempted_at = Instant::now();
@@ -192,7 +215,8 @@ impl Observer {
         let last = snapshot.last_run.as_ref().map(|run| run.started_at);
         let due = last.and_then(after).and_then(after);
         // A schedule of seconds would make a run overdue while it works.
-        due.zip(snapshot.observed_at).is_none_or(|(due, now)| due + TimeDelta::minutes(1) < now)
+        due.zip(snapshot.observed_at)
+            .is_none_or(|(due, now)| due + TimeDelta::minutes(1) < now)
     }
 
     fn overdue(&self) -> Problem {
@@ -205,10 +229,14 @@ impl Observer {
     /// A problem keeps the time at which it was first seen. While the database is away, the others are not forgotten.
     fn date_problems(&mut self, snapshot: &mut Snapshot) {
         if !snapshot.stale {
-            self.since.retain(|id, _| snapshot.problems.iter().any(|problem| problem.id == *id));
+            self.since
+                .retain(|id, _| snapshot.problems.iter().any(|problem| problem.id == *id));
         }
         for problem in &mut snapshot.problems {
-            problem.since = *self.since.entry(problem.id.clone()).or_insert_with(clock::now);
+            problem.since = *self
+                .since
+                .entry(problem.id.clone())
+                .or_insert_with(clock::now);
         }
     }
 }
@@ -216,27 +244,54 @@ impl Observer {
 /// The partitions that a run would repair because inserts need them, and those whose loss it has yet to note.
 fn repairs(observed: &Observed, policies: &[Policy]) -> Vec<String> {
     let reported = |step: &Step| {
-        policies.iter().any(|policy| policy.table == step.inbox && policy.maintenance == Maintenance::Report)
+        policies
+            .iter()
+            .any(|policy| policy.table == step.inbox && policy.maintenance == Maintenance::Report)
     };
     let steps = observed.plan(policies).into_iter();
-    let due =
-        steps.filter(|step| matches!(step.action, Action::Reopen | Action::Create | Action::Attach) && !reported(step));
-    let existing = observed.inboxes.iter().filter(|state| state.parent.is_some());
-    let lost = existing.flat_map(|state| &state.partitions).filter(|partition| {
-        let is_past = partition.range.is_some_and(|range| range.ends_by(observed.now));
-        partition.place == Place::Gone && is_past && !partition.removing && !partition.lost
+    let due = steps.filter(|step| {
+        matches!(
+            step.action,
+            Action::Reopen | Action::Create | Action::Attach
+        ) && !reported(step)
     });
-    due.map(|step| step.partition).chain(lost.map(|partition| partition.table.clone())).collect()
+    let existing = observed
+        .inboxes
+        .iter()
+        .filter(|state| state.parent.is_some());
+    let lost = existing
+        .flat_map(|state| &state.partitions)
+        .filter(|partition| {
+            let is_past = partition
+                .range
+                .is_some_and(|range| range.ends_by(observed.now));
+            partition.place == Place::Gone && is_past && !partition.removing && !partition.lost
+        });
+    due.map(|step| step.partition)
+        .chain(lost.map(|partition| partition.table.clone()))
+        .collect()
 }
 
 /// One line for each problem that begins or ends.
 fn log_changes(before: Option<&Snapshot>, now: &Snapshot) {
     let known = before.map_or(&[][..], |before| &before.problems);
     let is_in = |problems: &[Problem], id: &str| problems.iter().any(|problem| problem.id == id);
-    for problem in now.problems.iter().filter(|problem| !is_in(known, &problem.id)) {
-        tracing::warn!(detail = problem.detail, remedy = problem.remedy, "{}", problem.title);
+    for problem in now
+        .problems
+        .iter()
+        .filter(|problem| !is_in(known, &problem.id))
+    {
+        tracing::warn!(
+            detail = problem.detail,
+            remedy = problem.remedy,
+            "{}",
+            problem.title
+        );
     }
-    for problem in known.iter().filter(|problem| !is_in(&now.problems, &problem.id) && !now.stale) {
+    for problem in known
+        .iter()
+        .filter(|problem| !is_in(&now.problems, &problem.id) && !now.stale)
+    {
         tracing::info!("solved: {}", problem.title);
     }
 }

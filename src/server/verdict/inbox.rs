@@ -8,7 +8,9 @@ use uuid::Uuid;
 use super::{Evidence, Problem, Status, date, rounded};
 use crate::{
     maintenance::{Outcome, StepReport},
-    partition::{Action, InboxState, Maintenance, Parent, Partition, PartitionBy, Policy, Range, Step},
+    partition::{
+        Action, InboxState, Maintenance, Parent, Partition, PartitionBy, Policy, Range, Step,
+    },
     postgres::{self, DbError, ErrorKind, Script},
 };
 
@@ -32,13 +34,25 @@ pub(super) fn problems<'a>(
     let Some(parent) = &state.parent else {
         return vec![missing_table(state)];
     };
-    let inbox = Inbox { evidence, state, policy, parent };
-    if let Some(problem) = inbox.unfinished_adoption().or_else(|| inbox.other_partition_key()) {
+    let inbox = Inbox {
+        evidence,
+        state,
+        policy,
+        parent,
+    };
+    if let Some(problem) = inbox
+        .unfinished_adoption()
+        .or_else(|| inbox.other_partition_key())
+    {
         return vec![problem];
     }
     [
         inbox.missing_partitions(),
-        inbox.closed_day().or_else(|| probe.filter(|_| inbox.accepts_now()).and_then(failed_insert)),
+        inbox.closed_day().or_else(|| {
+            probe
+                .filter(|_| inbox.accepts_now())
+                .and_then(failed_insert)
+        }),
         inbox.blocked_removal().or_else(|| inbox.reported_removal()),
         inbox.missing_filter(),
         inbox.missing_key(),
@@ -60,7 +74,13 @@ fn failing(
     detail: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Problem {
-    Problem::new(kind, Status::Failing, title.into(), detail.into(), Some(remedy.into()))
+    Problem::new(
+        kind,
+        Status::Failing,
+        title.into(),
+        detail.into(),
+        Some(remedy.into()),
+    )
 }
 
 fn missing_table(state: &InboxState) -> Problem {
@@ -69,29 +89,50 @@ fn missing_table(state: &InboxState) -> Problem {
     } else {
         "If the table was renamed, give it its old name again, or change `table` in the configuration."
     };
-    failing("missing_table", "the table does not exist", "Inserts fail.", remedy)
+    failing(
+        "missing_table",
+        "the table does not exist",
+        "Inserts fail.",
+        remedy,
+    )
 }
 
 fn failed_insert(error: &DbError) -> Option<Problem> {
     let (title, remedy) = match error.kind() {
         // The test row breaks a rule that the user added. Real messages follow it.
         ErrorKind::Constraint => return None,
-        ErrorKind::Busy => ("inserts wait for a lock", Some("They go on once the lock is released.".into())),
+        ErrorKind::Busy => (
+            "inserts wait for a lock",
+            Some("They go on once the lock is released.".into()),
+        ),
         _ => ("inserts fail", None),
     };
-    Some(Problem::new("insert", Status::Failing, title.into(), error.reason(), remedy))
+    Some(Problem::new(
+        "insert",
+        Status::Failing,
+        title.into(),
+        error.reason(),
+        remedy,
+    ))
 }
 
 impl<'a> Inbox<'a> {
     fn unfinished_adoption(&self) -> Option<Problem> {
         let deadline = self.parent.adoption_deadline?;
         let time_left = deadline - self.evidence.observed.now;
-        let severity = if time_left < TimeDelta::hours(12) { Status::Failing } else { Status::Warning };
+        let severity = if time_left < TimeDelta::hours(12) {
+            Status::Failing
+        } else {
+            Status::Warning
+        };
         let remedy = "Complete it with `inboxd adopt`, or undo it with `inboxd adopt --abandon`.";
         Some(Problem::new(
             "adoption",
             severity,
-            format!("inserts fail from {} on, because an adoption was interrupted", date(deadline)),
+            format!(
+                "inserts fail from {} on, because an adoption was interrupted",
+                date(deadline)
+            ),
             format!("That is in {}.", rounded(time_left)),
             Some(remedy.into()),
         ))
@@ -104,7 +145,10 @@ impl<'a> Inbox<'a> {
             failing(
                 "partition_key",
                 format!("the table is not partitioned by {column}"),
-                format!("It is partitioned by {}. inboxd leaves it alone.", found.unwrap_or("nothing")),
+                format!(
+                    "It is partitioned by {}. inboxd leaves it alone.",
+                    found.unwrap_or("nothing")
+                ),
                 "Configure another table, or turn this one into an inbox with `inboxd adopt`.",
             )
         })
@@ -112,8 +156,15 @@ impl<'a> Inbox<'a> {
 
     /// Whether a row of this moment has a partition.
     fn accepts_now(&self) -> bool {
-        let has_default = self.state.attached().any(|partition| partition.range.is_none());
-        has_default || self.state.covered_until(self.evidence.observed.now).is_some()
+        let has_default = self
+            .state
+            .attached()
+            .any(|partition| partition.range.is_none());
+        has_default
+            || self
+                .state
+                .covered_until(self.evidence.observed.now)
+                .is_some()
     }
 
     /// The partitions that a run would create or attach.
@@ -126,7 +177,11 @@ impl<'a> Inbox<'a> {
         let title = match ranges.len() {
             _ if !accepts => "no partition for today".to_owned(),
             1 => format!("no partition for {}", date(first)),
-            count => format!("no partition for {} days, the first is {}", count, date(first)),
+            count => format!(
+                "no partition for {} days, the first is {}",
+                count,
+                date(first)
+            ),
         };
         let consequence = if !accepts {
             "Inserts fail.".to_owned()
@@ -135,34 +190,71 @@ impl<'a> Inbox<'a> {
         } else {
             "Messages of that day cannot be inserted.".into()
         };
-        let error = self.failures(&creation).first().copied().or(self.evidence.last_error);
+        let error = self
+            .failures(&creation)
+            .first()
+            .copied()
+            .or(self.evidence.last_error);
         let (detail, remedy) = match (self.evidence.paused, error) {
-            (Some(pause), _) => {
-                (format!("{consequence} Maintenance is paused: {}", pause.reason), Some("Run `inboxd resume`.".into()))
-            }
+            (Some(pause), _) => (
+                format!("{consequence} Maintenance is paused: {}", pause.reason),
+                Some("Run `inboxd resume`.".into()),
+            ),
             (None, Some(error)) => (
-                format!("{consequence} `inboxd serve` tries again every minute.\n{}", error.reason()),
-                self.parent.missing_grant.as_ref().map(|grant| format!("Run `{grant}`.")),
+                format!(
+                    "{consequence} `inboxd serve` tries again every minute.\n{}",
+                    error.reason()
+                ),
+                self.parent
+                    .missing_grant
+                    .as_ref()
+                    .map(|grant| format!("Run `{grant}`.")),
             ),
             (None, None) => (consequence, Some("Run `inboxd run`.".into())),
         };
-        let severity = if accepts { Status::Warning } else { Status::Failing };
-        Some(self.with_sql(&creation, Problem::new("missing_partition", severity, title, detail, remedy)))
+        let severity = if accepts {
+            Status::Warning
+        } else {
+            Status::Failing
+        };
+        Some(self.with_sql(
+            &creation,
+            Problem::new("missing_partition", severity, title, detail, remedy),
+        ))
     }
 
     /// A day that a run would open again.
     fn closed_day(&self) -> Option<Problem> {
         let step = self.due(&[Action::Reopen]).next()?;
-        let reason = self.failures(&[Action::Reopen]).first().map(|error| error.reason());
+        let reason = self
+            .failures(&[Action::Reopen])
+            .first()
+            .map(|error| error.reason());
         let consequence = "Inserts can fail, and messages can be processed twice.";
         let detail = format!("{consequence}\n{}", reason.unwrap_or_default());
-        Some(failing("closed_day", &*step.reason, detail.trim_end(), "Run `inboxd run`."))
+        Some(failing(
+            "closed_day",
+            &*step.reason,
+            detail.trim_end(),
+            "Run `inboxd run`.",
+        ))
     }
 
     fn blocked_removal(&self) -> Option<Problem> {
-        let blocked = self.failures(&[Action::Finalize, Action::Detach, Action::Drop, Action::Release]);
+        let blocked = self.failures(&[
+            Action::Finalize,
+            Action::Detach,
+            Action::Drop,
+            Action::Release,
+        ]);
         // The server's hint for a table that others depend on is `drop … cascade`.
-        let without_hint = |error: &&DbError| DbError { hint: None, ..(*error).clone() }.reason();
+        let without_hint = |error: &&DbError| {
+            DbError {
+                hint: None,
+                ..(*error).clone()
+            }
+            .reason()
+        };
         let mut reasons: Vec<String> = blocked.iter().map(without_hint).collect();
         reasons.dedup();
         let remedy = match blocked.first()?.kind() {
@@ -174,33 +266,60 @@ impl<'a> Inbox<'a> {
             count => format!("{count} expired days cannot be removed"),
         };
         let detail = format!("Messages are not affected.\n{}", reasons.join("\n"));
-        Some(Problem::new("removal", Status::Warning, title, detail, Some(remedy.into())))
+        Some(Problem::new(
+            "removal",
+            Status::Warning,
+            title,
+            detail,
+            Some(remedy.into()),
+        ))
     }
 
     /// Days that a person is to remove.
     fn reported_removal(&self) -> Option<Problem> {
-        let removal = [Action::Finalize, Action::Detach, Action::Drop, Action::Release];
+        let removal = [
+            Action::Finalize,
+            Action::Detach,
+            Action::Drop,
+            Action::Release,
+        ];
         let old = self.evidence.observed.now - self.policy.retention - BETWEEN_RUNS_BY_HAND;
         let is_old = |step: &Step| step.range.to.is_some_and(|end| end < old);
-        let is_overdue = self.due(&removal).any(|step| step.action == Action::Finalize || is_old(step));
+        let is_overdue = self
+            .due(&removal)
+            .any(|step| step.action == Action::Finalize || is_old(step));
         if !is_overdue || self.policy.maintenance == Maintenance::Apply {
             return None;
         }
-        let days: HashSet<&str> = self.due(&removal).map(|step| step.partition.as_str()).collect();
+        let days: HashSet<&str> = self
+            .due(&removal)
+            .map(|step| step.partition.as_str())
+            .collect();
         let title = match days.len() {
             1 => "an expired day can be removed".into(),
             count => format!("{count} expired days can be removed"),
         };
-        let problem = Problem::new("removal", Status::Warning, title, "They only take space.".into(), None);
+        let problem = Problem::new(
+            "removal",
+            Status::Warning,
+            title,
+            "They only take space.".into(),
+            None,
+        );
         Some(self.with_sql(&removal, problem))
     }
 
     /// Adds the statements of what is due, if a person applies them.
     fn with_sql(&self, actions: &[Action], mut problem: Problem) -> Problem {
-        let scripts = self.due(actions).map(|step| postgres::script_by_hand(step, self.state, self.policy));
-        let scripts: Vec<Script> = scripts.filter(|script| !script.statements.is_empty()).collect();
+        let scripts = self
+            .due(actions)
+            .map(|step| postgres::script_by_hand(step, self.state, self.policy));
+        let scripts: Vec<Script> = scripts
+            .filter(|script| !script.statements.is_empty())
+            .collect();
         if self.policy.maintenance == Maintenance::Report && !scripts.is_empty() {
-            problem.remedy = Some("Run this SQL with `psql -v ON_ERROR_STOP=1`, or run `inboxd run`.".into());
+            problem.remedy =
+                Some("Run this SQL with `psql -v ON_ERROR_STOP=1`, or run `inboxd run`.".into());
             problem.sql = Some(scripts.iter().map(Script::to_string).collect());
         }
         problem
@@ -210,7 +329,11 @@ impl<'a> Inbox<'a> {
         let old = self.evidence.observed.now - BETWEEN_RUNS_BY_HAND;
         let is_overdue = self.policy.maintenance == Maintenance::Report
             && self.due(&[Action::Filter]).next().is_some()
-            && self.state.guard.first_unfiltered.is_none_or(|first| first < old);
+            && self
+                .state
+                .guard
+                .first_unfiltered
+                .is_none_or(|first| first < old);
         let (reason, remedy) = match self.failures(&[Action::Filter]).first() {
             Some(error) => (error.reason(), None),
             None if is_overdue => (String::new(), Some("Run `inboxd run`.".into())),
@@ -220,7 +343,13 @@ impl<'a> Inbox<'a> {
         let detail = format!(
             "Duplicates are still detected, but inserts are slower, because they search every past partition.\n{reason}"
         );
-        Some(Problem::new("filter", Status::Warning, title, detail.trim_end().into(), remedy))
+        Some(Problem::new(
+            "filter",
+            Status::Warning,
+            title,
+            detail.trim_end().into(),
+            remedy,
+        ))
     }
 
     fn missing_key(&self) -> Option<Problem> {
@@ -233,7 +362,9 @@ impl<'a> Inbox<'a> {
                 Uuid::max()
             )
         };
-        let without_key = self.open_partitions().filter(|partition| partition.defects.no_key);
+        let without_key = self
+            .open_partitions()
+            .filter(|partition| partition.defects.no_key);
         let statements: Vec<String> = without_key.map(restore).collect();
         (!statements.is_empty()).then(|| {
             failing(
@@ -247,7 +378,10 @@ impl<'a> Inbox<'a> {
 
     fn missing_guard(&self) -> Option<Problem> {
         let needs_guard = self.policy.partition_by == PartitionBy::ProcessedAt;
-        let guarded = self.parent.guarded && self.open_partitions().all(|partition| !partition.defects.no_guard);
+        let guarded = self.parent.guarded
+            && self
+                .open_partitions()
+                .all(|partition| !partition.defects.no_guard);
         (needs_guard && !guarded).then(|| {
             failing(
                 "missing_guard",
@@ -272,7 +406,9 @@ impl<'a> Inbox<'a> {
         Some(failing(
             "foreign_index",
             "a further unique index drops new messages",
-            format!("`on conflict do nothing` skips a new message if a row has the same values in {names}."),
+            format!(
+                "`on conflict do nothing` skips a new message if a row has the same values in {names}."
+            ),
             format!("Replace {names} with an index that is not unique."),
         ))
     }
@@ -295,24 +431,38 @@ impl<'a> Inbox<'a> {
                 "row_security",
                 "forced row-level security hides messages from the guard",
                 "Messages that are delivered again on another day can be processed twice.",
-                format!("Run `alter table {} no force row level security`.", self.state.table),
+                format!(
+                    "Run `alter table {} no force row level security`.",
+                    self.state.table
+                ),
             )
         })
     }
 
     fn default_partition(&self) -> Option<Problem> {
-        let default = self.state.attached().find(|partition| partition.range.is_none())?;
+        let default = self
+            .state
+            .attached()
+            .find(|partition| partition.range.is_none())?;
         Some(Problem::new(
             "default_partition",
             Status::Warning,
             "a default partition keeps expired days from being removed".into(),
             "PostgreSQL cannot detach partitions concurrently while it exists.".into(),
-            Some(format!("Move its rows elsewhere, and detach {}.", default.table)),
+            Some(format!(
+                "Move its rows elsewhere, and detach {}.",
+                default.table
+            )),
         ))
     }
 
     fn lost_partitions(&self) -> Option<Problem> {
-        let lost: Vec<&Partition> = self.state.partitions.iter().filter(|partition| partition.lost).collect();
+        let lost: Vec<&Partition> = self
+            .state
+            .partitions
+            .iter()
+            .filter(|partition| partition.lost)
+            .collect();
         let day = lost.first()?.day()?;
         let days = match lost.len() {
             1 => date(day.start()),
@@ -335,19 +485,31 @@ impl<'a> Inbox<'a> {
     /// The partitions that still take rows.
     fn open_partitions(&self) -> impl Iterator<Item = &'a Partition> {
         let now = self.evidence.observed.now;
-        self.state.attached().filter(move |partition| partition.range.is_none_or(|range| !range.ends_by(now)))
+        self.state
+            .attached()
+            .filter(move |partition| partition.range.is_none_or(|range| !range.ends_by(now)))
     }
 
     /// The steps of these kinds that a run would take now.
     fn due(&self, actions: &[Action]) -> impl Iterator<Item = &'a Step> {
-        self.evidence.due.iter().filter(|step| step.inbox == self.state.table && actions.contains(&step.action))
+        self.evidence
+            .due
+            .iter()
+            .filter(|step| step.inbox == self.state.table && actions.contains(&step.action))
     }
 
     /// The errors of the last run's steps, as far as something is still due with the same partition.
     fn failures(&self, actions: &[Action]) -> Vec<&'a DbError> {
-        let is_due = |failed: &Step| self.due(actions).any(|step| step.partition == failed.partition);
+        let is_due = |failed: &Step| {
+            self.due(actions)
+                .any(|step| step.partition == failed.partition)
+        };
         let error = |report: &'a StepReport| match &report.outcome {
-            Outcome::Failed(error) if report.step.inbox == self.state.table && is_due(&report.step) => Some(error),
+            Outcome::Failed(error)
+                if report.step.inbox == self.state.table && is_due(&report.step) =>
+            {
+                Some(error)
+            }
             _ => None,
         };
         self.evidence.last_steps.iter().filter_map(error).collect()

@@ -18,7 +18,20 @@ use crate::{
 };
 
 /// The state in one word.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema, Display, VariantArray)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    ToSchema,
+    Display,
+    VariantArray,
+)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Status {
@@ -55,7 +68,13 @@ pub struct Problem {
 
 impl Problem {
     /// A problem that belongs to no inbox yet.
-    pub(super) fn new(id: &str, severity: Status, title: String, detail: String, remedy: Option<String>) -> Self {
+    pub(super) fn new(
+        id: &str,
+        severity: Status,
+        title: String,
+        detail: String,
+        remedy: Option<String>,
+    ) -> Self {
         Self {
             id: id.to_owned(),
             severity,
@@ -117,25 +136,51 @@ pub struct Evidence<'a> {
 #[must_use]
 pub fn judge(evidence: &Evidence<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (index, (state, policy)) in evidence.observed.inboxes.iter().zip(evidence.policies).enumerate() {
+    for (index, (state, policy)) in evidence
+        .observed
+        .inboxes
+        .iter()
+        .zip(evidence.policies)
+        .enumerate()
+    {
         let probe = evidence.probes.get(index).and_then(Option::as_ref);
         for problem in inbox::problems(evidence, state, policy, probe) {
             add(&mut problems, problem, &state.table);
         }
     }
-    let mut problems: Vec<Problem> = problems.into_iter().map(|(_, problem)| with_inboxes(problem)).collect();
+    let mut problems: Vec<Problem> = problems
+        .into_iter()
+        .map(|(_, problem)| with_inboxes(problem))
+        .collect();
     // The cause of a failed run is a problem of an inbox already, if there is one.
     if let Some(error) = evidence.last_error.filter(|_| problems.is_empty()) {
         let title = "The last maintenance run failed".into();
-        problems.push(Problem::new("run_failed", Status::Warning, title, error.reason(), None));
+        problems.push(Problem::new(
+            "run_failed",
+            Status::Warning,
+            title,
+            error.reason(),
+            None,
+        ));
     }
     if let Some(difference) = evidence.observed.clock_difference {
-        let title = format!("The clocks of database and host differ by {}", rounded(difference.abs()));
+        let title = format!(
+            "The clocks of database and host differ by {}",
+            rounded(difference.abs())
+        );
         let detail = "Nothing is removed until they agree.".into();
         let remedy = "Check the time synchronisation of both hosts.".into();
-        problems.push(Problem::new("clock", Status::Warning, title, detail, Some(remedy)));
+        problems.push(Problem::new(
+            "clock",
+            Status::Warning,
+            title,
+            detail,
+            Some(remedy),
+        ));
     }
-    problems.iter_mut().for_each(|problem| problem.since = evidence.observed.now);
+    problems
+        .iter_mut()
+        .for_each(|problem| problem.since = evidence.observed.now);
     problems.sort_by_key(|problem| Reverse(problem.severity));
     problems
 }
@@ -168,7 +213,11 @@ fn with_inboxes(problem: Problem) -> Problem {
         1 => short_name(first).to_owned(),
         count => format!("{count} inboxes"),
     };
-    Problem { id: format!("{}/{first}", problem.id), title: format!("{names}: {}", problem.title), ..problem }
+    Problem {
+        id: format!("{}/{first}", problem.id),
+        title: format!("{names}: {}", problem.title),
+        ..problem
+    }
 }
 
 /// `orders_inbox` for `public.orders_inbox`
@@ -178,7 +227,10 @@ pub(super) fn short_name(table: &str) -> &str {
 
 /// `Fri 25 Dec`
 pub(crate) fn date(instant: DateTime<Utc>) -> String {
-    Day::containing(instant).start().format("%a %-d %b").to_string()
+    Day::containing(instant)
+        .start()
+        .format("%a %-d %b")
+        .to_string()
 }
 
 /// `3 days`, `5 hours` or `20 minutes`

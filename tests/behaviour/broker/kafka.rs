@@ -39,19 +39,41 @@ async fn start() -> Kafka {
     let port = free_port();
     let mut command = Command::new(PROGRAM);
     command.args(["broker", "--storage-engine", "memory://tansu/"]);
-    command.arg("--listener-url").arg(format!("tcp://127.0.0.1:{port}"));
-    command.arg("--advertised-listener-url").arg(format!("tcp://127.0.0.1:{}", port));
+    command
+        .arg("--listener-url")
+        .arg(format!("tcp://127.0.0.1:{port}"));
+    command
+        .arg("--advertised-listener-url")
+        .arg(format!("tcp://127.0.0.1:{}", port));
     let server = Process::start(&mut command, tempfile::tempdir().unwrap(), port);
     for topic in [QUEUE, DEAD_LETTERS] {
         let mut command = tokio::process::Command::new(PROGRAM);
-        command.args(["topic", "create", "--broker", &format!("tcp://127.0.0.1:{port}")]);
-        let output = command.args(["--partitions", &PARTITIONS.to_string(), topic]).output().await.unwrap();
+        command.args([
+            "topic",
+            "create",
+            "--broker",
+            &format!("tcp://127.0.0.1:{port}"),
+        ]);
+        let output = command
+            .args(["--partitions", &PARTITIONS.to_string(), topic])
+            .output()
+            .await
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
     }
     let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", format!("127.0.0.1:{}", port)).set("group.id", QUEUE);
-    config.set("heartbeat.interval.ms", "300").set("reconnect.backoff.max.ms", "500");
-    Kafka { _server: server, producer: config.create().unwrap(), published: AtomicU64::new(0), config }
+    config
+        .set("bootstrap.servers", format!("127.0.0.1:{}", port))
+        .set("group.id", QUEUE);
+    config
+        .set("heartbeat.interval.ms", "300")
+        .set("reconnect.backoff.max.ms", "500");
+    Kafka {
+        _server: server,
+        producer: config.create().unwrap(),
+        published: AtomicU64::new(0),
+        config,
+    }
 }
 
 impl Kafka {
@@ -73,28 +95,53 @@ impl Broker for Kafka {
     const CONSUMERS_CAN_FAIL: bool = false;
 
     async fn publish(&self, id: Option<&str>, payload: &str) {
-        let header = id.map(|id| Header { key: "event-id", value: Some(id) });
-        let headers = header.into_iter().fold(OwnedHeaders::new(), OwnedHeaders::insert);
-        let record = FutureRecord::to(QUEUE).key(id.unwrap_or_default()).payload(payload).headers(headers);
-        self.producer.send(record, Duration::from_secs(10)).await.unwrap();
+        let header = id.map(|id| Header {
+            key: "event-id",
+            value: Some(id),
+        });
+        let headers = header
+            .into_iter()
+            .fold(OwnedHeaders::new(), OwnedHeaders::insert);
+        let record = FutureRecord::to(QUEUE)
+            .key(id.unwrap_or_default())
+            .payload(payload)
+            .headers(headers);
+        self.producer
+            .send(record, Duration::from_secs(10))
+            .await
+            .unwrap();
         self.published.fetch_add(1, Ordering::SeqCst);
     }
 
     async fn source(&self, queue: &str) -> KafkaSource {
         let mut config = self.config.clone();
         config.set("group.id", queue);
-        eventually("the end of earlier members", async || self.is_without_members(queue).await.then_some(())).await;
+        eventually("the end of earlier members", async || {
+            self.is_without_members(queue).await.then_some(())
+        })
+        .await;
         KafkaSource::new(config.config_map().clone(), queue, DEAD_LETTERS).unwrap()
     }
 
     async fn consume_by_hand(&self, process: impl AsyncFn(Uuid)) {
-        eventually("the end of earlier members", async || self.is_without_members(QUEUE).await.then_some(())).await;
-        let consumer: StreamConsumer = self.config.clone().set("auto.offset.reset", "earliest").create().unwrap();
+        eventually("the end of earlier members", async || {
+            self.is_without_members(QUEUE).await.then_some(())
+        })
+        .await;
+        let consumer: StreamConsumer = self
+            .config
+            .clone()
+            .set("auto.offset.reset", "earliest")
+            .create()
+            .unwrap();
         consumer.subscribe(&[QUEUE]).unwrap();
         let handle = async |message: Result<BorrowedMessage<'_>, KafkaError>| {
             process(Uuid::try_parse_ascii(message.unwrap().payload().unwrap()).unwrap()).await;
         };
-        consumer.stream().for_each_concurrent(CONCURRENCY, handle).await;
+        consumer
+            .stream()
+            .for_each_concurrent(CONCURRENCY, handle)
+            .await;
     }
 
     async fn unacknowledged(&self) -> u64 {
@@ -103,9 +150,17 @@ impl Broker for Kafka {
             let consumer: BaseConsumer = config.create().unwrap();
             let mut partitions = TopicPartitionList::new();
             partitions.add_partition_range(QUEUE, 0, PARTITIONS - 1);
-            let committed = consumer.committed_offsets(partitions, Duration::from_secs(10)).unwrap();
-            let offset = |element: TopicPartitionListElem<'_>| element.offset().to_raw().unwrap().max(0);
-            committed.elements().into_iter().map(offset).sum::<i64>().unsigned_abs()
+            let committed = consumer
+                .committed_offsets(partitions, Duration::from_secs(10))
+                .unwrap();
+            let offset =
+                |element: TopicPartitionListElem<'_>| element.offset().to_raw().unwrap().max(0);
+            committed
+                .elements()
+                .into_iter()
+                .map(offset)
+                .sum::<i64>()
+                .unsigned_abs()
         };
         let acknowledged = tokio::task::spawn_blocking(count).await.unwrap();
         self.published.load(Ordering::SeqCst) - acknowledged
@@ -168,7 +223,10 @@ const BACKLOG: usize = 4_500;
 
 async fn start_with_backlog() -> Kafka {
     let mut broker = start().await;
-    broker.config.set("session.timeout.ms", "3000").set("max.poll.interval.ms", "3000");
+    broker
+        .config
+        .set("session.timeout.ms", "3000")
+        .set("max.poll.interval.ms", "3000");
     let publish = async |number: usize| broker.publish(Some(&number.to_string()), "sound").await;
     futures_util::future::join_all((0..BACKLOG).map(publish)).await;
     broker
@@ -176,7 +234,10 @@ async fn start_with_backlog() -> Kafka {
 
 /// The next message, acknowledged, unless none comes in time.
 async fn receive(source: &mut KafkaSource, patience: Duration) -> Option<Delivery> {
-    let (delivery, receipt) = tokio::time::timeout(patience, source.next(1)).await.ok()?.unwrap()?;
+    let (delivery, receipt) = tokio::time::timeout(patience, source.next(1))
+        .await
+        .ok()?
+        .unwrap()?;
     receipt.ack().await.unwrap();
     Some(delivery)
 }
@@ -188,7 +249,10 @@ async fn handlers_that_take_long_do_not_cost_a_member_its_partitions() {
     let mut positions = HashSet::new();
     for number in 0..BACKLOG {
         let delivery = receive(&mut source, PATIENCE).await.expect("a message");
-        assert!(positions.insert(delivery.position), "delivered again, after {number} others");
+        assert!(
+            positions.insert(delivery.position),
+            "delivered again, after {number} others"
+        );
         if number == 0 {
             tokio::time::sleep(Duration::from_secs(5)).await;
         }
@@ -204,14 +268,21 @@ async fn a_partition_that_was_paused_when_it_left_is_consumed_when_it_comes_back
     let mut positions = HashSet::new();
     positions.extend(receive(&mut first, PATIENCE).await.unwrap().position);
     tokio::time::sleep(Duration::from_secs(2)).await; // until it is paused
-    receive(&mut second, PATIENCE).await.expect("a message of a partition that has left the first");
+    receive(&mut second, PATIENCE)
+        .await
+        .expect("a message of a partition that has left the first");
     while let Some(delivery) = receive(&mut first, Duration::from_secs(2)).await {
         positions.extend(delivery.position);
     }
     assert!(positions.len() < BACKLOG);
     second.close().await;
     while positions.len() < BACKLOG - 1 {
-        positions.extend(receive(&mut first, PATIENCE).await.expect("the messages of that partition").position);
+        positions.extend(
+            receive(&mut first, PATIENCE)
+                .await
+                .expect("the messages of that partition")
+                .position,
+        );
     }
 }
 

@@ -23,11 +23,20 @@ async fn start() -> Nats {
     let port = free_port();
     let folder = tempfile::tempdir().unwrap();
     let mut command = Command::new("/var/tmp/inboxd-nats/bin/nats-server");
-    command.args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"]).arg(folder.path());
+    command
+        .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"])
+        .arg(folder.path());
     let server = Process::start(&mut command, folder, port);
-    let context = jetstream::new(async_nats::connect(format!("127.0.0.1:{port}")).await.unwrap());
+    let context = jetstream::new(
+        async_nats::connect(format!("127.0.0.1:{port}"))
+            .await
+            .unwrap(),
+    );
     for name in [QUEUE, DEAD_LETTERS] {
-        let config = jetstream::stream::Config { name: name.to_owned(), ..Default::default() };
+        let config = jetstream::stream::Config {
+            name: name.to_owned(),
+            ..Default::default()
+        };
         let stream = context.create_stream(config).await.unwrap();
         let config = pull::Config {
             durable_name: Some("worker".to_owned()),
@@ -36,14 +45,23 @@ async fn start() -> Nats {
         };
         stream.create_consumer(config).await.unwrap();
     }
-    Nats { _server: server, proxy: Proxy::start(port).await, context }
+    Nats {
+        _server: server,
+        proxy: Proxy::start(port).await,
+        context,
+    }
 }
 
 impl Nats {
     /// Connects through the proxy.
     async fn connect(&self) -> jetstream::Context {
         let options = async_nats::ConnectOptions::new().retry_on_initial_connect();
-        jetstream::new(options.connect(format!("127.0.0.1:{}", self.proxy.port)).await.unwrap())
+        jetstream::new(
+            options
+                .connect(format!("127.0.0.1:{}", self.proxy.port))
+                .await
+                .unwrap(),
+        )
     }
 }
 
@@ -55,7 +73,9 @@ impl Broker for Nats {
         if let Some(id) = id {
             headers.insert("event-id", id);
         }
-        let publish = self.context.publish_with_headers(QUEUE, headers, payload.to_owned().into());
+        let publish = self
+            .context
+            .publish_with_headers(QUEUE, headers, payload.to_owned().into());
         publish.await.unwrap().await.unwrap();
     }
 
@@ -71,7 +91,12 @@ impl Broker for Nats {
             process(Uuid::try_parse_ascii(&message.payload).unwrap()).await;
             message.ack().await.unwrap();
         };
-        consumer.messages().await.unwrap().for_each_concurrent(CONCURRENCY, handle).await;
+        consumer
+            .messages()
+            .await
+            .unwrap()
+            .for_each_concurrent(CONCURRENCY, handle)
+            .await;
     }
 
     async fn unacknowledged(&self) -> u64 {

@@ -23,11 +23,24 @@ pub(super) struct Process {
 impl Process {
     /// Starts a server that uses `folder`, and waits until it listens on `port`.
     pub(super) fn start(command: &mut Command, folder: TempDir, port: u16) -> Self {
-        let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut server = quiet.process_group(0).spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let quiet = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let mut server = quiet
+            .process_group(0)
+            .spawn()
+            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let mut cleanup = Command::new("sh");
-        cleanup.args(["-c", CLEANUP, "sh", &server.id().to_string()]).arg(folder.keep());
-        let cleanup = cleanup.stdin(Stdio::piped()).stderr(Stdio::null()).process_group(0).spawn().unwrap();
+        cleanup
+            .args(["-c", CLEANUP, "sh", &server.id().to_string()])
+            .arg(folder.keep());
+        let cleanup = cleanup
+            .stdin(Stdio::piped())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn()
+            .unwrap();
         let start = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             assert!(

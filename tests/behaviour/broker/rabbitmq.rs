@@ -7,8 +7,8 @@ use inboxd::consumer::broker::RabbitSource;
 use lapin::{
     BasicProperties, Channel, Connection, ConnectionProperties,
     options::{
-        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions,
-        QueueDeclareOptions,
+        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
+        ConfirmSelectOptions, QueueDeclareOptions,
     },
     types::{AMQPValue, FieldTable},
 };
@@ -35,12 +35,19 @@ fn node() -> u16 {
         let mapping = Process::start(&mut command, tempfile::tempdir().unwrap(), mapper);
 
         let file = |name: &str| folder.path().join(name);
-        std::fs::write(file("rabbitmq.conf"), format!("listeners.tcp.1 = 127.0.0.1:{port}\n")).unwrap();
+        std::fs::write(
+            file("rabbitmq.conf"),
+            format!("listeners.tcp.1 = 127.0.0.1:{port}\n"),
+        )
+        .unwrap();
         std::fs::write(file("plugins"), "[].\n").unwrap();
         // The scripts on the PATH would change to another account.
         let releases = std::fs::read_dir("/usr/lib/rabbitmq/lib").expect("RabbitMQ");
         let scripts = releases.map(|release| release.unwrap().path().join("sbin/rabbitmq-server"));
-        let script: PathBuf = scripts.filter(|script| script.is_file()).max().expect("RabbitMQ");
+        let script: PathBuf = scripts
+            .filter(|script| script.is_file())
+            .max()
+            .expect("RabbitMQ");
         let mut command = Command::new(script);
         command
             .env("HOME", folder.path())
@@ -52,7 +59,10 @@ fn node() -> u16 {
             .env("RABBITMQ_PID_FILE", file("pid"))
             .env("RABBITMQ_DIST_PORT", distribution.to_string())
             // Its schedulers would otherwise spin on the cores that the other tests need.
-            .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "+sbwt none +sbwtdcpu none +sbwtdio none")
+            .env(
+                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
+                "+sbwt none +sbwtdcpu none +sbwtdio none",
+            )
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_EPMD_PORT", mapper.to_string())
             .current_dir("/");
@@ -67,11 +77,20 @@ fn uri(port: u16) -> String {
 
 async fn start(prefix: &str) -> Rabbit {
     let port = tokio::task::spawn_blocking(node).await.unwrap();
-    let connection = Connection::connect(&uri(port), ConnectionProperties::default()).await.unwrap();
+    let connection = Connection::connect(&uri(port), ConnectionProperties::default())
+        .await
+        .unwrap();
     let channel = connection.create_channel().await.unwrap();
-    channel.confirm_select(ConfirmSelectOptions::default()).await.unwrap();
-    let rabbit =
-        Rabbit { proxy: Proxy::start(port).await, channel, _connection: connection, prefix: prefix.to_owned() };
+    channel
+        .confirm_select(ConfirmSelectOptions::default())
+        .await
+        .unwrap();
+    let rabbit = Rabbit {
+        proxy: Proxy::start(port).await,
+        channel,
+        _connection: connection,
+        prefix: prefix.to_owned(),
+    };
     for queue in [QUEUE, DEAD_LETTERS] {
         rabbit.declare(queue).await;
     }
@@ -85,10 +104,18 @@ impl Rabbit {
 
     /// Creates a queue if it does not exist, and returns how many messages are in it.
     async fn declare(&self, queue: &str) -> u32 {
-        let options = QueueDeclareOptions { durable: true, ..Default::default() };
+        let options = QueueDeclareOptions {
+            durable: true,
+            ..Default::default()
+        };
         let mut arguments = FieldTable::default();
-        arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-        let declare = self.channel.queue_declare(self.queue(queue).into(), options, arguments);
+        arguments.insert(
+            "x-queue-type".into(),
+            AMQPValue::LongString("quorum".into()),
+        );
+        let declare = self
+            .channel
+            .queue_declare(self.queue(queue).into(), options, arguments);
         declare.await.unwrap().message_count()
     }
 }
@@ -103,20 +130,39 @@ impl Broker for Rabbit {
         }
         let (queue, options) = (self.queue(QUEUE), BasicPublishOptions::default());
         let properties = BasicProperties::default().with_headers(headers);
-        let publish = self.channel.basic_publish("".into(), queue.into(), options, payload.as_bytes(), properties);
+        let publish = self.channel.basic_publish(
+            "".into(),
+            queue.into(),
+            options,
+            payload.as_bytes(),
+            properties,
+        );
         publish.await.unwrap().await.unwrap();
     }
 
     async fn source(&self, queue: &str) -> RabbitSource {
-        RabbitSource::new(uri(self.proxy.port), self.queue(queue), self.queue(DEAD_LETTERS))
+        RabbitSource::new(
+            uri(self.proxy.port),
+            self.queue(queue),
+            self.queue(DEAD_LETTERS),
+        )
     }
 
     async fn consume_by_hand(&self, process: impl AsyncFn(Uuid)) {
-        let connection = Connection::connect(&uri(self.proxy.port), ConnectionProperties::default()).await.unwrap();
+        let connection =
+            Connection::connect(&uri(self.proxy.port), ConnectionProperties::default())
+                .await
+                .unwrap();
         let channel = connection.create_channel().await.unwrap();
-        channel.basic_qos(CONCURRENCY as u16, BasicQosOptions::default()).await.unwrap();
+        channel
+            .basic_qos(CONCURRENCY as u16, BasicQosOptions::default())
+            .await
+            .unwrap();
         let (queue, options) = (self.queue(QUEUE), BasicConsumeOptions::default());
-        let consumer = channel.basic_consume(queue.into(), "".into(), options, FieldTable::default()).await.unwrap();
+        let consumer = channel
+            .basic_consume(queue.into(), "".into(), options, FieldTable::default())
+            .await
+            .unwrap();
         let handle = async |delivery: Result<lapin::message::Delivery, lapin::Error>| {
             let delivery = delivery.unwrap();
             process(Uuid::try_parse_ascii(&delivery.data).unwrap()).await;

@@ -24,14 +24,24 @@ const MESSAGES: usize = 5_000;
 const ROUNDS: usize = 3;
 
 async fn work(connection: &mut PgConnection) -> Result<(), BoxError> {
-    sqlx::query("insert into work values (gen_random_uuid())").execute(connection).await?;
+    sqlx::query("insert into work values (gen_random_uuid())")
+        .execute(connection)
+        .await?;
     Ok(())
 }
 
 async fn process_by_hand(pool: &PgPool, id: Uuid) -> Result<(), BoxError> {
     let mut transaction = pool.begin().await?;
-    let insert = sqlx::query("insert into inbox (message_id, topic) values ($1, 'orders') on conflict do nothing");
-    if insert.bind(id).execute(&mut *transaction).await?.rows_affected() == 1 {
+    let insert = sqlx::query(
+        "insert into inbox (message_id, topic) values ($1, 'orders') on conflict do nothing",
+    );
+    if insert
+        .bind(id)
+        .execute(&mut *transaction)
+        .await?
+        .rows_affected()
+        == 1
+    {
         work(&mut transaction).await?;
     }
     Ok(transaction.commit().await?)
@@ -53,7 +63,8 @@ pub(super) async fn compare<B: Broker>(broker: B) {
         for (rates, by_hand) in rates.iter_mut().zip([true, false]) {
             let ids: Vec<_> = (0..MESSAGES).map(|_| Uuid::new_v4().to_string()).collect();
             for ids in ids.chunks(100) {
-                futures_util::future::join_all(ids.iter().map(|id| broker.publish(Some(id), id))).await;
+                futures_util::future::join_all(ids.iter().map(|id| broker.publish(Some(id), id)))
+                    .await;
             }
             if by_hand {
                 let process = async |id| {
@@ -71,7 +82,9 @@ pub(super) async fn compare<B: Broker>(broker: B) {
                     count();
                     Ok(())
                 };
-                consumer.run(broker.source(QUEUE).await, all.notified(), handler).await;
+                consumer
+                    .run(broker.source(QUEUE).await, all.notified(), handler)
+                    .await;
             }
             rates.push(MESSAGES as f64 / start.lock().unwrap().elapsed().as_secs_f64());
         }
@@ -80,5 +93,8 @@ pub(super) async fn compare<B: Broker>(broker: B) {
         rates.sort_by(f64::total_cmp);
         rates[ROUNDS / 2]
     });
-    println!("{}: {by_hand:.0}/s by hand, {inboxd:.0}/s with inboxd", std::any::type_name::<B::Source>());
+    println!(
+        "{}: {by_hand:.0}/s by hand, {inboxd:.0}/s with inboxd",
+        std::any::type_name::<B::Source>()
+    );
 }

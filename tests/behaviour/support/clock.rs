@@ -26,19 +26,36 @@ impl Clock {
         let shim = folder.join(format!("{name}.so"));
         std::fs::write(&source, include_str!("clockshim.c")).unwrap();
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o"]);
-        let output = compiler.args([&shim, &source]).output().expect("a C compiler as `cc`");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        compiler.args([
+            "-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o",
+        ]);
+        let output = compiler
+            .args([&shim, &source])
+            .output()
+            .expect("a C compiler as `cc`");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
 
         let offset_path = folder.join(format!("{name}.offset"));
         std::fs::write(&offset_path, 0_i64.to_ne_bytes()).unwrap();
         let offset_file = File::options().write(true).open(&offset_path).unwrap();
-        Self { shim, offset_path, offset_file, offset_nanos: AtomicI64::new(0) }
+        Self {
+            shim,
+            offset_path,
+            offset_file,
+            offset_nanos: AtomicI64::new(0),
+        }
     }
 
     /// The environment variables that put a process under this clock.
     pub(crate) fn environment(&self) -> [(&'static str, &Path); 2] {
-        [("LD_PRELOAD", &self.shim), ("CLOCKSHIM_OFFSET_FILE", &self.offset_path)]
+        [
+            ("LD_PRELOAD", &self.shim),
+            ("CLOCKSHIM_OFFSET_FILE", &self.offset_path),
+        ]
     }
 
     pub(crate) fn now(&self) -> DateTime<Utc> {
@@ -47,8 +64,12 @@ impl Clock {
 
     /// Sets the clock to an instant, from which it runs on.
     pub(crate) fn set(&self, instant: DateTime<Utc>) {
-        let nanos = (instant - real_now()).num_nanoseconds().expect("an offset below 292 years");
-        self.offset_file.write_all_at(&nanos.to_ne_bytes(), 0).unwrap();
+        let nanos = (instant - real_now())
+            .num_nanoseconds()
+            .expect("an offset below 292 years");
+        self.offset_file
+            .write_all_at(&nanos.to_ne_bytes(), 0)
+            .unwrap();
         self.offset_nanos.store(nanos, Ordering::SeqCst);
     }
 
@@ -58,7 +79,10 @@ impl Clock {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "stepped clocks are set relative to the real one")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "stepped clocks are set relative to the real one"
+)]
 fn real_now() -> DateTime<Utc> {
     SystemTime::now().into()
 }

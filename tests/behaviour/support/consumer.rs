@@ -18,19 +18,25 @@ pub(crate) enum Style {
 
 /// Creates the table `work`, which has no key of its own, so that a message that is processed twice shows.
 pub(crate) async fn create_work(database: &Database) {
-    let work =
-        "create table work (number bigserial, message_id uuid not null, at timestamptz default clock_timestamp())";
+    let work = "create table work (number bigserial, message_id uuid not null, at timestamptz default clock_timestamp())";
     database.execute(work).await;
 }
 
 /// Inserts the messages and works on the new ones, in the caller's transaction. Returns the new ones.
-pub(crate) async fn process(transaction: &mut PgConnection, style: Style, ids: &[Uuid]) -> sqlx::Result<Vec<Uuid>> {
+pub(crate) async fn process(
+    transaction: &mut PgConnection,
+    style: Style,
+    ids: &[Uuid],
+) -> sqlx::Result<Vec<Uuid>> {
     let mut new = Vec::new();
     match style {
         Style::Skip => {
             for id in ids {
                 let insert = "insert into inbox (message_id, topic) values ($1, 'orders') on conflict do nothing";
-                let result = sqlx::query(insert).bind(id).execute(&mut *transaction).await?;
+                let result = sqlx::query(insert)
+                    .bind(id)
+                    .execute(&mut *transaction)
+                    .await?;
                 new.extend((result.rows_affected() == 1).then_some(*id));
             }
         }
@@ -51,7 +57,10 @@ pub(crate) async fn process(transaction: &mut PgConnection, style: Style, ids: &
         Style::Batch => {
             let insert = "insert into inbox (message_id, topic) select unnest($1::uuid[]), 'orders' order by 1
                           on conflict do nothing returning message_id";
-            new = sqlx::query_scalar(insert).bind(ids).fetch_all(&mut *transaction).await?;
+            new = sqlx::query_scalar(insert)
+                .bind(ids)
+                .fetch_all(&mut *transaction)
+                .await?;
         }
     }
     let work = "insert into work (message_id) select unnest($1::uuid[])";

@@ -10,7 +10,12 @@ use super::Database;
 pub(crate) async fn partitions(database: &Database) -> BTreeMap<String, DateTime<Utc>> {
     let query = r"select relname::text, substring(pg_get_expr(relpartbound, oid) from $$TO \('([^']*)'$$)::timestamptz
                   from pg_class join pg_inherits on oid = inhrelid where inhparent = 'inbox'::regclass";
-    sqlx::query_as(query).fetch_all(&database.pool).await.unwrap().into_iter().collect()
+    sqlx::query_as(query)
+        .fetch_all(&database.pool)
+        .await
+        .unwrap()
+        .into_iter()
+        .collect()
 }
 
 /// Sessions of consumers that wait for one that is not a consumer's, each with its blocker. Empty if there is none.

@@ -1,6 +1,10 @@
 //! PostgreSQL servers, clocks and processes for the tests. Nothing started here outlives the test process.
 
-#![allow(dead_code, unused_imports, reason = "each test binary uses a part of this")]
+#![allow(
+    dead_code,
+    unused_imports,
+    reason = "each test binary uses a part of this"
+)]
 
 mod clock;
 pub(crate) mod consumer;

@@ -32,8 +32,16 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server with these settings in addition to the usual ones.
     pub(crate) fn start(settings: &[(&str, &str)]) -> Self {
-        let folder = tempfile::Builder::new().prefix("inboxd-test-").tempdir().unwrap().keep();
-        let stop = program("pg_ctl", &["-D", "data", "-m", "immediate", "stop"], &folder);
+        let folder = tempfile::Builder::new()
+            .prefix("inboxd-test-")
+            .tempdir()
+            .unwrap()
+            .keep();
+        let stop = program(
+            "pg_ctl",
+            &["-D", "data", "-m", "immediate", "stop"],
+            &folder,
+        );
         let cleanup = Command::new("sh")
             .args(["-c", CLEANUP, "sh"])
             .arg(&folder)
@@ -50,12 +58,32 @@ impl Server {
             chown(&folder, Some(NOBODY), Some(NOBODY)).unwrap();
         }
         let clock = Clock::create(&folder, "clock");
-        let server = Self { port: free_port(), clock, folder, cleanup };
+        let server = Self {
+            port: free_port(),
+            clock,
+            folder,
+            cleanup,
+        };
 
-        let initdb = ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"];
+        let initdb = [
+            "-D",
+            "data",
+            "-U",
+            "postgres",
+            "-A",
+            "trust",
+            "-E",
+            "UTF8",
+            "--locale=C",
+            "--no-sync",
+        ];
         must_succeed(program("initdb", &initdb, &server.folder));
         let port = server.port.to_string();
-        let usual = [("port", port.as_str()), ("listen_addresses", "127.0.0.1"), ("max_connections", "200")];
+        let usual = [
+            ("port", port.as_str()),
+            ("listen_addresses", "127.0.0.1"),
+            ("max_connections", "200"),
+        ];
         let quick = [("unix_socket_directories", ""), ("fsync", "off")];
         for (name, value) in usual.iter().chain(&quick).chain(settings) {
             server.configure(name, value);
@@ -73,19 +101,31 @@ impl Server {
 
     /// Starts the server after [`Server::stop`] or [`Server::crash`].
     pub(crate) fn resume(&self) {
-        let mut start = program("pg_ctl", &["-D", "data", "-l", "log", "-w", "start"], &self.folder);
+        let mut start = program(
+            "pg_ctl",
+            &["-D", "data", "-l", "log", "-w", "start"],
+            &self.folder,
+        );
         start.envs(self.clock.environment());
         must_succeed(start);
     }
 
     /// Ends all sessions and stops the server.
     pub(crate) fn stop(&self) {
-        must_succeed(program("pg_ctl", &["-D", "data", "-m", "fast", "stop"], &self.folder));
+        must_succeed(program(
+            "pg_ctl",
+            &["-D", "data", "-m", "fast", "stop"],
+            &self.folder,
+        ));
     }
 
     /// Stops the server as a crash would. The next start recovers from the WAL.
     pub(crate) fn crash(&self) {
-        must_succeed(program("pg_ctl", &["-D", "data", "-m", "immediate", "stop"], &self.folder));
+        must_succeed(program(
+            "pg_ctl",
+            &["-D", "data", "-m", "immediate", "stop"],
+            &self.folder,
+        ));
     }
 
     /// What the server logged.
@@ -99,7 +139,10 @@ impl Server {
         let name = format!("test_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         let mut admin = Database::on_port(self.port, "postgres").connect().await;
         let statement = format!("create database {name} template template0");
-        sqlx::query(AssertSqlSafe(statement)).execute(&mut admin).await.unwrap();
+        sqlx::query(AssertSqlSafe(statement))
+            .execute(&mut admin)
+            .await
+            .unwrap();
         admin.close().await.unwrap();
         Database::on_port(self.port, &name)
     }
@@ -131,14 +174,22 @@ pub(crate) struct Database {
 impl Database {
     /// The database `name` behind a port, which may be a proxy's.
     pub(crate) fn on_port(port: u16, name: &str) -> Self {
-        Self::at(&format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable"))
+        Self::at(&format!(
+            "postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable"
+        ))
     }
 
     /// The database at a URL, for example as another role.
     pub(crate) fn at(url: &str) -> Self {
         let options: PgConnectOptions = url.parse().unwrap();
-        let pool = PgPoolOptions::new().acquire_timeout(PATIENCE).connect_lazy_with(options.clone());
-        Self { url: url.to_owned(), options, pool }
+        let pool = PgPoolOptions::new()
+            .acquire_timeout(PATIENCE)
+            .connect_lazy_with(options.clone());
+        Self {
+            url: url.to_owned(),
+            options,
+            pool,
+        }
     }
 
     /// The same database for another role, whose sessions have its name as application name.
@@ -180,11 +231,14 @@ impl Database {
 
 /// One of the server's programs, run in `folder` by an account that may run it.
 fn program(name: &str, arguments: &[&str], folder: &Path) -> Command {
-    let programs = std::env::var_os("INBOXD_TEST_PG_BINDIR").unwrap_or("/usr/lib/postgresql/15/bin".into());
+    let programs =
+        std::env::var_os("INBOXD_TEST_PG_BINDIR").unwrap_or("/usr/lib/postgresql/15/bin".into());
     let path = Path::new(&programs).join(name);
     let mut command = if is_root() {
         let mut command = Command::new("setpriv");
-        command.arg(format!("--reuid={NOBODY}")).arg(format!("--regid={NOBODY}"));
+        command
+            .arg(format!("--reuid={NOBODY}"))
+            .arg(format!("--regid={NOBODY}"));
         command.args([OsStr::new("--clear-groups"), path.as_os_str()]);
         command
     } else {
@@ -195,11 +249,19 @@ fn program(name: &str, arguments: &[&str], folder: &Path) -> Command {
 }
 
 fn must_succeed(mut command: Command) {
-    let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&text));
+    assert!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&text)
+    );
 }
 
 fn is_root() -> bool {
-    std::fs::metadata("/proc/self").is_ok_and(|process| std::os::unix::fs::MetadataExt::uid(&process) == 0)
+    std::fs::metadata("/proc/self")
+        .is_ok_and(|process| std::os::unix::fs::MetadataExt::uid(&process) == 0)
 }

@@ -21,12 +21,17 @@ pub(crate) struct Program {
 pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
     // The program is killed if the thread that started it ends, so that it never outlives the tests.
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig=KILL", env!("CARGO_BIN_EXE_inboxd")]).args(arguments);
+    command
+        .args(["--pdeathsig=KILL", env!("CARGO_BIN_EXE_inboxd")])
+        .args(arguments);
     let configures = |name: &str| name.starts_with("INBOXD_") || name.starts_with("PG");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(configures)) {
         command.env_remove(name);
     }
-    command.env("DATABASE_URL", &database.url).stdin(Stdio::null()).kill_on_drop(true);
+    command
+        .env("DATABASE_URL", &database.url)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     let folder = tempfile::tempdir().unwrap();
     command.current_dir(&folder);
     Program { command, folder }
@@ -54,7 +59,9 @@ impl Program {
     /// Runs the program to its end.
     pub(crate) async fn run(mut self) -> Output {
         let output = tokio::time::timeout(PATIENCE, self.command.output()).await;
-        let output = output.unwrap_or_else(|_| panic!("{:?} has not ended", self.command)).unwrap();
+        let output = output
+            .unwrap_or_else(|_| panic!("{:?} has not ended", self.command))
+            .unwrap();
         Output {
             code: output.status.code(),
             stdout: String::from_utf8(output.stdout).unwrap(),
@@ -69,7 +76,11 @@ impl Program {
         let log = File::create(program.folder.path().join("log")).unwrap();
         program.command.stdout(log.try_clone().unwrap()).stderr(log);
         let process = program.command.spawn().unwrap();
-        Service { process, url: format!("http://127.0.0.1:{port}"), folder: program.folder }
+        Service {
+            process,
+            url: format!("http://127.0.0.1:{port}"),
+            folder: program.folder,
+        }
     }
 }
 
@@ -123,13 +134,17 @@ impl Service {
     /// Sends a signal such as `TERM`.
     pub(crate) fn signal(&self, name: &str) {
         let pid = self.process.id().expect("the service runs").to_string();
-        let status = std::process::Command::new("sh").args(["-c", "kill -s \"$0\" \"$1\"", name, &pid]).status();
+        let status = std::process::Command::new("sh")
+            .args(["-c", "kill -s \"$0\" \"$1\"", name, &pid])
+            .status();
         assert!(status.unwrap().success());
     }
 
     /// Waits until the service has ended.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
         let status = tokio::time::timeout(PATIENCE, self.process.wait()).await;
-        status.unwrap_or_else(|_| panic!("the service has not ended: {}", self.log())).unwrap()
+        status
+            .unwrap_or_else(|_| panic!("the service has not ended: {}", self.log()))
+            .unwrap()
     }
 }

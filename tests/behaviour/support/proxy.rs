@@ -30,7 +30,11 @@ impl Proxy {
                 tokio::spawn(forward(client, target, follow.clone()));
             }
         });
-        Self { port, mode, listening: listening.abort_handle() }
+        Self {
+            port,
+            mode,
+            listening: listening.abort_handle(),
+        }
     }
 
     /// Withholds the server's answers. What clients send still arrives.

@@ -29,10 +29,18 @@ impl Scenario {
 
     /// An empty database on a server with special settings.
     pub(crate) async fn on(server: Server) -> Self {
-        server.clock.set(Utc.with_ymd_and_hms(2027, 3, 1, 12, 0, 0).unwrap());
+        server
+            .clock
+            .set(Utc.with_ymd_and_hms(2027, 3, 1, 12, 0, 0).unwrap());
         let admin = Database::on_port(server.port, "postgres");
-        admin.execute("create role app login; alter database postgres owner to app").await;
-        Self { app: admin.as_role("app"), admin, server }
+        admin
+            .execute("create role app login; alter database postgres owner to app")
+            .await;
+        Self {
+            app: admin.as_role("app"),
+            admin,
+            server,
+        }
     }
 
     /// An inbox that `app` has created with the defaults, and message 1 in it.
@@ -66,7 +74,12 @@ impl Scenario {
     pub(crate) async fn problems(&self) -> Vec<String> {
         let status = self.inboxd(&["status", "--json"]).run().await.json();
         let title = |problem: &Value| problem["title"].as_str().unwrap().to_owned();
-        status["problems"].as_array().unwrap().iter().map(title).collect()
+        status["problems"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(title)
+            .collect()
     }
 
     /// Lets days pass without a run.
@@ -88,7 +101,9 @@ impl Scenario {
     }
 
     pub(crate) async fn exists(&self, table: &str) -> bool {
-        self.admin.value(&format!("select to_regclass($${table}$$) is not null")).await
+        self.admin
+            .value(&format!("select to_regclass($${table}$$) is not null"))
+            .await
     }
 
     pub(crate) async fn is_attached(&self, table: &str) -> bool {
@@ -110,7 +125,10 @@ impl Scenario {
     /// Waits until a query returns a row.
     pub(crate) async fn wait_for(&self, query: &str) {
         let exists = format!("select exists ({query})");
-        eventually(query, async || self.admin.value::<bool>(&exists).await.then_some(())).await;
+        eventually(query, async || {
+            self.admin.value::<bool>(&exists).await.then_some(())
+        })
+        .await;
     }
 }
 
@@ -129,11 +147,18 @@ pub(crate) fn insert(number: u32) -> String {
 /// Runs statements in a new session. Returns the number of rows, or the SQLSTATE.
 pub(crate) async fn attempt(database: &Database, sql: &str) -> Result<u64, String> {
     let mut connection = database.connect().await;
-    let result = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(&mut connection).await;
-    result.map(|done| done.rows_affected()).map_err(|error| code(&error))
+    let result = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
+        .execute(&mut connection)
+        .await;
+    result
+        .map(|done| done.rows_affected())
+        .map_err(|error| code(&error))
 }
 
 /// Commits a transaction of [`Scenario::open_transaction`].
 pub(crate) async fn commit(mut transaction: PgConnection) {
-    sqlx::raw_sql("commit").execute(&mut transaction).await.unwrap();
+    sqlx::raw_sql("commit")
+        .execute(&mut transaction)
+        .await
+        .unwrap();
 }

@@ -17,19 +17,41 @@ async fn a_server_and_other_processes_follow_a_stepped_clock_and_timeouts_do_not
         let instant = Utc.with_ymd_and_hms(year, 2, 29, 12, 0, 0).unwrap();
         server.clock.set(instant);
         let shown: DateTime<Utc> = database.value("select clock_timestamp()").await;
-        assert!(shown >= instant && shown - instant < TimeDelta::seconds(10), "{shown}");
-        let date = Command::new("date").args(["-u", "+%F"]).envs(server.clock.environment()).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&date.stdout).trim(), format!("{year}-02-29"));
+        assert!(
+            shown >= instant && shown - instant < TimeDelta::seconds(10),
+            "{shown}"
+        );
+        let date = Command::new("date")
+            .args(["-u", "+%F"])
+            .envs(server.clock.environment())
+            .output()
+            .unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&date.stdout).trim(),
+            format!("{year}-02-29")
+        );
 
         let mut holder = database.connect().await;
         let mut holding = holder.begin().await.unwrap();
-        sqlx::query("lock table held").execute(&mut *holding).await.unwrap();
+        sqlx::query("lock table held")
+            .execute(&mut *holding)
+            .await
+            .unwrap();
         let mut waiter = database.connect().await;
-        sqlx::query("set lock_timeout = '300ms'").execute(&mut waiter).await.unwrap();
+        sqlx::query("set lock_timeout = '300ms'")
+            .execute(&mut waiter)
+            .await
+            .unwrap();
         let start = Instant::now();
-        sqlx::query("table held").execute(&mut waiter).await.unwrap_err();
+        sqlx::query("table held")
+            .execute(&mut waiter)
+            .await
+            .unwrap_err();
         let waited = start.elapsed();
-        assert!((Duration::from_millis(250)..Duration::from_secs(2)).contains(&waited), "{waited:?}");
+        assert!(
+            (Duration::from_millis(250)..Duration::from_secs(2)).contains(&waited),
+            "{waited:?}"
+        );
     }
 }
 
