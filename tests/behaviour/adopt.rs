@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, TimeDelta, TimeZone, Utc};
-use inboxd::{maintenance::adopt, partition::Policy};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use sqlx::{ConnectOptions, Connection};
@@ -349,10 +348,6 @@ async fn consume(
     longest
 }
 
-fn policy() -> Policy {
-    Policy::new("inbox".parse().unwrap())
-}
-
 #[tokio::test]
 async fn what_an_adoption_would_break_is_refused_before_anything_changes() {
     let database = database().await;
@@ -365,15 +360,7 @@ async fn what_an_adoption_would_break_is_refused_before_anything_changes() {
              create function latest() returns setof inbox language sql as 'select * from inbox'",
         )
         .await;
-    let error = adopt::adopt(
-        &database.options,
-        &policy(),
-        Duration::from_millis(100),
-        |_| {},
-    )
-    .await
-    .unwrap_err();
-    let text = error.to_string();
+    let output = inboxd(&database, &["adopt"]).run().await;
     for obstacle in [
         "identity column number",
         "unique index public.inbox_number_key",
@@ -381,7 +368,7 @@ async fn what_an_adoption_would_break_is_refused_before_anything_changes() {
         "view public.recent",
         "function public.latest()",
     ] {
-        assert!(text.contains(obstacle), "{obstacle}: {text}");
+        output.fails(1, obstacle);
     }
     let constraints: i64 = database
         .value("select count(*) from pg_constraint where conname = 'inboxd_adopt'")
@@ -412,15 +399,8 @@ async fn what_an_adoption_would_break_is_refused_before_anything_changes() {
                 "drop table inbox cascade; create table inbox ({columns}, {table}"
             ))
             .await;
-        let error = adopt::adopt(
-            &database.options,
-            &policy(),
-            Duration::from_millis(100),
-            |_| {},
-        )
-        .await
-        .unwrap_err();
-        assert!(error.to_string().contains(obstacle), "{obstacle}: {error}");
+        let output = inboxd(&database, &["adopt"]).run().await;
+        output.fails(1, obstacle);
     }
 }
 

@@ -1,23 +1,17 @@
 //! The program as people and scripts use it: commands, wrong input and exit codes.
 
-use std::{os::unix::fs::PermissionsExt, process::Stdio};
+use std::os::unix::fs::PermissionsExt;
 
-use tokio::{io::AsyncWriteExt, process::Command};
+use tokio::process::Command;
 use uuid::Uuid;
 
-use super::{
-    maintenance::add_expired,
-    support::{Database, Output, database, eventually, inboxd},
+use crate::support::{
+    Database, Output, database, eventually, inboxd,
+    scenario::{FIRST_PARTITION, Scenario},
 };
 
 async fn run(database: &Database, arguments: &[&str]) -> Output {
     inboxd(database, arguments).run().await
-}
-
-#[track_caller]
-fn assert_fails(output: &Output, code: i32, message: &str) {
-    assert_eq!(output.code, Some(code), "{output:?}");
-    assert!(output.stderr.contains(message), "{message:?} in {output:?}");
 }
 
 /// A database after `inboxd init`.
@@ -29,38 +23,9 @@ async fn inbox() -> Database {
 
 /// Removes the partition of a day, counted from today, as nobody should.
 async fn drop_day(database: &Database, days_ahead: i64) {
-    let name = "format('inbox_%s', to_char((now() at time zone 'UTC')::date + $1, 'YYYY_MM_DD'))";
-    let name: String = database
-        .value(&format!(
-            "select {}",
-            name.replace("$1", &days_ahead.to_string())
-        ))
-        .await;
-    database.execute(&format!("drop table {name}")).await;
-}
-
-async fn psql(database: &Database, script: &str) -> String {
-    let mut psql = Command::new("psql");
-    psql.args(["-X", "-v", "ON_ERROR_STOP=1", &database.url]);
-    let mut psql = psql
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    psql.stdin
-        .take()
-        .unwrap()
-        .write_all(script.as_bytes())
-        .await
-        .unwrap();
-    let output = psql.wait_with_output().await.unwrap();
-    assert!(
-        output.status.success(),
-        "{}\n{script}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).unwrap()
+    let day = format!("select to_char(current_date + {days_ahead}, 'YYYY_MM_DD')");
+    let day: String = database.value(&day).await;
+    database.execute(&format!("drop table inbox_{day}")).await;
 }
 
 #[tokio::test]
@@ -79,38 +44,39 @@ async fn init_prints_an_insert_that_works_once() {
             .lines()
             .find(|line| line.trim().starts_with("insert into"))
             .unwrap();
-        let printed = psql(&database, &format!("{insert}\n{insert}\n")).await;
+        let printed = database
+            .psql(&format!("{insert}\n{insert}\n"))
+            .await
+            .unwrap();
         assert_eq!(printed, "INSERT 0 1\nINSERT 0 0\n", "{insert}");
     }
 }
 
 #[tokio::test]
 async fn the_exit_code_of_run_is_about_today_and_tomorrow_and_not_about_steps() {
-    let database = database().await;
-    assert_fails(&run(&database, &["run"]).await, 1, "Run `inboxd init`");
-    run(&database, &["init"]).await.success();
-
-    let expired = add_expired(&database, 20).await;
-    database
-        .execute(&format!("create view dependent as table {expired}"))
+    let scenario = Scenario::first_day_due().await;
+    scenario
+        .app
+        .execute(&format!("create view dependent as table {FIRST_PARTITION}"))
         .await;
-    let output = run(&database, &["run"]).await.success();
+    let output = scenario.ok(&["run"]).await;
     assert!(
         output.stdout.contains("FAILED") && output.stdout.contains("dependent"),
         "{output:?}"
     );
 
-    drop_day(&database, 1).await;
-    run(&database, &["pause", "--for", "1h"]).await.success();
+    drop_day(&scenario.app, 1).await;
+    scenario.ok(&["pause", "--for", "1h"]).await;
     assert_eq!(
-        run(&database, &["run"]).await.code,
+        scenario.inboxd(&["run"]).run().await.code,
         Some(1),
         "tomorrow has no partition"
     );
-    run(&database, &["resume"]).await.success();
+    scenario.ok(&["resume"]).await;
     // The token's file is on the host of the service.
     let config = "[http]\nadmin_tokens = [{ name = 'ops', file = '/nowhere' }]";
-    inboxd(&database, &["run"])
+    scenario
+        .inboxd(&["run"])
         .config(config)
         .run()
         .await
@@ -118,47 +84,52 @@ async fn the_exit_code_of_run_is_about_today_and_tomorrow_and_not_about_steps() 
 }
 
 #[tokio::test]
+async fn a_run_on_an_empty_database_points_to_init() {
+    run(&database().await, &["run"])
+        .await
+        .fails(1, "Run `inboxd init`");
+}
+
+#[tokio::test]
 async fn plan_as_sql_leaves_the_same_catalog_as_a_run() {
-    let catalog = "select string_agg(concat_ws(' ', child.relname, pg_get_expr(relpartbound, child.oid), reloptions,
+    let catalog = "
+        select string_agg(concat_ws(' ',
+            relname, pg_get_expr(relpartbound, child.oid), reloptions, relacl,
             obj_description(child.oid), pg_get_userbyid(relowner),
-            (select string_agg(pg_get_constraintdef(oid), ', ' order by conname) from pg_constraint where conrelid = child.oid),
-            (select string_agg(tgname, ', ' order by tgname) from pg_trigger where tgrelid = child.oid),
-            (xpath('//c/text()', query_to_xml('select count(*) c from ' || child.oid::regclass, false, true, '')))[1]
-        ), e'\\n' order by child.relname)
-        from pg_class child where relname ~ '^inbox_\\d{4}' and relkind = 'r'";
+            array(select pg_get_constraintdef(oid) from pg_constraint where conrelid = child.oid),
+            array(select tgname from pg_trigger where tgrelid = child.oid),
+            query_to_xml('select count(*) from ' || relname, false, true, '')
+        ), ';' order by relname)
+        from pg_class child where relname like 'inbox_2%' and relkind = 'r'";
     let mut catalogs = Vec::new();
     for by_hand in [true, false] {
-        let database = inbox().await;
-        add_expired(&database, 20).await;
-        drop_day(&database, 3).await;
+        let scenario = Scenario::first_day_due().await;
         if by_hand {
-            let sql = run(&database, &["plan", "--sql"]).await.success().stdout;
-            assert!(sql.contains("set lock_timeout"), "{sql}");
-            psql(&database, &sql).await;
+            let sql = scenario.ok(&["plan", "--sql"]).await.stdout;
+            scenario.app.psql(&sql).await.unwrap();
         } else {
-            run(&database, &["run"]).await.success();
+            scenario.run().await;
         }
-        catalogs.push(database.value::<String>(catalog).await);
+        catalogs.push(scenario.app.value::<String>(catalog).await);
     }
-    assert_eq!(catalogs[0].lines().count(), 8, "{}", catalogs[0]);
+    assert_eq!(catalogs[0].split(';').count(), 17, "{}", catalogs[0]);
     assert_eq!(catalogs[0], catalogs[1]);
 }
 
 #[tokio::test]
 async fn a_service_that_only_reports_needs_no_rights_on_the_inbox_and_has_the_sql_for_its_owner() {
-    let database = inbox().await;
-    add_expired(&database, 50).await;
-    drop_day(&database, 3).await;
-    database
-        .execute(
-            "create role reporter login;
-             grant insert on inbox to reporter;
-             grant usage on schema inboxd to reporter;
-             grant all on all tables in schema inboxd to reporter;",
-        )
-        .await;
+    let scenario = Scenario::inbox().await;
+    scenario.skip_days(49);
+    scenario.live_days(1).await;
+    drop_day(&scenario.app, 3).await;
+    let role = "create role reporter login;
+                grant insert on inbox to reporter;
+                grant usage on schema inboxd to reporter;
+                grant all on all tables in schema inboxd to reporter";
+    scenario.admin.execute(role).await;
     let config = "[[inbox]]\ntable = 'inbox'\nmaintenance = 'report'\nremoval_delay = '0s'";
-    let service = inboxd(&database.as_role("reporter"), &["serve"])
+    let service = scenario
+        .inboxd_as("reporter", &["serve"])
         .config(config)
         .start();
     let status = eventually("the status", async || {
@@ -166,21 +137,27 @@ async fn a_service_that_only_reports_needs_no_rights_on_the_inbox_and_has_the_sq
         response.json::<serde_json::Value>().await.ok()
     });
     let problems = status.await["problems"].as_array().unwrap().clone();
-    let titles: Vec<&str> = problems
-        .iter()
-        .map(|problem| problem["title"].as_str().unwrap())
-        .collect();
-    assert_eq!(titles.len(), 2, "{problems:#?}");
-    assert!(
-        titles[0].contains("no partition for")
-            && titles[1].contains("an expired day can be removed"),
-        "{titles:?}"
+    let titles: Vec<_> = problems.iter().map(|problem| &problem["title"]).collect();
+    assert_eq!(
+        titles,
+        [
+            "inbox: no partition for Fri 23 Apr",
+            "inbox: 8 expired days can be removed"
+        ]
     );
     for problem in &problems {
-        psql(&database, problem["sql"].as_str().unwrap()).await;
+        scenario
+            .admin
+            .psql(problem["sql"].as_str().unwrap())
+            .await
+            .unwrap();
     }
-    let status = inboxd(&database, &["status"]).config(config).run().await;
-    assert!(status.success().stdout.contains("is healthy"));
+    scenario
+        .inboxd(&["status"])
+        .config(config)
+        .run()
+        .await
+        .success();
 }
 
 #[tokio::test]
@@ -249,35 +226,25 @@ async fn operators_can_hold_a_day_pause_and_forget_a_message() {
             .contains("\"held\"")
     );
     run(&database, &["release", &today]).await.success();
-    assert_fails(
-        &run(&database, &["release", &today]).await,
-        1,
-        "is not on hold",
-    );
-    assert_fails(
-        &run(&database, &["hold", "2020-01-01"]).await,
-        1,
-        "2020-01-01 of public.inbox has no partition",
-    );
-    assert_fails(
-        &run(&database, &["acknowledge", &today]).await,
-        1,
-        "is not lost",
-    );
-    assert_fails(
-        &run(&database, &["pause", "--for", "9d"]).await,
-        1,
-        "choose a shorter pause",
-    );
+    run(&database, &["release", &today])
+        .await
+        .fails(1, "is not on hold");
+    run(&database, &["hold", "2020-01-01"])
+        .await
+        .fails(1, "2020-01-01 of public.inbox has no partition");
+    run(&database, &["acknowledge", &today])
+        .await
+        .fails(1, "is not lost");
+    run(&database, &["pause", "--for", "9d"])
+        .await
+        .fails(1, "choose a shorter pause");
 
     let id = Uuid::new_v4();
     let insert = format!("insert into inbox (message_id, topic) values ('{id}', 'orders')");
     let id = id.to_string();
-    assert_fails(
-        &run(&database, &["message", &id]).await,
-        1,
-        "does not know message",
-    );
+    run(&database, &["message", &id])
+        .await
+        .fails(1, "does not know message");
     database.execute(&insert).await;
     assert!(
         run(&database, &["message", &id])
@@ -304,41 +271,31 @@ async fn wrong_input_is_refused_with_the_remedy() {
     let database = inbox().await;
     let two = "[[inbox]]\ntable = 'a'\n[[inbox]]\ntable = 'b'";
     let day = ["hold", "2026-12-21"];
-    assert_fails(
-        &inboxd(&database, &day).config(two).run().await,
-        1,
-        "add --inbox with one of public.a, public.b",
-    );
-    assert_fails(
-        &run(&database, &["hold", "2026-12-21", "--inbox", "c"]).await,
-        1,
-        "public.c is not configured",
-    );
-    assert_fails(
-        &run(&database, &["hold", "21.12.2026"]).await,
-        2,
-        "write it as YYYY-MM-DD",
-    );
-    assert_fails(
-        &inboxd(&database, &["plan"])
-            .env("DATABASE_URL", "")
-            .run()
-            .await,
-        1,
-        "set DATABASE_URL",
-    );
-    assert_fails(
-        &inboxd(&database, &["plan"])
-            .env("INBOXD_LOG", "inof")
-            .run()
-            .await,
-        1,
-        "INBOXD_LOG=inof",
-    );
+    inboxd(&database, &day)
+        .config(two)
+        .run()
+        .await
+        .fails(1, "add --inbox with one of public.a, public.b");
+    run(&database, &["hold", "2026-12-21", "--inbox", "c"])
+        .await
+        .fails(1, "public.c is not configured");
+    run(&database, &["hold", "21.12.2026"])
+        .await
+        .fails(2, "write it as YYYY-MM-DD");
+    inboxd(&database, &["plan"])
+        .env("DATABASE_URL", "")
+        .run()
+        .await
+        .fails(1, "set DATABASE_URL");
+    inboxd(&database, &["plan"])
+        .env("INBOXD_LOG", "inof")
+        .run()
+        .await
+        .fails(1, "INBOXD_LOG=inof");
     let typos = "[[inbox]]\nretension = '7d'\nahead = 0";
     let output = inboxd(&database, &["plan"]).config(typos).run().await;
-    assert_fails(&output, 1, "inbox[0].retension");
-    assert_fails(&output, 1, "ahead = 0: use 1 to 366 days");
+    output.fails(1, "inbox[0].retension");
+    output.fails(1, "ahead = 0: use 1 to 366 days");
 }
 
 #[tokio::test]
@@ -412,17 +369,15 @@ async fn a_first_look_needs_no_database() {
 #[tokio::test]
 async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let database = database().await;
-    let as_role =
-        |role: &str| Database::at(&database.url.replace("postgres@", &format!("{role}@")));
+    let as_role = |role: &str| database.as_role(role);
     // As on managed servers, nobody is a superuser.
     let administrator = "create role administrator login createrole;
         do $$ begin execute format('alter database %I owner to administrator', current_database()); end $$";
     database.execute(administrator).await;
-    psql(
-        &as_role("administrator"),
-        include_str!("../../deploy/roles.sql"),
-    )
-    .await;
+    as_role("administrator")
+        .psql(include_str!("../../deploy/roles.sql"))
+        .await
+        .unwrap();
     let config = "[[inbox]]\nconsumer_roles = ['inbox_consumer']";
     inboxd(&as_role("inboxd"), &["init"])
         .config(config)

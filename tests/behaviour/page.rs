@@ -2,11 +2,13 @@
 
 use tokio::{process::Command, time::timeout};
 
-use crate::support::{PATIENCE, database, eventually, inboxd};
+use crate::support::{PATIENCE, Server, eventually, inboxd};
 
 #[tokio::test]
 async fn the_page_is_accessible_asks_nobody_else_and_acts_with_the_keyboard() {
-    let database = database().await;
+    // The browser has the real clock.
+    let server = Server::start(&[]);
+    let database = server.database().await;
     inboxd(&database, &["init"]).run().await.success();
     let service = inboxd(&database, &["serve"]).start();
     database

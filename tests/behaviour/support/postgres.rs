@@ -159,7 +159,17 @@ impl Drop for Server {
 pub(crate) async fn database() -> Database {
     // Never dropped, as it is static. The cleanup process ends it after this process.
     static SHARED: OnceLock<Server> = OnceLock::new();
-    SHARED.get_or_init(|| Server::start(&[])).database().await
+    let server = SHARED.get_or_init(|| {
+        let server = Server::start(&[]);
+        // No test meets midnight by chance.
+        let noon = server.clock.now().date_naive().and_hms_opt(12, 0, 0);
+        server.clock.set(noon.unwrap().and_utc());
+        server
+    });
+    Database {
+        clock: Some(&server.clock),
+        ..server.database().await
+    }
 }
 
 /// A database for one test.
@@ -169,6 +179,8 @@ pub(crate) struct Database {
     pub(crate) options: PgConnectOptions,
     /// For the test's own statements. Opens its connections when they are needed.
     pub(crate) pool: PgPool,
+    /// The clock of the shared server, under which the program runs too.
+    pub(super) clock: Option<&'static Clock>,
 }
 
 impl Database {
@@ -189,13 +201,17 @@ impl Database {
             url: url.to_owned(),
             options,
             pool,
+            clock: None,
         }
     }
 
     /// The same database for another role, whose sessions have its name as application name.
     pub(crate) fn as_role(&self, role: &str) -> Self {
         let url = self.url.replace("//postgres@", &format!("//{role}@"));
-        Self::at(&format!("{url}&application_name={role}"))
+        Self {
+            clock: self.clock,
+            ..Self::at(&format!("{url}&application_name={role}"))
+        }
     }
 
     /// Opens a connection outside the pool.
@@ -211,6 +227,21 @@ impl Database {
         async move {
             let result = statement.execute(&self.pool).await;
             result.unwrap_or_else(|error| panic!("{error}, at {caller}"));
+        }
+    }
+
+    /// Runs a script with psql, up to its first error. Returns what psql printed, or the error.
+    pub(crate) async fn psql(&self, script: &str) -> Result<String, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, script).unwrap();
+        let mut psql = tokio::process::Command::new("psql");
+        psql.args(["-X", "-v", "ON_ERROR_STOP=1", &self.url, "-f"])
+            .arg(file.path());
+        let output = psql.output().await.unwrap();
+        if output.status.success() {
+            Ok(String::from_utf8(output.stdout).unwrap())
+        } else {
+            Err(String::from_utf8(output.stderr).unwrap())
         }
     }
 

@@ -32,6 +32,7 @@ pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
         .env("DATABASE_URL", &database.url)
         .stdin(Stdio::null())
         .kill_on_drop(true);
+    command.envs(database.clock.iter().flat_map(|clock| clock.environment()));
     let folder = tempfile::tempdir().unwrap();
     command.current_dir(&folder);
     Program { command, folder }
@@ -98,6 +99,50 @@ impl Output {
     pub(crate) fn success(self) -> Self {
         assert_eq!(self.code, Some(0), "{}{}", self.stdout, self.stderr);
         self
+    }
+
+    /// The steps of a run with `--json` that were done, such as `drop inbox_2027_03_01`.
+    pub(crate) fn steps(&self) -> Vec<String> {
+        let json = self.json();
+        let steps = json["run"]["steps"].as_array().unwrap().iter();
+        let describe = |step: &Value| {
+            let table = step["partition"]
+                .as_str()
+                .or(step["inbox"].as_str())
+                .unwrap();
+            format!(
+                "{} {}",
+                step["action"].as_str().unwrap(),
+                table.trim_start_matches("public.")
+            )
+        };
+        steps
+            .filter(|step| step["outcome"] == "done")
+            .map(describe)
+            .collect()
+    }
+
+    /// The tables on which a run with `--json` has done this action.
+    pub(crate) fn done(&self, action: &str) -> Vec<String> {
+        let table = |step: &String| Some(step.strip_prefix(action)?.trim().to_owned());
+        self.steps().iter().filter_map(table).collect()
+    }
+
+    /// The errors of the steps of a run with `--json`.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let json = self.json();
+        let steps = json["run"]["steps"].as_array().unwrap().iter();
+        steps
+            .filter_map(|step| step["outcome"].get("failed"))
+            .map(Value::to_string)
+            .collect()
+    }
+
+    /// Panics unless the command ended with this exit code and an error that contains `message`.
+    #[track_caller]
+    pub(crate) fn fails(&self, code: i32, message: &str) {
+        assert_eq!(self.code, Some(code), "{self:?}");
+        assert!(self.stderr.contains(message), "{message:?} in {self:?}");
     }
 
     #[track_caller]

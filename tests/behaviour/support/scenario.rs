@@ -56,6 +56,15 @@ impl Scenario {
         scenario
     }
 
+    /// An inbox whose next run creates one day and removes the first.
+    pub(crate) async fn first_day_due() -> Self {
+        let scenario = Self::inbox().await;
+        scenario.skip_days(7);
+        scenario.live_days(2).await;
+        scenario.skip_days(1);
+        scenario
+    }
+
     /// The program for `app`.
     pub(crate) fn inboxd(&self, arguments: &[&str]) -> Program {
         self.inboxd_as("app", arguments)
@@ -68,6 +77,22 @@ impl Scenario {
     /// Runs a command as `app`, which must succeed.
     pub(crate) async fn ok(&self, arguments: &[&str]) -> Output {
         self.inboxd(arguments).run().await.success()
+    }
+
+    /// A run without settings, whose steps are in the output.
+    pub(crate) async fn run(&self) -> Output {
+        self.ok(&["run", "--json"]).await
+    }
+
+    /// A run while `app` repeats a statement, which must never wait long for a lock.
+    pub(crate) async fn run_beside(&self, statement: &str) -> Output {
+        let run = tokio::spawn(self.inboxd(&["run", "--json"]).run());
+        while !run.is_finished() {
+            self.app
+                .execute(&format!("set local lock_timeout = '1s'; {statement}"))
+                .await;
+        }
+        run.await.unwrap().success()
     }
 
     /// The titles of the problems that `inboxd status` reports.
@@ -120,6 +145,16 @@ impl Scenario {
         let begin = sqlx::raw_sql(AssertSqlSafe(format!("begin; {sql}")));
         begin.execute(&mut connection).await.unwrap();
         connection
+    }
+
+    /// Waits until a run has made the guard refuse rows of yesterday.
+    pub(crate) async fn wait_for_closing(&self) {
+        let today = self.server.clock.now().date_naive();
+        let refusal = format!("elsif new.processed_at < ''{today}");
+        self.wait_for(&format!(
+            "select from pg_proc where prosrc like '%{refusal}%'"
+        ))
+        .await;
     }
 
     /// Waits until a query returns a row.
