@@ -43,27 +43,33 @@
 //!
 //! # Features
 //!
-//! A consumer needs `default-features = false` and, at most, a broker's feature. The default feature `service` is the program `inboxd`,
-//! with these modules, of which an inner one never names an outer one:
-//!
-//! | module | what it owns |
-//! | --- | --- |
-//! | [`partition`] | days, names, ranges, the policy and the plan: pure |
-//! | `postgres` | catalog, DDL, the guard and its filter, what is remembered |
-//! | `maintenance` | one run, and the acts of operators |
-//! | `server` | configuration, scheduler, observer and HTTP |
-//! | `cli` | the program |
+//! A consumer needs `default-features = false` and, at most, a broker's feature. The default
+//! feature `service` is the program `inboxd`, which has no API.
+
+// CONTRIBUTING.md has a map of the program's modules.
 
 #[cfg(feature = "service")]
-pub mod cli;
+mod cli;
 mod clock;
+#[cfg(feature = "service")]
+mod config;
 pub mod consumer;
 #[cfg(feature = "service")]
-pub mod maintenance;
-pub mod partition;
+mod format;
 #[cfg(feature = "service")]
-pub mod postgres;
+mod health;
+#[cfg_attr(not(feature = "service"), allow(dead_code))]
+mod inbox;
 #[cfg(feature = "service")]
-pub mod server;
+mod maintenance;
+#[cfg(feature = "service")]
+mod plan;
+#[cfg(feature = "service")]
+mod postgres;
+#[cfg(feature = "service")]
+mod server;
 
-pub use partition::{Day, InvalidDay, InvalidTable, TableName};
+#[cfg(feature = "service")]
+#[doc(hidden)]
+pub use cli::main;
+pub use inbox::{InvalidTable, TableName};

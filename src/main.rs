@@ -1,5 +1,5 @@
 //! The `inboxd` program.
 
 fn main() -> std::process::ExitCode {
-    inboxd::cli::main()
+    inboxd::main()
 }

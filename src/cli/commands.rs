@@ -7,19 +7,22 @@ use sqlx::{PgConnection, postgres::PgConnectOptions};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    args::{Adopt, Arguments, Choice, Command, DayAct, Message, Pause, Plan, Serve},
-    print, print_text, text,
+    arguments::{Adopt, Arguments, Choice, Command, DayAct, Message, Pause, Plan, Serve},
+    embedded::Embedded,
+    output, print, print_text,
 };
 use crate::{
     clock,
+    config::Config,
+    health::{check, snapshot::Inbox, verdict::Status},
+    inbox::{Day, Maintenance, Policy, TableName},
     maintenance::{
         self, Report, Run,
         acts::{self, Act, Done},
         adopt::{self, AdoptionStep},
     },
-    partition::{Day, Maintenance, Policy, TableName},
-    postgres::{self, DbError, embedded::Embedded},
-    server::{self, config::Config, observer, snapshot::Inbox, verdict::Status},
+    postgres::{self, DbError},
+    server,
 };
 
 /// Executes a command. After `stop` no further step begins.
@@ -87,7 +90,7 @@ async fn init(config: &Config, json: bool, stop: &CancellationToken) -> Result<E
     let report = maintenance::init(options, &config.inboxes, stop).await?;
     let code = report_run(config, report, json).await?;
     if !json {
-        print_text(&text::first_insert(&config.inboxes, clock::now()))?;
+        print_text(&output::first_insert(&config.inboxes, clock::now()))?;
     }
     Ok(code)
 }
@@ -99,11 +102,11 @@ async fn run(config: &Config, json: bool, stop: &CancellationToken) -> Result<Ex
 
 /// The exit code is about the outcome and not about the steps: whether every inbox accepts messages today and tomorrow.
 async fn report_run(config: &Config, report: Report, json: bool) -> Result<ExitCode> {
-    let snapshot = observer::status_now(database(config)?, &config.inboxes).await;
+    let snapshot = check::status_now(database(config)?, &config.inboxes).await;
     print(
         json,
         &serde_json::json!({ "run": report, "status": snapshot }),
-        |_| text::run(&report) + &text::status(&snapshot),
+        |_| output::run(&report) + &output::status(&snapshot),
     )?;
     let now = snapshot.observed_at.unwrap_or_else(clock::now);
     let until_tomorrow_ends = (Day::containing(now).plus(1).end() - now).num_seconds();
@@ -117,8 +120,8 @@ async fn report_run(config: &Config, report: Report, json: bool) -> Result<ExitC
 }
 
 async fn status(config: &Config, json: bool) -> Result<ExitCode> {
-    let snapshot = observer::status_now(database(config)?, &config.inboxes).await;
-    print(json, &snapshot, text::status)?;
+    let snapshot = check::status_now(database(config)?, &config.inboxes).await;
+    print(json, &snapshot, output::status)?;
     Ok(ExitCode::from(match snapshot.status {
         Status::Healthy => 0,
         Status::Warning => 1,
@@ -137,7 +140,7 @@ async fn serve_embedded(mut config: Config, stop: &CancellationToken) -> Result<
     config.database.url = Some(postgres.options());
     let result = async {
         maintenance::init(&postgres.options(), &config.inboxes, stop).await?;
-        eprintln!("{}", text::first_look(&postgres, &config, clock::now()));
+        eprintln!("{}", output::first_look(&postgres, &config, clock::now()));
         serve(config, stop).await
     }
     .await;
@@ -155,7 +158,11 @@ async fn plan(config: &Config, options: &Plan, json: bool) -> Result<ExitCode> {
     print(
         json,
         &steps,
-        if options.sql { text::sql } else { text::plan },
+        if options.sql {
+            output::sql
+        } else {
+            output::plan
+        },
     )
 }
 
@@ -190,9 +197,9 @@ async fn pause(config: &Config, options: &Pause, json: bool) -> Result<ExitCode>
     let Pause { length, reason } = options;
     let mut connection = connect(config).await?;
     let (now, actor) = (clock::now(), &actor());
-    let snapshot = observer::look(&mut connection, &config.inboxes).await?;
+    let snapshot = check::look(&mut connection, &config.inboxes).await?;
     if let Some(end) = snapshot.partitions_end() {
-        let end_text = text::time(end);
+        let end_text = output::time(end);
         ensure!(
             now + *length < end,
             "the partitions run out on {end_text}: choose a shorter pause"
@@ -204,7 +211,7 @@ async fn pause(config: &Config, options: &Pause, json: bool) -> Result<ExitCode>
     print(json, &result, |_| {
         format!(
             "Maintenance is paused until {}. Inserts go on.",
-            text::time(until)
+            output::time(until)
         )
     })
 }
@@ -233,7 +240,7 @@ async fn message(config: &Config, options: &Message, json: bool) -> Result<ExitC
     let unknown = || format!("{table} does not know message {id}: its next delivery is processed");
     let Some(reason) = reason else {
         let found = acts::find_message(&mut connection, table, *id).await?;
-        return print(json, &found.with_context(unknown)?, text::message);
+        return print(json, &found.with_context(unknown)?, output::message);
     };
     let actor = &actor();
     match acts::forget_message(&mut connection, table, *id, &Act { actor, reason }).await? {
@@ -260,7 +267,7 @@ async fn adopt(config: &Config, options: &Adopt, json: bool) -> Result<ExitCode>
         let steps = examined.steps(policy, clock::now(), options.lock_timeout);
         let result = serde_json::json!({ "obstacles": examined.obstacles, "steps": steps });
         return print(json, &result, |_| {
-            text::adoption(&examined.obstacles, &steps)
+            output::adoption(&examined.obstacles, &steps)
         });
     }
     let title = |step: &AdoptionStep| eprintln!("inboxd: {}", step.title);

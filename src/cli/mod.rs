@@ -2,10 +2,11 @@
 //!
 //! Results go to standard output, the log and errors to standard error.
 
-mod args;
+mod arguments;
 mod commands;
+mod embedded;
+mod output;
 mod signals;
-mod text;
 
 use std::{
     io::{ErrorKind, IsTerminal, Write},
@@ -17,7 +18,7 @@ use clap::Parser;
 use serde::Serialize;
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-use args::{Arguments, Command};
+use arguments::{Arguments, Command};
 
 /// The exit code of a shell for a program that Ctrl-C has ended.
 const INTERRUPTED: u8 = 130;

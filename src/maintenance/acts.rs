@@ -6,22 +6,22 @@ use sqlx::{Connection, FromRow, PgConnection};
 use uuid::Uuid;
 
 use crate::{
-    partition::{Day, TableName},
+    inbox::{Day, TableName},
     postgres::{Attempt, DbError, guard},
 };
 
 /// Who acts, and why.
 #[derive(Debug, Clone)]
-pub struct Act<'a> {
+pub(crate) struct Act<'a> {
     /// A person or the name of a token.
-    pub actor: &'a str,
+    pub(crate) actor: &'a str,
     /// The reason.
-    pub reason: &'a str,
+    pub(crate) reason: &'a str,
 }
 
 /// What an act came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Done {
+pub(crate) enum Done {
     /// It is done.
     Yes,
     /// There is nothing of that name.
@@ -31,10 +31,7 @@ pub enum Done {
 }
 
 /// Keeps the partitions of a day until [`release_hold`].
-///
-/// # Errors
-/// If a statement fails.
-pub async fn hold(
+pub(crate) async fn hold(
     connection: &mut PgConnection,
     inbox: &TableName,
     day: Day,
@@ -45,10 +42,7 @@ pub async fn hold(
 }
 
 /// Lets the partitions of a day go again.
-///
-/// # Errors
-/// If a statement fails.
-pub async fn release_hold(
+pub(crate) async fn release_hold(
     connection: &mut PgConnection,
     inbox: &TableName,
     day: Day,
@@ -60,10 +54,7 @@ pub async fn release_hold(
 }
 
 /// Accepts that the messages of a day are lost: redeliveries of them are processed again.
-///
-/// # Errors
-/// If a statement fails.
-pub async fn acknowledge(
+pub(crate) async fn acknowledge(
     connection: &mut PgConnection,
     inbox: &TableName,
     day: Day,
@@ -103,10 +94,7 @@ async fn change_day(
 }
 
 /// Pauses the maintenance of all inboxes. Inserts go on.
-///
-/// # Errors
-/// If a statement fails.
-pub async fn pause(
+pub(crate) async fn pause(
     connection: &mut PgConnection,
     until: DateTime<Utc>,
     act: &Act<'_>,
@@ -127,10 +115,7 @@ pub async fn pause(
 }
 
 /// Ends a pause.
-///
-/// # Errors
-/// If a statement fails.
-pub async fn resume(connection: &mut PgConnection, act: &Act<'_>) -> Result<Done, DbError> {
+pub(crate) async fn resume(connection: &mut PgConnection, act: &Act<'_>) -> Result<Done, DbError> {
     let attempt = || "resume maintenance".to_owned();
     let mut transaction = connection.begin().await.attempt(attempt)?;
     let deleted = sqlx::query("delete from inboxd.pause")
@@ -147,20 +132,17 @@ pub async fn resume(connection: &mut PgConnection, act: &Act<'_>) -> Result<Done
 
 /// A message that the inbox remembers.
 #[derive(Debug, Clone, PartialEq, Eq, FromRow, Serialize)]
-pub struct RememberedMessage {
+pub(crate) struct RememberedMessage {
     /// When its row was inserted.
-    pub processed_at: DateTime<Utc>,
+    pub(crate) processed_at: DateTime<Utc>,
     /// Its topic.
-    pub topic: String,
+    pub(crate) topic: String,
     /// The partition that holds it.
-    pub partition: String,
+    pub(crate) partition: String,
 }
 
 /// Looks a message up; `None` if the inbox does not remember it.
-///
-/// # Errors
-/// If the query fails.
-pub async fn find_message(
+pub(crate) async fn find_message(
     connection: &mut PgConnection,
     inbox: &TableName,
     id: Uuid,
@@ -176,10 +158,7 @@ pub async fn find_message(
 }
 
 /// Forgets a message, so that its next delivery is processed again.
-///
-/// # Errors
-/// If a statement fails.
-pub async fn forget_message(
+pub(crate) async fn forget_message(
     connection: &mut PgConnection,
     inbox: &TableName,
     id: Uuid,

@@ -6,14 +6,15 @@ use serde::{Deserialize, Serialize};
 use sqlx::PgConnection;
 
 use crate::{
-    partition::{Action, InboxState, Policy, Step},
+    inbox::{InboxState, Policy},
+    plan::{Action, Step},
     postgres::{self, DbError, ErrorKind, guard},
 };
 
 /// What became of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// It is done.
     Done,
     /// It failed, and the next run tries it again.

@@ -5,41 +5,41 @@ use serde::Serialize;
 
 use super::Observed;
 use crate::{
-    partition::{Action, Day, InboxState, Partition, Place, Policy, Step, TableName, expiry},
+    inbox::{Day, InboxState, Partition, Place, Policy, TableName},
+    plan::{Action, Step, expiry},
     postgres::{self, Script},
 };
 
 /// The longest forecast, in days.
-pub const MAX_FORECAST_DAYS: u16 = 366;
+pub(crate) const MAX_FORECAST_DAYS: u16 = 366;
 
 /// A step of a run to come.
 #[derive(Debug, Clone, Serialize)]
-pub struct PlannedStep {
+pub(crate) struct PlannedStep {
     /// When a run takes it, by the database's clock.
-    pub at: DateTime<Utc>,
+    pub(crate) at: DateTime<Utc>,
     /// The inbox.
-    pub inbox: TableName,
+    pub(crate) inbox: TableName,
     /// What is done.
-    pub action: Action,
+    pub(crate) action: Action,
     /// The day that it is about.
-    pub day: Option<Day>,
+    pub(crate) day: Option<Day>,
     /// The partition's table.
-    pub partition: String,
+    pub(crate) partition: String,
     /// Why.
-    pub reason: String,
+    pub(crate) reason: String,
     /// Other tables that it locks, because foreign keys of the inbox reference them.
-    pub locks: Vec<String>,
+    pub(crate) locks: Vec<String>,
     /// Its statements. Empty if only a run can do it, because the guard changes with it.
-    pub sql: Vec<String>,
+    pub(crate) sql: Vec<String>,
     /// The statements as a run executes them.
     #[serde(skip)]
-    pub script: Script,
+    pub(crate) script: Script,
 }
 
 impl Observed {
     /// The steps of a run now, and of hourly runs in the next days, if nothing else changes the inboxes.
-    #[must_use]
-    pub fn forecast(mut self, policies: &[Policy], days: u16) -> Vec<PlannedStep> {
+    pub(crate) fn forecast(mut self, policies: &[Policy], days: u16) -> Vec<PlannedStep> {
         let mut planned = Vec::new();
         for _ in 0..=u32::from(days.min(MAX_FORECAST_DAYS)) * 24 {
             for (state, policy) in self.inboxes.iter_mut().zip(policies) {

@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::run::{Report, Run};
 use crate::{
-    partition::{PartitionBy, Policy},
+    inbox::{PartitionBy, Policy},
     postgres::{self, DbError, guard},
 };
 
@@ -13,7 +13,7 @@ use crate::{
 ///
 /// # Errors
 /// If a statement fails, or if an existing table cannot be an inbox. An inbox is created whole or not at all.
-pub async fn init(
+pub(crate) async fn init(
     options: &PgConnectOptions,
     policies: &[Policy],
     stop: &CancellationToken,

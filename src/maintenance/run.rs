@@ -8,7 +8,8 @@ use tokio_util::sync::CancellationToken;
 use super::apply::{Outcome, apply};
 use crate::{
     clock,
-    partition::{Action, InboxState, Maintenance, Policy, Step, plan},
+    inbox::{InboxState, Maintenance, Policy},
+    plan::{Action, Step, plan},
     postgres::{self, DbError, Pause},
 };
 
@@ -17,42 +18,42 @@ const CLOCK_TOLERANCE: TimeDelta = TimeDelta::minutes(5);
 
 /// What a run did.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Its number in the history.
-    pub id: i64,
+    pub(crate) id: i64,
     /// When it started, by the database's clock.
-    pub started_at: DateTime<Utc>,
+    pub(crate) started_at: DateTime<Utc>,
     /// The steps in their order, each with its outcome.
-    pub steps: Vec<StepReport>,
+    pub(crate) steps: Vec<StepReport>,
     /// The pause that kept it from doing anything.
-    pub paused: Option<Pause>,
+    pub(crate) paused: Option<Pause>,
 }
 
 /// A step and what became of it.
 #[derive(Debug, Clone, Deserialize, Serialize)]
-pub struct StepReport {
+pub(crate) struct StepReport {
     /// The step.
     #[serde(flatten)]
-    pub step: Step,
+    pub(crate) step: Step,
     /// What became of it.
-    pub outcome: Outcome,
+    pub(crate) outcome: Outcome,
 }
 
 /// The inboxes, and what a run would do now.
-pub struct Observed {
+pub(crate) struct Observed {
     /// The database's clock.
-    pub now: DateTime<Utc>,
+    pub(crate) now: DateTime<Utc>,
     /// The difference between the clocks of database and host, if it is too large to remove anything.
-    pub clock_difference: Option<TimeDelta>,
+    pub(crate) clock_difference: Option<TimeDelta>,
     /// The state of each inbox, in the order of the policies.
-    pub inboxes: Vec<InboxState>,
+    pub(crate) inboxes: Vec<InboxState>,
 }
 
 /// Reads everything that a plan needs.
 ///
 /// # Errors
 /// If the control schema does not exist, or the server does not answer.
-pub async fn observe(
+pub(crate) async fn observe(
     connection: &mut PgConnection,
     policies: &[Policy],
 ) -> Result<Observed, DbError> {
@@ -67,8 +68,7 @@ pub async fn observe(
 
 impl Observed {
     /// The steps for all inboxes: missing partitions first, then days to open again, then removals, then filters.
-    #[must_use]
-    pub fn plan(&self, policies: &[Policy]) -> Vec<Step> {
+    pub(crate) fn plan(&self, policies: &[Policy]) -> Vec<Step> {
         let mut steps: Vec<Step> = self
             .inboxes
             .iter()
@@ -89,7 +89,7 @@ impl Observed {
 }
 
 /// A run that is recorded and has yet to do its work.
-pub struct Run {
+pub(crate) struct Run {
     connection: PgConnection,
     id: i64,
 }
@@ -98,7 +98,10 @@ pub struct Run {
 ///
 /// # Errors
 /// If the database cannot be reached or observed. A step that fails is in the report instead.
-pub async fn run(options: &PgConnectOptions, policies: &[Policy]) -> Result<Report, DbError> {
+pub(crate) async fn run(
+    options: &PgConnectOptions,
+    policies: &[Policy],
+) -> Result<Report, DbError> {
     Run::begin(options)
         .await?
         .finish(policies, &CancellationToken::new())
@@ -110,15 +113,14 @@ impl Run {
     ///
     /// # Errors
     /// If the database cannot be reached, or has no control schema.
-    pub async fn begin(options: &PgConnectOptions) -> Result<Self, DbError> {
+    pub(crate) async fn begin(options: &PgConnectOptions) -> Result<Self, DbError> {
         let mut connection = postgres::connect(options).await?;
         let id = postgres::begin_run(&mut connection).await?;
         Ok(Self { connection, id })
     }
 
     /// Its number in the history.
-    #[must_use]
-    pub fn id(&self) -> i64 {
+    pub(crate) fn id(&self) -> i64 {
         self.id
     }
 
@@ -126,7 +128,7 @@ impl Run {
     ///
     /// # Errors
     /// As [`run`].
-    pub async fn finish(
+    pub(crate) async fn finish(
         mut self,
         policies: &[Policy],
         stop: &CancellationToken,

@@ -4,16 +4,14 @@ use sqlx::postgres::PgConnectOptions;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    partition::{Action, Policy, Range, Step},
+    inbox::{Policy, Range},
+    plan::{Action, Step},
     postgres::{self, DbError, LOCK_WAIT, Script},
 };
 
 /// Hands an inbox back to its owner: one more partition takes all days to come, and inboxd forgets the table. The guard stays,
 /// so that inserts remain exact.
-///
-/// # Errors
-/// If a statement fails.
-pub async fn unmanage(options: &PgConnectOptions, policy: &Policy) -> Result<(), DbError> {
+pub(crate) async fn unmanage(options: &PgConnectOptions, policy: &Policy) -> Result<(), DbError> {
     let mut connection = postgres::connect(options).await?;
     postgres::acquire_run_lock(&mut connection, &CancellationToken::new()).await?;
     let states = postgres::read_inboxes(&mut connection, std::slice::from_ref(policy)).await?;

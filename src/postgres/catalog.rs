@@ -5,7 +5,7 @@ use serde::Deserialize;
 use sqlx::{FromRow, PgConnection, types::Json};
 
 use super::error::{Attempt, DbError};
-use crate::partition::{
+use crate::inbox::{
     Defects, Expiry, GuardState, InboxState, Parent, Partition, PartitionBy, Place, Policy, Range,
     TableName,
 };
@@ -44,7 +44,7 @@ struct PartitionRow {
 ///
 /// # Errors
 /// If the control schema does not exist, or the server does not answer.
-pub async fn read_inboxes(
+pub(crate) async fn read_inboxes(
     connection: &mut PgConnection,
     policies: &[Policy],
 ) -> Result<Vec<InboxState>, DbError> {
@@ -125,10 +125,7 @@ fn partition(row: PartitionRow, partition_by: PartitionBy) -> Partition {
 }
 
 /// The database's clock.
-///
-/// # Errors
-/// If the server does not answer.
-pub async fn now(connection: &mut PgConnection) -> Result<DateTime<Utc>, DbError> {
+pub(crate) async fn now(connection: &mut PgConnection) -> Result<DateTime<Utc>, DbError> {
     sqlx::query_scalar("select clock_timestamp()")
         .fetch_one(connection)
         .await
@@ -136,7 +133,7 @@ pub async fn now(connection: &mut PgConnection) -> Result<DateTime<Utc>, DbError
 }
 
 /// Adds the blocking sessions to an error, if they still exist.
-pub async fn name_blockers(
+pub(crate) async fn name_blockers(
     connection: &mut PgConnection,
     inbox: &TableName,
     error: DbError,

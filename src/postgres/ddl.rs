@@ -10,32 +10,34 @@ use sqlx::{AssertSqlSafe, Connection, PgConnection};
 use uuid::Uuid;
 
 use super::error::{Attempt, DbError};
-use crate::partition::{Action, InboxState, PartitionBy, Policy, Range, Step, first_uuid};
+use crate::{
+    inbox::{InboxState, PartitionBy, Policy, Range, first_uuid},
+    plan::{Action, Step},
+};
 
 /// The comment that makes a table ours.
-pub const MARKER: &str = "Managed by inboxd";
+pub(crate) const MARKER: &str = "Managed by inboxd";
 
 /// A step's statements.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Script {
+pub(crate) struct Script {
     /// The statements, in their order, without semicolons.
-    pub statements: Vec<String>,
+    pub(crate) statements: Vec<String>,
     /// Whether they are one transaction. A concurrent detach refuses to run in one.
-    pub transaction: bool,
+    pub(crate) transaction: bool,
     /// The longest time that a statement waits for a lock.
-    pub lock_wait: Duration,
+    pub(crate) lock_wait: Duration,
 }
 
 /// Longer than most business transactions. A statement that waits for this lock does not block inserts.
-pub const LOCK_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(2);
 
 /// For a lock that others queue behind: on a table that a foreign key of the inbox references, on a default partition, and on an
 /// inbox that Citus has distributed.
 const SHORT_LOCK_WAIT: Duration = Duration::from_millis(100);
 
 /// The statements of a step. A [`Action::Reopen`] or [`Action::Filter`] is the guard's work and has none here.
-#[must_use]
-pub fn script(step: &Step, state: &InboxState, policy: &Policy) -> Script {
+pub(crate) fn script(step: &Step, state: &InboxState, policy: &Policy) -> Script {
     let (inbox, partition) = (&step.inbox, &step.partition);
     let is_distributed = state
         .parent
@@ -85,8 +87,7 @@ pub fn script(step: &Step, state: &InboxState, policy: &Policy) -> Script {
 }
 
 /// The statements of a step for a person. There are none if only a run can do it, because the guard changes with it.
-#[must_use]
-pub fn script_by_hand(step: &Step, state: &InboxState, policy: &Policy) -> Script {
+pub(crate) fn script_by_hand(step: &Step, state: &InboxState, policy: &Policy) -> Script {
     let mut script = script(step, state, policy);
     if matches!(step.action, Action::Create | Action::Attach) && state.guard.hides(step.range) {
         script.statements.clear();
@@ -115,7 +116,7 @@ impl fmt::Display for Script {
 ///
 /// # Errors
 /// At the first statement that fails; what a transaction did before it is rolled back.
-pub async fn execute(connection: &mut PgConnection, script: &Script) -> Result<(), DbError> {
+pub(crate) async fn execute(connection: &mut PgConnection, script: &Script) -> Result<(), DbError> {
     sqlx::query("select set_config('lock_timeout', $1, false)")
         .bind(script.lock_wait.as_millis().to_string())
         .execute(&mut *connection)
@@ -153,7 +154,7 @@ fn first_row(policy: &Policy, from: DateTime<Utc>) -> Uuid {
 /// If inserts fail or wait for a lock. If the row breaks a rule of the table, that proves nothing: see [`ErrorKind::Constraint`].
 ///
 /// [`ErrorKind::Constraint`]: super::ErrorKind::Constraint
-pub async fn probe(
+pub(crate) async fn probe(
     connection: &mut PgConnection,
     policy: &Policy,
     partition: Range,
@@ -189,7 +190,7 @@ fn create(step: &Step, state: &InboxState, policy: &Policy) -> Vec<String> {
         ),
         format!(
             "alter table {partition} owner to {}",
-            crate::partition::quote(owner)
+            crate::inbox::quote(owner)
         ),
         format!("alter table {partition} add primary key (message_id)"),
         format!(

@@ -6,22 +6,22 @@ use serde::{Deserialize, Serialize};
 
 /// An attempt that the database refused or did not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct DbError {
+pub(crate) struct DbError {
     /// What was attempted, such as `drop public.inbox_2026_12_21`.
-    pub attempt: String,
+    pub(crate) attempt: String,
     /// The server's message, or the driver's if there was no answer.
-    pub message: String,
+    pub(crate) message: String,
     /// The server's DETAIL.
-    pub detail: Option<String>,
+    pub(crate) detail: Option<String>,
     /// The server's HINT.
-    pub hint: Option<String>,
+    pub(crate) hint: Option<String>,
     /// The SQLSTATE; `None` if the server did not answer.
-    pub sqlstate: Option<String>,
+    pub(crate) sqlstate: Option<String>,
 }
 
 impl DbError {
     /// Keeps what the driver reports.
-    pub fn new(attempt: impl Into<String>, error: &sqlx::Error) -> Self {
+    pub(crate) fn new(attempt: impl Into<String>, error: &sqlx::Error) -> Self {
         let database = error.as_database_error();
         let postgres =
             database.and_then(|error| error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>());
@@ -35,7 +35,7 @@ impl DbError {
     }
 
     /// An error that inboxd itself found, with what to do about it.
-    pub fn found(
+    pub(crate) fn found(
         attempt: impl Into<String>,
         message: impl Into<String>,
         hint: impl Into<String>,
@@ -61,8 +61,7 @@ impl DbError {
     }
 
     /// All that the server said, without what was attempted.
-    #[must_use]
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let mut reason = self.message.clone();
         if let Some(sqlstate) = &self.sqlstate {
             reason.push_str(&format!(" ({sqlstate})"));
@@ -75,8 +74,7 @@ impl DbError {
     }
 
     /// The meaning of the SQLSTATE to a run.
-    #[must_use]
-    pub fn kind(&self) -> ErrorKind {
+    pub(crate) fn kind(&self) -> ErrorKind {
         match self.sqlstate.as_deref() {
             // lock_not_available, query_canceled (statement_timeout), deadlock_detected, object_in_use
             Some("55P03" | "57014" | "40P01" | "55006") => ErrorKind::Busy,
@@ -93,7 +91,7 @@ impl DbError {
 
 /// What an error means to a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ErrorKind {
+pub(crate) enum ErrorKind {
     /// Something else holds a lock or the time is up: try again later.
     Busy,
     /// An object does not exist.

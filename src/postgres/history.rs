@@ -5,15 +5,15 @@ use serde::Serialize;
 use sqlx::{FromRow, PgConnection, types::Json};
 
 use super::error::{Attempt, DbError};
-use crate::partition::{InboxState, Partition, Place, Policy, TableName, expiry, is_retained};
+use crate::{
+    inbox::{InboxState, Partition, Place, Policy, TableName},
+    plan::{expiry, is_retained},
+};
 
 /// Brings the memory of an inbox's partitions up to date, and with it how long each has been found expired.
 ///
 /// A table that vanished is forgotten if a run removed it, and otherwise once its time is over. Until then it is missing.
-///
-/// # Errors
-/// If a statement fails.
-pub async fn remember(
+pub(crate) async fn remember(
     connection: &mut PgConnection,
     state: &InboxState,
     policy: &Policy,
@@ -72,10 +72,7 @@ pub async fn remember(
 }
 
 /// Forgets the partitions of an inbox. What its guard knows stays.
-///
-/// # Errors
-/// If the statement fails.
-pub async fn forget_partitions(
+pub(crate) async fn forget_partitions(
     connection: &mut PgConnection,
     inbox: &TableName,
 ) -> Result<(), DbError> {
@@ -113,18 +110,15 @@ fn seconds(duration: TimeDelta) -> f64 {
 
 /// A pause of the maintenance, ordered by an operator.
 #[derive(Debug, Clone, PartialEq, Eq, FromRow, Serialize)]
-pub struct Pause {
+pub(crate) struct Pause {
     /// When it ends by itself.
-    pub until: DateTime<Utc>,
+    pub(crate) until: DateTime<Utc>,
     /// Why it was ordered.
-    pub reason: String,
+    pub(crate) reason: String,
 }
 
 /// Reads the pause; `None` if there is none or it is over.
-///
-/// # Errors
-/// If the query fails.
-pub async fn read_pause(connection: &mut PgConnection) -> Result<Option<Pause>, DbError> {
+pub(crate) async fn read_pause(connection: &mut PgConnection) -> Result<Option<Pause>, DbError> {
     sqlx::query_as("select until, reason from inboxd.pause where until > now()")
         .fetch_optional(connection)
         .await
@@ -133,26 +127,26 @@ pub async fn read_pause(connection: &mut PgConnection) -> Result<Option<Pause>, 
 
 /// A run, as it is recorded.
 #[derive(Debug, Clone, FromRow, Serialize)]
-pub struct PastRun {
+pub(crate) struct PastRun {
     /// Its number.
-    pub id: i64,
+    pub(crate) id: i64,
     /// When it started, by the database's clock.
-    pub started_at: DateTime<Utc>,
+    pub(crate) started_at: DateTime<Utc>,
     /// When it ended. `None` while it works, and if its process was killed.
-    pub finished_at: Option<DateTime<Utc>>,
+    pub(crate) finished_at: Option<DateTime<Utc>>,
     /// What it did: a list of steps, each with its outcome.
     #[sqlx(json)]
-    pub steps: serde_json::Value,
+    pub(crate) steps: serde_json::Value,
     /// Why it ended before its steps.
     #[sqlx(json(nullable))]
-    pub error: Option<DbError>,
+    pub(crate) error: Option<DbError>,
 }
 
 /// Records the start of a run and returns its number. Runs that are older than 90 days are forgotten.
 ///
 /// # Errors
 /// If the control schema does not exist, or the statement fails.
-pub async fn begin_run(connection: &mut PgConnection) -> Result<i64, DbError> {
+pub(crate) async fn begin_run(connection: &mut PgConnection) -> Result<i64, DbError> {
     sqlx::query_scalar(
         "with old as (delete from inboxd.runs where started_at < now() - interval '90 days')
          insert into inboxd.runs default values returning id",
@@ -164,10 +158,7 @@ pub async fn begin_run(connection: &mut PgConnection) -> Result<i64, DbError> {
 }
 
 /// Records what a run did.
-///
-/// # Errors
-/// If the statement fails.
-pub async fn finish_run(
+pub(crate) async fn finish_run(
     connection: &mut PgConnection,
     id: i64,
     steps: &impl Serialize,
@@ -184,10 +175,7 @@ pub async fn finish_run(
 }
 
 /// Reads one run, or the last that has finished if `id` is `None`.
-///
-/// # Errors
-/// If the query fails.
-pub async fn read_run(
+pub(crate) async fn read_run(
     connection: &mut PgConnection,
     id: Option<i64>,
 ) -> Result<Option<PastRun>, DbError> {
@@ -202,10 +190,7 @@ pub async fn read_run(
 }
 
 /// Reads the latest runs before a number, newest first, without those that had nothing to do.
-///
-/// # Errors
-/// If the query fails.
-pub async fn read_runs(
+pub(crate) async fn read_runs(
     connection: &mut PgConnection,
     before: Option<i64>,
     limit: i64,
@@ -224,22 +209,22 @@ pub async fn read_runs(
 
 /// An act of a person.
 #[derive(Debug, Clone, FromRow, Serialize)]
-pub struct PastAct {
+pub(crate) struct PastAct {
     /// When it was done.
-    pub at: DateTime<Utc>,
+    pub(crate) at: DateTime<Utc>,
     /// A person or the name of a token.
-    pub actor: String,
+    pub(crate) actor: String,
     /// What was done, such as `hold public.inbox 2026-12-21`.
-    pub act: String,
+    pub(crate) act: String,
     /// Why.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
 }
 
 /// Reads the latest acts, newest first.
-///
-/// # Errors
-/// If the query fails.
-pub async fn read_acts(connection: &mut PgConnection, limit: i64) -> Result<Vec<PastAct>, DbError> {
+pub(crate) async fn read_acts(
+    connection: &mut PgConnection,
+    limit: i64,
+) -> Result<Vec<PastAct>, DbError> {
     sqlx::query_as("select at, actor, act, reason from inboxd.audit order by id desc limit $1")
         .bind(limit)
         .fetch_all(connection)

@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 ///
 /// # Errors
 /// If another run does not end within ten minutes.
-pub async fn acquire_run_lock(
+pub(crate) async fn acquire_run_lock(
     connection: &mut PgConnection,
     stop: &CancellationToken,
 ) -> Result<bool, DbError> {

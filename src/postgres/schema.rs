@@ -8,13 +8,13 @@ use sqlx::{
 };
 
 use super::error::{Attempt, DbError};
-use crate::partition::{PartitionBy, Policy, TableName, quote};
+use crate::inbox::{PartitionBy, Policy, TableName, quote};
 
 /// Creates the control schema, or brings it up to date.
 ///
 /// # Errors
 /// If a statement fails, or if a newer version of inboxd has been here.
-pub async fn migrate(connection: &mut PgConnection) -> Result<(), DbError> {
+pub(crate) async fn migrate(connection: &mut PgConnection) -> Result<(), DbError> {
     let attempt = || "create the control schema".to_owned();
     // `if not exists` still wants the privilege to create schemas.
     let exists: bool =
@@ -52,7 +52,10 @@ pub async fn migrate(connection: &mut PgConnection) -> Result<(), DbError> {
 ///
 /// # Errors
 /// If the existing table cannot be an inbox: the error says why and what to do.
-pub async fn create_inbox(connection: &mut PgConnection, policy: &Policy) -> Result<(), DbError> {
+pub(crate) async fn create_inbox(
+    connection: &mut PgConnection,
+    policy: &Policy,
+) -> Result<(), DbError> {
     let attempt = || format!("create {}", policy.table);
     let exists: bool = sqlx::query_scalar("select to_regclass($1) is not null")
         .bind(policy.table.to_string())

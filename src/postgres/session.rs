@@ -14,8 +14,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connection options with which sessions behave the same everywhere.
 ///
 /// The settings travel in the first packet, where they outrank those of the role and of the database.
-#[must_use]
-pub fn session_options(options: &PgConnectOptions) -> PgConnectOptions {
+pub(crate) fn session_options(options: &PgConnectOptions) -> PgConnectOptions {
     options
         .clone()
         .application_name("inboxd")
@@ -44,7 +43,7 @@ pub fn session_options(options: &PgConnectOptions) -> PgConnectOptions {
 ///
 /// # Errors
 /// If the server does not accept it within ten seconds, or if a pooler such as pgbouncer is in between.
-pub async fn connect(options: &PgConnectOptions) -> Result<PgConnection, DbError> {
+pub(crate) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, DbError> {
     let place = || format!("connect to {}", describe(options));
     let options = session_options(options);
     let mut connection =
@@ -72,8 +71,7 @@ pub async fn connect(options: &PgConnectOptions) -> Result<PgConnection, DbError
 }
 
 /// Where the options lead, without a password.
-#[must_use]
-pub fn describe(options: &PgConnectOptions) -> String {
+pub(crate) fn describe(options: &PgConnectOptions) -> String {
     let host = options.get_socket().map_or_else(
         || options.get_host().to_owned(),
         |socket| socket.display().to_string(),

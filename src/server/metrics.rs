@@ -5,13 +5,12 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 
 use strum::VariantArray;
 
-use super::{
+use crate::health::{
     snapshot::{Inbox, PartitionState, Snapshot},
     verdict::Status,
 };
 
 /// The metrics in Prometheus' text format.
-#[must_use]
 pub(super) fn render(snapshot: &Snapshot) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     with_local_recorder(&recorder, || {

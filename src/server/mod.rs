@@ -1,15 +1,11 @@
 //! The service: configuration, scheduler, observer and HTTP.
 
-pub mod config;
-pub mod cron;
-pub mod http;
+pub(crate) mod http;
 mod metrics;
-pub mod observer;
+pub(crate) mod observer;
 mod page;
 mod rates;
-pub mod scheduler;
-pub mod snapshot;
-pub mod verdict;
+pub(crate) mod scheduler;
 mod webhook;
 
 use std::time::Duration;
@@ -18,8 +14,8 @@ use anyhow::Context;
 use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::config::Config;
 use crate::postgres;
-use config::Config;
 use http::{Access, Api};
 use observer::Observer;
 use scheduler::Scheduler;
@@ -31,7 +27,7 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(35);
 ///
 /// # Errors
 /// If the configuration cannot be used, or if a task ends before the shutdown. The process should then end and start again.
-pub async fn serve(config: Config, shutdown: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn serve(config: Config, shutdown: CancellationToken) -> anyhow::Result<()> {
     let options = config
         .database
         .url

@@ -4,8 +4,7 @@ use std::collections::{HashMap, VecDeque};
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::snapshot::Inbox;
-use crate::{maintenance::Observed, partition::InboxState};
+use crate::{health::snapshot::Inbox, inbox::InboxState, maintenance::Observed};
 
 /// What was counted in each inbox since the start of this process.
 pub(super) struct Rates(Vec<Counts>);

@@ -7,12 +7,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_cron_scheduler::{Job, JobScheduler};
 use tokio_util::sync::CancellationToken;
 
-use super::cron::Cron;
-use crate::{maintenance::Run, partition::Policy, postgres::DbError};
+use crate::{config::cron::Cron, inbox::Policy, maintenance::Run, postgres::DbError};
 
 /// Starts runs, from any task.
 #[derive(Clone)]
-pub struct Worker {
+pub(crate) struct Worker {
     wake: mpsc::Sender<()>,
     progress: watch::Receiver<Progress>,
 }
@@ -33,7 +32,7 @@ impl Worker {
     ///
     /// # Errors
     /// If it cannot be recorded.
-    pub async fn start(&mut self) -> Result<i64, DbError> {
+    pub(crate) async fn start(&mut self) -> Result<i64, DbError> {
         let before = self.progress.borrow().clone();
         let mut progress = before.clone();
         if !before.is_running {
@@ -55,7 +54,7 @@ impl Worker {
     }
 
     /// Does a run from its beginning to its end. One that works already may have looked too early.
-    pub async fn run(&mut self) {
+    pub(crate) async fn run(&mut self) {
         let _ = self
             .progress
             .wait_for(|progress| !progress.is_running)
@@ -70,7 +69,7 @@ impl Worker {
     }
 
     /// Waits until the next run has ended.
-    pub async fn run_ended(&mut self) {
+    pub(crate) async fn run_ended(&mut self) {
         loop {
             if self.progress.changed().await.is_err() {
                 return std::future::pending().await;
@@ -82,14 +81,13 @@ impl Worker {
     }
 
     /// Why the last run failed.
-    #[must_use]
-    pub fn last_error(&self) -> Option<DbError> {
+    pub(crate) fn last_error(&self) -> Option<DbError> {
         self.progress.borrow().error.clone()
     }
 }
 
 /// The task that runs the maintenance.
-pub struct Scheduler {
+pub(crate) struct Scheduler {
     options: PgConnectOptions,
     policies: Vec<Policy>,
     woken: mpsc::Receiver<()>,
@@ -99,8 +97,7 @@ pub struct Scheduler {
 
 impl Scheduler {
     /// A scheduler, and the handle that starts runs beside it.
-    #[must_use]
-    pub fn new(options: PgConnectOptions, policies: Vec<Policy>) -> (Self, Worker) {
+    pub(crate) fn new(options: PgConnectOptions, policies: Vec<Policy>) -> (Self, Worker) {
         let (wake, woken) = mpsc::channel(1);
         let (sender, progress) = watch::channel(Progress::default());
         let scheduler = Self {
@@ -117,7 +114,11 @@ impl Scheduler {
     ///
     /// # Errors
     /// If the scheduler does not accept the pattern.
-    pub async fn run(mut self, cron: Cron, shutdown: CancellationToken) -> anyhow::Result<()> {
+    pub(crate) async fn run(
+        mut self,
+        cron: Cron,
+        shutdown: CancellationToken,
+    ) -> anyhow::Result<()> {
         let mut jobs = JobScheduler::new().await?;
         let wake = self.wake.clone();
         let job = Job::new(cron.pattern(), move |_, _| {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use reqwest::Url;
 use serde::Serialize;
 
-use super::{
-    observer::Snapshots,
+use super::observer::Snapshots;
+use crate::health::{
     snapshot::Snapshot,
     verdict::{Problem, Status},
 };

@@ -14,11 +14,11 @@ use self::steps::{DAYS_UNTIL_DEADLINE, StepKind};
 use super::run::{Report, run};
 use crate::{
     clock,
-    partition::Policy,
+    inbox::Policy,
     postgres::{self, Attempt, DbError, ErrorKind, guard},
 };
 
-pub use self::steps::{Adoptable, AdoptionStep, examine};
+pub(crate) use self::steps::{AdoptionStep, examine};
 
 /// Inserts wait together with an exclusive lock, so each wait is short and repeated.
 const LOCK_ATTEMPTS: u32 = 100;
@@ -27,7 +27,7 @@ const LOCK_ATTEMPTS: u32 = 100;
 ///
 /// # Errors
 /// If there are obstacles, or at the first step that fails. The steps before it stay done; [`abandon`] takes them back.
-pub async fn adopt(
+pub(crate) async fn adopt(
     options: &PgConnectOptions,
     policy: &Policy,
     lock_timeout: Duration,
@@ -137,10 +137,9 @@ async fn try_apply(
 }
 
 /// How far the build of an index is, such as `building index: scanning table, 43 %`. `None` if none is being built.
-///
-/// # Errors
-/// If the server does not answer.
-pub async fn index_progress(connection: &mut PgConnection) -> Result<Option<String>, DbError> {
+pub(crate) async fn index_progress(
+    connection: &mut PgConnection,
+) -> Result<Option<String>, DbError> {
     let query = "
         select concat_ws(
             ', ', phase, 100 * greatest(blocks_done, tuples_done) / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
@@ -157,7 +156,7 @@ pub async fn index_progress(connection: &mut PgConnection) -> Result<Option<Stri
 ///
 /// # Errors
 /// If a statement fails, or if the adoption is complete.
-pub async fn abandon(
+pub(crate) async fn abandon(
     options: &PgConnectOptions,
     policy: &Policy,
     lock_timeout: Duration,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::{
     clock,
-    partition::{Day, OnExpiry, PartitionBy, Policy, Range, TableName, quote},
+    inbox::{Day, OnExpiry, PartitionBy, Policy, Range, TableName, quote},
     postgres::{self, Attempt, DbError, ErrorKind, MARKER, guard},
 };
 
@@ -21,7 +21,7 @@ const BYTES_PER_SECOND: i64 = 50_000_000;
 
 /// A table in use, and what separates it from an inbox.
 #[derive(Debug, FromRow)]
-pub struct Adoptable {
+pub(crate) struct Adoptable {
     owner: String,
     bytes: i64,
     guarded: bool,
@@ -40,21 +40,21 @@ pub struct Adoptable {
     missing_defaults: Vec<String>,
     covered_until: Option<DateTime<Utc>>,
     /// What must be changed by hand before, each with its remedy.
-    pub obstacles: Vec<String>,
+    pub(crate) obstacles: Vec<String>,
     /// When inserts begin to fail, unless the adoption is complete. `None` before it begins.
-    pub deadline: Option<DateTime<Utc>>,
+    pub(crate) deadline: Option<DateTime<Utc>>,
     validated: bool,
 }
 
 /// One step of an adoption.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct AdoptionStep {
+pub(crate) struct AdoptionStep {
     /// What it does.
-    pub title: String,
+    pub(crate) title: String,
     /// What inserts notice of it, with its lock.
-    pub effect: String,
+    pub(crate) effect: String,
     /// Its statements, in one transaction if they are several.
-    pub statements: Vec<String>,
+    pub(crate) statements: Vec<String>,
     #[serde(skip)]
     pub(super) kind: StepKind,
 }
@@ -73,7 +73,10 @@ pub(super) enum StepKind {
 ///
 /// # Errors
 /// If there is no such table, or the server does not answer.
-pub async fn examine(connection: &mut PgConnection, policy: &Policy) -> Result<Adoptable, DbError> {
+pub(crate) async fn examine(
+    connection: &mut PgConnection,
+    policy: &Policy,
+) -> Result<Adoptable, DbError> {
     let attempt = || format!("examine {}", policy.table);
     let mut table: Adoptable = sqlx::query_as(include_str!("../../../sql/adoptable.sql"))
         .bind(policy.table.to_string())
@@ -148,8 +151,7 @@ impl Adoptable {
     /// 3. The exchange: the old table becomes the first partition of a new one, which has its name and its guard.
     ///
     /// Inserts wait for `lock_timeout` at a time.
-    #[must_use]
-    pub fn steps(
+    pub(crate) fn steps(
         &self,
         policy: &Policy,
         now: DateTime<Utc>,

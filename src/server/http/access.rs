@@ -16,13 +16,13 @@ use subtle::ConstantTimeEq;
 
 use super::ApiError;
 use crate::{
+    config::{Http, InvalidConfig},
     maintenance::acts::Act,
-    server::config::{Http, InvalidConfig},
 };
 
 /// The tokens that give access.
 #[derive(Default)]
-pub struct Access(Vec<Token>);
+pub(crate) struct Access(Vec<Token>);
 
 struct Token {
     name: String,
@@ -49,7 +49,7 @@ impl Access {
     ///
     /// # Errors
     /// If one cannot be read.
-    pub fn read(config: &Http) -> Result<Self, InvalidConfig> {
+    pub(crate) fn read(config: &Http) -> Result<Self, InvalidConfig> {
         let readers = config.read_tokens.iter().map(|source| (source, false));
         let admins = config.admin_tokens.iter().map(|source| (source, true));
         let tokens = readers.chain(admins).map(|(source, may_change)| {

@@ -13,9 +13,9 @@ use super::{
     error::{Body, Path, Query},
 };
 use crate::{
+    health::snapshot::{Inbox, PartitionView, Snapshot},
+    inbox::Day,
     maintenance::acts::{self, Done},
-    partition::Day,
-    server::snapshot::{Inbox, PartitionView, Snapshot},
 };
 
 /// A list.

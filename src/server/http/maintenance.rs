@@ -17,12 +17,12 @@ use super::{
 };
 use crate::{
     clock,
+    health::snapshot::Run,
     maintenance::{
         self, PlannedStep,
         acts::{self, Done},
     },
     postgres,
-    server::snapshot::Run,
 };
 
 const RUNS_PER_PAGE: i64 = 50;

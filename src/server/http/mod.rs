@@ -20,11 +20,11 @@ use tower_http::{catch_panic::CatchPanicLayer, timeout::TimeoutLayer};
 use utoipa::{OpenApi, openapi};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-pub use access::Access;
+pub(crate) use access::Access;
 pub(super) use error::ApiError;
 
-use super::{observer::Snapshots, scheduler::Worker, snapshot::Snapshot};
-use crate::{partition::Policy, postgres};
+use super::{observer::Snapshots, scheduler::Worker};
+use crate::{health::snapshot::Snapshot, inbox::Policy, postgres};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 const MAX_BODY_BYTES: usize = 16 * 1024;
@@ -34,22 +34,21 @@ const MAX_SESSIONS: usize = 4;
 
 /// What the handlers share.
 #[derive(Clone)]
-pub struct Api {
+pub(crate) struct Api {
     /// The state that every read shows.
-    pub snapshots: Snapshots,
+    pub(crate) snapshots: Snapshots,
     /// Starts runs.
-    pub worker: Worker,
+    pub(crate) worker: Worker,
     /// The database.
-    pub options: PgConnectOptions,
+    pub(crate) options: PgConnectOptions,
     /// The configured inboxes.
-    pub policies: Arc<[Policy]>,
+    pub(crate) policies: Arc<[Policy]>,
     sessions: Arc<Semaphore>,
 }
 
 impl Api {
     /// The state of the handlers.
-    #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         snapshots: Snapshots,
         worker: Worker,
         options: PgConnectOptions,
@@ -131,7 +130,7 @@ fn describe_errors(document: &mut openapi::OpenApi) {
 }
 
 /// The router. Probes, health and metrics answer without a token.
-pub fn router(api: Api, access: Access) -> Router {
+pub(crate) fn router(api: Api, access: Access) -> Router {
     let (protected, mut document) = OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(inboxes::status))
         .routes(routes!(inboxes::list))
@@ -176,7 +175,7 @@ pub fn router(api: Api, access: Access) -> Router {
 ///
 /// # Errors
 /// If the listener fails.
-pub async fn listen(
+pub(crate) async fn listen(
     listener: TcpListener,
     router: Router,
     shutdown: CancellationToken,

@@ -9,7 +9,7 @@ use axum::{
 use serde::Serialize;
 
 use super::{Api, ApiError};
-use crate::server::{metrics, verdict::Status};
+use crate::{health::verdict::Status, server::metrics};
 
 #[derive(Serialize)]
 struct Health<'a> {

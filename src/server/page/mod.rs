@@ -5,9 +5,12 @@ use std::cmp::Reverse;
 use askama::Template;
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{
-    snapshot::{Inbox, PartitionState, PartitionView, Snapshot},
-    verdict::{Problem, Status, date, rounded},
+use crate::{
+    format::{date, rounded},
+    health::{
+        snapshot::{Inbox, PartitionState, PartitionView, Snapshot},
+        verdict::{Problem, Status},
+    },
 };
 
 /// Past days that are drawn for an inbox. A retention may be years.

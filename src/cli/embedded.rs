@@ -1,0 +1,256 @@
+//! A private PostgreSQL for a first look. It listens on a socket that only its owner can reach, and keeps its data.
+
+use std::{
+    fs::{self, File},
+    os::unix::{
+        fs::{PermissionsExt, chown},
+        net::UnixStream,
+    },
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use tokio::process::Command;
+
+/// Where systems keep the server's programs; `*` is the version.
+const USUAL_PLACES: [&str; 6] = [
+    "/usr/lib/postgresql/*/bin",
+    "/usr/pgsql-*/bin",
+    "/opt/homebrew/opt/postgresql@*/bin",
+    "/usr/local/opt/postgresql@*/bin",
+    "/home/linuxbrew/.linuxbrew/opt/postgresql@*/bin",
+    "/Applications/Postgres.app/Contents/Versions/*/bin",
+];
+
+/// Part of the socket's name. Several servers can have the same, because each has a folder.
+const PORT: u16 = 5432;
+const SOCKET: &str = ".s.PGSQL.5432";
+
+/// A running server. [`Embedded::stop`] ends it.
+pub(crate) struct Embedded {
+    /// The folder of its data, its socket and its log.
+    pub(crate) folder: PathBuf,
+    programs: PathBuf,
+    /// PostgreSQL refuses to run as root: the user and the group that it runs as instead.
+    account: Option<(u32, u32)>,
+    /// Held as long as this process lives, so that no other one stops the server.
+    _lock: File,
+}
+
+impl Embedded {
+    /// Starts the server, and creates its data first if there is none.
+    ///
+    /// # Errors
+    /// If the server's programs are missing, or do not succeed.
+    pub(crate) async fn start() -> Result<Self> {
+        let programs = find_programs()?;
+        let account = if id(&["-u"]).await? == 0 {
+            Some(server_account().await?)
+        } else {
+            None
+        };
+        let folder = folder(account.is_some())?;
+        let create = || format!("create the folder {}", folder.display());
+        fs::create_dir_all(&folder).with_context(create)?;
+        fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).with_context(create)?;
+        if let Some((user, group)) = account {
+            chown(&folder, Some(user), Some(group)).with_context(create)?;
+        }
+        let lock = File::options()
+            .append(true)
+            .create(true)
+            .open(folder.join("lock"));
+        let lock = lock.with_context(create)?;
+        ensure!(
+            lock.try_lock().is_ok(),
+            "another `inboxd serve --embedded` uses {}",
+            folder.display()
+        );
+
+        let server = Self {
+            folder,
+            programs,
+            account,
+            _lock: lock,
+        };
+        if !server.folder.join("data").exists() {
+            server.create_data().await?;
+        }
+        // A process that was killed leaves its server behind. Nobody else uses that one, because of the lock.
+        if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
+            let settings = format!(
+                "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
+                server.folder.display()
+            );
+            server
+                .run(
+                    "pg_ctl",
+                    &["start", "-w", "-D", "data", "-l", "log", "-o", &settings],
+                )
+                .await?;
+        }
+        Ok(server)
+    }
+
+    /// Creates the data under another name first: an interrupted initdb leaves nothing that looks complete.
+    async fn create_data(&self) -> Result<()> {
+        let unfinished = self.folder.join("unfinished");
+        if unfinished.exists() {
+            fs::remove_dir_all(&unfinished).context("remove what an interrupted initdb left")?;
+        }
+        let arguments = "-D unfinished -U postgres -A trust -E UTF8 --locale=C"
+            .split(' ')
+            .collect::<Vec<_>>();
+        self.run("initdb", &arguments).await?;
+        fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
+    }
+
+    /// Options that lead to its database.
+    pub(crate) fn options(&self) -> PgConnectOptions {
+        PgConnectOptions::new_without_pgpass()
+            .socket(&self.folder)
+            .port(PORT)
+            .username("postgres")
+            .database("postgres")
+            .ssl_mode(PgSslMode::Disable)
+    }
+
+    /// The command that opens its database in a terminal.
+    pub(crate) fn psql(&self) -> String {
+        let own = self.programs.join("psql");
+        let psql = if in_path("psql").is_none() && own.exists() {
+            own
+        } else {
+            "psql".into()
+        };
+        format!(
+            "{} -h '{}' -p {PORT} -U postgres",
+            psql.display(),
+            self.folder.display()
+        )
+    }
+
+    /// Ends all sessions and stops the server.
+    ///
+    /// # Errors
+    /// If it does not end.
+    pub(crate) async fn stop(self) -> Result<()> {
+        self.run("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"])
+            .await
+    }
+
+    async fn run(&self, program: &str, arguments: &[&str]) -> Result<()> {
+        let mut command = Command::new(self.programs.join(program));
+        command
+            .args(arguments)
+            .current_dir(&self.folder)
+            .stdin(Stdio::null());
+        if let Some((user, group)) = self.account {
+            command.uid(user).gid(group);
+        }
+        // Ctrl-C in a terminal reaches the whole group. It is this process that ends the server.
+        let output = command.process_group(0).output().await;
+        let output = output.with_context(|| {
+            let (programs, folder) = (self.programs.display(), self.folder.display());
+            format!("run {programs}/{program} in {folder}, which its user must be able to reach")
+        })?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let log = fs::read_to_string(self.folder.join("log")).unwrap_or_default();
+        let last_lines: Vec<&str> = log.lines().rev().take(5).collect();
+        bail!(
+            "{program} failed in {}: {}\n{}",
+            self.folder.display(),
+            String::from_utf8_lossy(&output.stderr).trim(),
+            last_lines.into_iter().rev().collect::<Vec<_>>().join("\n")
+        )
+    }
+}
+
+/// The folder of `initdb` and `pg_ctl`: `PG_BINDIR`, else from `PATH`, else the newest of the usual places.
+fn find_programs() -> Result<PathBuf> {
+    if let Some(folder) = std::env::var_os("PG_BINDIR").filter(|folder| !folder.is_empty()) {
+        let folder = PathBuf::from(folder);
+        ensure!(
+            folder.join("initdb").exists(),
+            "PG_BINDIR={} contains no initdb",
+            folder.display()
+        );
+        return Ok(folder);
+    }
+    let newest = || {
+        USUAL_PLACES
+            .iter()
+            .flat_map(|place| installed(place))
+            .max()
+            .map(|(_, folder)| folder)
+    };
+    in_path("initdb").or_else(newest).context(
+        "the server programs of PostgreSQL are missing: install them, for example with `apt-get install postgresql`, \
+         or set PG_BINDIR to the folder of initdb",
+    )
+}
+
+fn in_path(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).find(|folder| folder.join(program).exists())
+}
+
+/// The versions that are installed in a usual place, such as `(15, "/usr/lib/postgresql/15/bin")`.
+fn installed(place: &str) -> Vec<(u32, PathBuf)> {
+    let (before, after) = place.split_once('*').unwrap_or((place, ""));
+    let (parent, prefix) = before.rsplit_once('/').unwrap_or((before, ""));
+    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+    let version = |entry: fs::DirEntry| {
+        let version = entry
+            .file_name()
+            .to_str()?
+            .strip_prefix(prefix)?
+            .parse()
+            .ok()?;
+        let folder = PathBuf::from(format!("{before}{version}{after}"));
+        folder.join("initdb").exists().then_some((version, folder))
+    };
+    entries.filter_map(version).collect()
+}
+
+/// The home of root is closed to the account that the server runs as.
+fn folder(is_root: bool) -> Result<PathBuf> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| Path::new(value).is_absolute())
+            .map(PathBuf::from)
+    };
+    let data = match variable("XDG_DATA_HOME") {
+        Some(folder) => folder,
+        None if is_root => "/var/lib".into(),
+        None => variable("HOME")
+            .context("the variable HOME is not set")?
+            .join(".local/share"),
+    };
+    Ok(data.join("inboxd"))
+}
+
+async fn server_account() -> Result<(u32, u32)> {
+    for name in ["postgres", "nobody"] {
+        if let (Ok(user), Ok(group)) = (id(&["-u", name]).await, id(&["-g", name]).await) {
+            return Ok((user, group));
+        }
+    }
+    bail!("PostgreSQL refuses to run as root, and there is no user named postgres or nobody")
+}
+
+async fn id(arguments: &[&str]) -> Result<u32> {
+    let output = Command::new("id")
+        .args(arguments)
+        .output()
+        .await
+        .context("run id")?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.trim()
+        .parse()
+        .with_context(|| format!("no answer from id {}", arguments.join(" ")))
+}

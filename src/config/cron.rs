@@ -1,0 +1,95 @@
+//! Cron patterns in UTC, with five fields or with seconds in front.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use chrono::{DateTime, TimeDelta, Utc};
+use croner::parser::{CronParser, Seconds};
+use serde::{Deserialize, Deserializer, de::Error};
+
+use crate::inbox::Day;
+
+/// A cron pattern in UTC that fires.
+#[derive(Clone)]
+pub(crate) struct Cron {
+    text: String,
+    cron: croner::Cron,
+}
+
+impl Cron {
+    /// The pattern with seconds, as the scheduler wants it.
+    pub(crate) fn pattern(&self) -> String {
+        with_seconds(&self.text)
+    }
+
+    /// The next time after an instant.
+    pub(crate) fn next_after(&self, instant: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        self.cron.find_next_occurrence(&instant, false).ok()
+    }
+
+    /// The longest time between two runs. A pause of a day or more contains a midnight, so a year's midnights find it.
+    pub(crate) fn longest_pause(&self) -> Duration {
+        let first = Day::containing(DateTime::UNIX_EPOCH).plus(20_454); // 2026-01-01
+        let pause_at = |midnight: DateTime<Utc>| {
+            let before = self.cron.find_previous_occurrence(&midnight, true).ok()?;
+            Some(self.next_after(midnight)? - before)
+        };
+        let pauses =
+            (0..366).map(|day| pause_at(first.plus(day).start()).unwrap_or(TimeDelta::MAX));
+        pauses
+            .max()
+            .and_then(|pause| pause.to_std().ok())
+            .unwrap_or_default()
+    }
+}
+
+impl FromStr for Cron {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parser = CronParser::builder()
+            .seconds(Seconds::Required)
+            .dom_and_dow(true)
+            .build();
+        let invalid =
+            |reason| format!("{text:?} {reason}; write it as \"*/10 * * * *\", every ten minutes");
+        let cron = parser
+            .parse(&with_seconds(text))
+            .map_err(|error| invalid(format!("is not a cron pattern: {error}")))?;
+        cron.find_next_occurrence(&DateTime::UNIX_EPOCH, false)
+            .map_err(|_| invalid("never fires".into()))?;
+        Ok(Self {
+            text: text.to_owned(),
+            cron,
+        })
+    }
+}
+
+impl Default for Cron {
+    #[expect(clippy::expect_used, reason = "a constant that a test reads")]
+    fn default() -> Self {
+        "*/10 * * * *".parse().expect("a valid pattern")
+    }
+}
+
+impl fmt::Display for Cron {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl<'de> Deserialize<'de> for Cron {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(Error::custom)
+    }
+}
+
+fn with_seconds(pattern: &str) -> String {
+    let prefix = if pattern.split_whitespace().count() == 5 {
+        "0 "
+    } else {
+        ""
+    };
+    format!("{prefix}{pattern}")
+}

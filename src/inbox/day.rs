@@ -1,0 +1,120 @@
+//! UTC calendar days: the unit in which partitions come and go.
+
+use std::{fmt, str::FromStr};
+
+use chrono::{DateTime, Days, NaiveDate, NaiveTime, Utc};
+
+/// A UTC calendar day, written `YYYY-MM-DD`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Day(NaiveDate);
+
+/// A text that is not a day.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a day; write it as YYYY-MM-DD")]
+pub(crate) struct InvalidDay(String);
+
+impl Day {
+    /// The day that contains an instant.
+    pub(crate) fn containing(instant: DateTime<Utc>) -> Self {
+        Self(instant.date_naive())
+    }
+
+    /// This day moved by a number of days. It stops at the ends of the calendar.
+    pub(crate) fn plus(self, days: i64) -> Self {
+        let distance = Days::new(days.unsigned_abs());
+        let moved = if days < 0 {
+            self.0.checked_sub_days(distance)
+        } else {
+            self.0.checked_add_days(distance)
+        };
+        Self(moved.unwrap_or(if days < 0 {
+            NaiveDate::MIN
+        } else {
+            NaiveDate::MAX
+        }))
+    }
+
+    /// 00:00 UTC of this day, the inclusive lower bound of its partition.
+    pub(crate) fn start(self) -> DateTime<Utc> {
+        self.0.and_time(NaiveTime::MIN).and_utc()
+    }
+
+    /// 00:00 UTC of the next day, the exclusive upper bound of its partition.
+    pub(crate) fn end(self) -> DateTime<Utc> {
+        self.plus(1).start()
+    }
+
+    /// `YYYY_MM_DD`, as in the names of partitions.
+    pub(crate) fn underscored(self) -> String {
+        self.0.format("%Y_%m_%d").to_string()
+    }
+}
+
+impl fmt::Display for Day {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0.format("%Y-%m-%d"))
+    }
+}
+
+impl FromStr for Day {
+    type Err = InvalidDay;
+
+    fn from_str(text: &str) -> Result<Self, InvalidDay> {
+        NaiveDate::parse_from_str(text, "%Y-%m-%d")
+            .ok()
+            .map(Self)
+            .filter(|day| day.to_string() == text)
+            .ok_or_else(|| InvalidDay(text.to_owned()))
+    }
+}
+
+impl serde::Serialize for Day {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for Day {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn year_ends_and_leap_days_have_exact_names_and_bounds() {
+        for (day, next) in [
+            ("2026-12-31", "2027_01_01"),
+            ("2027-02-28", "2027_03_01"),
+            ("2028-02-28", "2028_02_29"),
+            ("2100-02-28", "2100_03_01"),
+        ] {
+            let day: Day = day.parse().unwrap();
+            assert_eq!(day.plus(1).underscored(), next);
+            assert_eq!(day.end(), day.plus(1).start());
+            assert_eq!(
+                Day::containing(day.end() - chrono::TimeDelta::nanoseconds(1)),
+                day
+            );
+            assert_eq!(Day::containing(day.end()), day.plus(1));
+        }
+    }
+
+    #[test]
+    fn only_the_exact_form_is_a_day() {
+        for text in [
+            "2026-1-01",
+            "2026-02-29",
+            "26-01-01",
+            "2026-01-01 ",
+            "+2026-01-01",
+        ] {
+            assert!(text.parse::<Day>().is_err(), "{text}");
+        }
+    }
+}
