@@ -1,23 +1,34 @@
-//! Times and durations as people read them.
+//! Times, durations, sizes and counts as people read them. Times are in UTC.
 
+use bytesize::ByteSize;
 use chrono::{DateTime, TimeDelta, Utc};
-
-use crate::inbox::Day;
 
 /// `Fri 25 Dec`
 pub(crate) fn date(instant: DateTime<Utc>) -> String {
-    Day::containing(instant)
-        .start()
-        .format("%a %-d %b")
-        .to_string()
+    instant.format("%a %-d %b").to_string()
+}
+
+/// `Fri 25 Dec 14:30 UTC`
+pub(crate) fn time(instant: DateTime<Utc>) -> String {
+    instant.format("%a %-d %b %H:%M UTC").to_string()
 }
 
 /// `3 days`, `5 hours` or `20 minutes`
 pub(crate) fn rounded(duration: TimeDelta) -> String {
-    let (count, unit) = match (duration.num_seconds() + 30) / 60 {
-        minutes if minutes >= 2 * 24 * 60 => (minutes / 24 / 60, "day"),
-        minutes if minutes >= 2 * 60 => (minutes / 60, "hour"),
-        minutes => (minutes.max(1), "minute"),
-    };
-    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
+    match (duration.num_seconds() + 30) / 60 {
+        minutes if minutes >= 2 * 24 * 60 => count(minutes / 24 / 60, "day"),
+        minutes if minutes >= 2 * 60 => count(minutes / 60, "hour"),
+        minutes => count(minutes.max(1), "minute"),
+    }
+}
+
+/// `1 day` or `2 days`
+pub(crate) fn count(number: impl ToString, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
+/// `1.1 GB`
+pub(crate) fn bytes(bytes: i64) -> String {
+    ByteSize(bytes.unsigned_abs()).display().si().to_string()
 }

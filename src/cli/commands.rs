@@ -199,7 +199,7 @@ async fn pause(config: &Config, options: &Pause, json: bool) -> Result<ExitCode>
     let (now, actor) = (clock::now(), &actor());
     let snapshot = check::look(&mut connection, &config.inboxes).await?;
     if let Some(end) = snapshot.partitions_end() {
-        let end_text = output::time(end);
+        let end_text = crate::format::time(end);
         ensure!(
             now + *length < end,
             "the partitions run out on {end_text}: choose a shorter pause"
@@ -211,7 +211,7 @@ async fn pause(config: &Config, options: &Pause, json: bool) -> Result<ExitCode>
     print(json, &result, |_| {
         format!(
             "Maintenance is paused until {}. Inserts go on.",
-            output::time(until)
+            crate::format::time(until)
         )
     })
 }

@@ -13,15 +13,16 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::process::Command;
+use which::which;
 
-/// Where systems keep the server's programs; `*` is the version.
+/// Where systems keep the server's programs; `??` is the version.
 const USUAL_PLACES: [&str; 6] = [
-    "/usr/lib/postgresql/*/bin",
-    "/usr/pgsql-*/bin",
-    "/opt/homebrew/opt/postgresql@*/bin",
-    "/usr/local/opt/postgresql@*/bin",
-    "/home/linuxbrew/.linuxbrew/opt/postgresql@*/bin",
-    "/Applications/Postgres.app/Contents/Versions/*/bin",
+    "/usr/lib/postgresql/??/bin",
+    "/usr/pgsql-??/bin",
+    "/opt/homebrew/opt/postgresql@??/bin",
+    "/usr/local/opt/postgresql@??/bin",
+    "/home/linuxbrew/.linuxbrew/opt/postgresql@??/bin",
+    "/Applications/Postgres.app/Contents/Versions/??/bin",
 ];
 
 /// Part of the socket's name. Several servers can have the same, because each has a folder.
@@ -46,7 +47,7 @@ impl Embedded {
     /// If the server's programs are missing, or do not succeed.
     pub(crate) async fn start() -> Result<Self> {
         let programs = find_programs()?;
-        let account = if id(&["-u"]).await? == 0 {
+        let account = if rustix::process::geteuid().is_root() {
             Some(server_account().await?)
         } else {
             None
@@ -120,7 +121,7 @@ impl Embedded {
     /// The command that opens its database in a terminal.
     pub(crate) fn psql(&self) -> String {
         let own = self.programs.join("psql");
-        let psql = if in_path("psql").is_none() && own.exists() {
+        let psql = if which("psql").is_err() && own.exists() {
             own
         } else {
             "psql".into()
@@ -181,40 +182,16 @@ fn find_programs() -> Result<PathBuf> {
         );
         return Ok(folder);
     }
-    let newest = || {
-        USUAL_PLACES
-            .iter()
-            .flat_map(|place| installed(place))
-            .max()
-            .map(|(_, folder)| folder)
-    };
-    in_path("initdb").or_else(newest).context(
+    let installed = USUAL_PLACES
+        .iter()
+        .flat_map(|place| glob::glob(&format!("{place}/initdb")));
+    // Each supported version has two digits, so the newest one sorts last.
+    let newest = || installed.flatten().flatten().max();
+    let initdb = which("initdb").ok().or_else(newest);
+    initdb.and_then(|initdb| Some(initdb.parent()?.to_owned())).context(
         "the server programs of PostgreSQL are missing: install them, for example with `apt-get install postgresql`, \
          or set PG_BINDIR to the folder of initdb",
     )
-}
-
-fn in_path(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).find(|folder| folder.join(program).exists())
-}
-
-/// The versions that are installed in a usual place, such as `(15, "/usr/lib/postgresql/15/bin")`.
-fn installed(place: &str) -> Vec<(u32, PathBuf)> {
-    let (before, after) = place.split_once('*').unwrap_or((place, ""));
-    let (parent, prefix) = before.rsplit_once('/').unwrap_or((before, ""));
-    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
-    let version = |entry: fs::DirEntry| {
-        let version = entry
-            .file_name()
-            .to_str()?
-            .strip_prefix(prefix)?
-            .parse()
-            .ok()?;
-        let folder = PathBuf::from(format!("{before}{version}{after}"));
-        folder.join("initdb").exists().then_some((version, folder))
-    };
-    entries.filter_map(version).collect()
 }
 
 /// The home of root is closed to the account that the server runs as.

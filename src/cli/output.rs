@@ -8,7 +8,7 @@ use uuid::Builder;
 use super::embedded::Embedded;
 use crate::{
     config::Config,
-    format::{date, rounded},
+    format::{date, rounded, time},
     health::{
         snapshot::{Inbox, Snapshot},
         verdict::{Problem, Status},
@@ -16,11 +16,6 @@ use crate::{
     inbox::{Day, Policy},
     maintenance::{Outcome, PlannedStep, Report, acts::RememberedMessage, adopt::AdoptionStep},
 };
-
-/// `Fri 25 Dec 14:30 UTC`
-pub(super) fn time(instant: DateTime<Utc>) -> String {
-    instant.format("%a %-d %b %H:%M UTC").to_string()
-}
 
 /// The end of `inboxd init`.
 pub(super) fn first_insert(inboxes: &[Policy], now: DateTime<Utc>) -> String {

@@ -112,7 +112,7 @@ impl TokenSource {
     ///
     /// # Errors
     /// If it cannot be read or is shorter than 16 characters.
-    pub(crate) fn read(&self) -> Result<String, InvalidConfig> {
+    pub(crate) fn read(&self) -> Result<secrecy::SecretString, InvalidConfig> {
         let problem = |problem| InvalidConfig(vec![format!("token {:?}: {problem}", self.name)]);
         let text = match (&self.file, &self.variable) {
             (Some(file), None) => std::fs::read_to_string(file)
@@ -127,7 +127,7 @@ impl TokenSource {
                 "use at least {MIN_TOKEN_CHARACTERS} characters"
             )));
         }
-        Ok(token.to_owned())
+        Ok(token.into())
     }
 }
 

@@ -1,9 +1,6 @@
 //! Pauses between attempts. They are random, so that consumers which failed together do not return together.
 
-use std::{
-    hash::{BuildHasher, RandomState},
-    time::Duration,
-};
+use std::time::Duration;
 
 #[cfg(any(feature = "kafka", feature = "nats", feature = "rabbitmq"))]
 /// The pause after a number of failures: between half of a limit and the limit, which doubles from 200 ms to 10 s.
@@ -14,6 +11,5 @@ pub(super) fn after_failures(failures: u32) -> Duration {
 
 /// A random duration below a limit.
 pub(super) fn jitter(limit: Duration) -> Duration {
-    let random = RandomState::new().hash_one(0) >> 32;
-    limit.mul_f64(random as f64 / f64::from(u32::MAX))
+    limit.mul_f64(fastrand::f64())
 }

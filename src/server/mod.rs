@@ -52,11 +52,11 @@ pub(crate) async fn serve(config: Config, shutdown: CancellationToken) -> anyhow
     let stop = shutdown.child_token();
     let mut tasks = JoinSet::new();
     tasks.spawn(scheduler.run(cron, stop.clone()));
-    tasks.spawn(http::listen(
-        listener,
-        http::router(api, access),
-        stop.clone(),
-    ));
+    let listen = http::listen(listener, http::router(api, access), stop.clone());
+    tasks.spawn(async {
+        listen.await;
+        Ok(())
+    });
     tasks.spawn(until(stop.clone(), observer.run()));
     if let Some(url) = config.webhook.url {
         tasks.spawn(until(stop.clone(), webhook::run(url, place, snapshots)));

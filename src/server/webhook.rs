@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use backon::{ExponentialBuilder, Retryable};
 use reqwest::Url;
 use serde::Serialize;
 
@@ -12,7 +13,9 @@ use crate::health::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const ATTEMPTS: u32 = 5;
+const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_secs(2))
+    .with_max_times(4);
 
 #[derive(Serialize)]
 struct Message<'a> {
@@ -49,17 +52,18 @@ pub(super) async fn run(url: Url, place: String, mut snapshots: Snapshots) -> an
 
 /// Returns whether the receiver has accepted the message. If not, the next snapshot leads to another attempt.
 async fn post(client: &reqwest::Client, url: &Url, message: &Message<'_>) -> bool {
-    for attempt in 1..=ATTEMPTS {
-        let result = client.post(url.clone()).json(message).send().await;
-        match result.and_then(reqwest::Response::error_for_status) {
-            Ok(_) => return true,
-            // The URL is a secret.
-            Err(error) if attempt == ATTEMPTS => {
-                tracing::warn!(error = %error.without_url(), "the webhook fails")
-            }
-            Err(_) => tokio::time::sleep(Duration::from_secs(1) * 2_u32.pow(attempt)).await,
-        }
-    }
+    let send = || async {
+        client
+            .post(url.clone())
+            .json(message)
+            .send()
+            .await?
+            .error_for_status()
+    };
+    let Err(error) = send.retry(RETRIES).await else {
+        return true;
+    };
+    tracing::warn!(error = %error.without_url(), "the webhook fails");
     false
 }
 

@@ -5,10 +5,17 @@ use std::{collections::BTreeSet, process::Stdio};
 use chrono::{DateTime, Utc};
 use reqwest::Response;
 use serde_json::{Value, json};
-use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    process::Command,
+    time::timeout,
+};
 use uuid::Uuid;
 
-use crate::support::{Database, PATIENCE, Service, database, eventually, inboxd};
+use crate::support::{
+    Database, PATIENCE, Service, database, eventually, inboxd, scenario::Scenario,
+};
 
 async fn start(config: &str) -> (Database, Service) {
     let database = database().await;
@@ -406,4 +413,61 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         .value("select count(distinct act) from inboxd.audit")
         .await;
     assert!(acts >= 3, "only {acts} acts were accepted");
+}
+
+#[tokio::test]
+async fn without_tokens_a_reverse_proxy_on_this_host_gives_no_access() {
+    let (_database, service) = start("").await;
+    for header in [
+        "x-forwarded-for",
+        "x-forwarded-host",
+        "forwarded",
+        "x-real-ip",
+        "via",
+    ] {
+        let request = service
+            .request("POST", "/v1/runs")
+            .header(header, "203.0.113.7");
+        assert_eq!(request.send().await.unwrap().status(), 403, "{header}");
+    }
+}
+
+#[tokio::test]
+async fn more_slow_clients_than_file_descriptors_stop_neither_probes_nor_runs() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.inboxd(&["serve"]).limit_files(128).start();
+    service.wait_for_verdict("healthy").await;
+    let half_a_body = "PUT /v1/pause HTTP/1.1\r\nhost: localhost\r\n\
+                       content-type: application/json\r\ncontent-length: 99\r\n\r\n{";
+    let mut clients = Vec::new();
+    for request in ["", "GET /livez HTTP/1.1\r\nhost", half_a_body] {
+        for _ in 0..140 {
+            clients.push(send_part(&service, request).await);
+        }
+        call(&service, "GET", "/livez", None, 200).await;
+    }
+    scenario.skip_days(1);
+    scenario
+        .wait_for("select from pg_class where relname = 'inbox_2027_03_09'")
+        .await;
+    assert!(!service.log().contains("WARN"), "{}", service.log());
+}
+
+#[tokio::test]
+async fn a_client_that_never_ends_its_headers_is_disconnected() {
+    let (_database, service) = start("").await;
+    let mut client = send_part(&service, "GET /livez HTTP/1.1\r\nhost").await;
+    assert!(
+        timeout(PATIENCE, client.read_to_end(&mut Vec::new()))
+            .await
+            .is_ok()
+    );
+}
+
+async fn send_part(service: &Service, request: &str) -> TcpStream {
+    let mut client = TcpStream::connect(service.url.trim_start_matches("http://"))
+        .await
+        .unwrap();
+    client.write_all(request.as_bytes()).await.unwrap();
+    client
 }

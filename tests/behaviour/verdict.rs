@@ -33,21 +33,11 @@ impl Faces {
         faces
     }
 
-    async fn status(&self) -> Option<Value> {
-        let response = self
-            .service
-            .request("GET", "/v1/status")
-            .send()
-            .await
-            .ok()?;
-        response.json().await.ok()
-    }
-
     /// Waits for a verdict with this problem alone, compares all faces, and returns the problem.
     async fn agree(&self, verdict: &str, title: Option<&str>) -> Value {
         let expected = format!("{verdict}: {title:?}");
         let problems = eventually(&expected, async || {
-            let status = self.status().await?;
+            let status = self.service.status().await?;
             let problems = status["problems"].as_array()?.clone();
             let found = problems
                 .iter()
@@ -345,7 +335,7 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
     faces
         .agree("failing", Some("The database cannot be reached"))
         .await;
-    let status = faces.status().await.unwrap();
+    let status = faces.service.status().await.unwrap();
     assert_eq!(status["stale"], true);
     assert_eq!(
         status["inboxes"][0]["partitions"].as_array().unwrap().len(),

@@ -11,7 +11,11 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use base64::{Engine, prelude::BASE64_STANDARD};
+use headers::{
+    Authorization, HeaderMapExt,
+    authorization::{Basic, Bearer},
+};
+use secrecy::{ExposeSecret, SecretString};
 use subtle::ConstantTimeEq;
 
 use super::ApiError;
@@ -26,7 +30,7 @@ pub(crate) struct Access(Vec<Token>);
 
 struct Token {
     name: String,
-    secret: String,
+    secret: SecretString,
     may_change: bool,
 }
 
@@ -75,7 +79,10 @@ impl Access {
             return forbidden("other-origin", "Another web site sent this request");
         }
         if self.0.is_empty() {
-            return if peer.to_canonical().is_loopback() && is_local_host(headers) {
+            return if peer.to_canonical().is_loopback()
+                && is_local_host(headers)
+                && !is_forwarded(headers)
+            {
                 Ok(Actor("local".into()))
             } else {
                 forbidden(
@@ -86,7 +93,15 @@ impl Access {
         }
         let secret = secret(headers).unwrap_or_default();
         // Each token is compared, so that the time does not depend on which one matches.
-        let matches = |token: &&Token| bool::from(token.secret.as_bytes().ct_eq(secret.as_bytes()));
+        let matches = |token: &&Token| {
+            bool::from(
+                token
+                    .secret
+                    .expose_secret()
+                    .as_bytes()
+                    .ct_eq(secret.expose_secret().as_bytes()),
+            )
+        };
         let matching: Vec<&Token> = self.0.iter().filter(matches).collect();
         match matching.iter().max_by_key(|token| token.may_change) {
             None => Err(ApiError::new(
@@ -130,19 +145,25 @@ pub(super) async fn check(
     }
 }
 
-/// The token of `Authorization: Bearer`, or the password of `Authorization: Basic`, which browsers send.
-fn secret(headers: &HeaderMap) -> Option<String> {
-    let (scheme, value) = headers
-        .get(header::AUTHORIZATION)?
-        .to_str()
-        .ok()?
-        .split_once(' ')?;
-    if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(value.trim().to_owned());
+/// The token of `Authorization: Bearer`, or the password that a browser sends.
+fn secret(headers: &HeaderMap) -> Option<SecretString> {
+    match headers.typed_get::<Authorization<Bearer>>() {
+        Some(bearer) => Some(bearer.token().into()),
+        None => Some(
+            headers
+                .typed_get::<Authorization<Basic>>()?
+                .password()
+                .into(),
+        ),
     }
-    let decoded = BASE64_STANDARD.decode(value.trim()).ok()?;
-    let (_, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
-    Some(password.to_owned())
+}
+
+/// A reverse proxy on this host connects over loopback, but its clients are anywhere.
+fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers
+        .keys()
+        .map(|name| name.as_str())
+        .any(|name| name.contains("forwarded") || name.ends_with("-ip") || name == "via")
 }
 
 /// Browsers add the password to requests of other web sites too, but name their origin.

@@ -3,25 +3,23 @@
 mod access;
 mod error;
 mod inboxes;
+mod listener;
 mod maintenance;
 mod page;
 mod probes;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use axum::{Json, Router, extract::DefaultBodyLimit, http::StatusCode, middleware, routing::get};
 use sqlx::{PgConnection, postgres::PgConnectOptions};
-use tokio::{
-    net::TcpListener,
-    sync::{OwnedSemaphorePermit, Semaphore},
-};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower_http::{catch_panic::CatchPanicLayer, timeout::TimeoutLayer};
 use utoipa::{OpenApi, openapi};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(crate) use access::Access;
 pub(super) use error::ApiError;
+pub(crate) use listener::listen;
 
 use super::{observer::Snapshots, scheduler::Worker};
 use crate::{health::snapshot::Snapshot, inbox::Policy, postgres};
@@ -169,20 +167,4 @@ pub(crate) fn router(api: Api, access: Access) -> Router {
         ))
         .layer(CatchPanicLayer::new())
         .with_state(api)
-}
-
-/// Answers requests until the shutdown.
-///
-/// # Errors
-/// If the listener fails.
-pub(crate) async fn listen(
-    listener: TcpListener,
-    router: Router,
-    shutdown: CancellationToken,
-) -> anyhow::Result<()> {
-    let service = router.into_make_service_with_connect_info::<SocketAddr>();
-    axum::serve(listener, service)
-        .with_graceful_shutdown(shutdown.cancelled_owned())
-        .await?;
-    Ok(())
 }

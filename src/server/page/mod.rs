@@ -6,7 +6,7 @@ use askama::Template;
 use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
-    format::{date, rounded},
+    format::{bytes, date, rounded},
     health::{
         snapshot::{Inbox, PartitionState, PartitionView, Snapshot},
         verdict::{Problem, Status},
@@ -91,7 +91,7 @@ impl Page<'_> {
     }
 
     fn disk(&self) -> String {
-        bytes(&self.snapshot.inboxes.iter().map(|inbox| inbox.bytes).sum())
+        bytes(self.snapshot.inboxes.iter().map(|inbox| inbox.bytes).sum())
     }
 
     fn total_hour(&self) -> Vec<u64> {
@@ -172,7 +172,7 @@ impl Page<'_> {
             .filter(is_next)
             .map(|partition| partition.bytes)
             .sum();
-        format!("on disk; next removal {}, {}", date(next), bytes(&freed))
+        format!("on disk; next removal {}, {}", date(next), bytes(freed))
     }
 
     /// What is wrong with an inbox, in a few words.
@@ -245,22 +245,6 @@ fn count(count: &Option<u64>) -> String {
         .filter_map(|group| std::str::from_utf8(group).ok())
         .collect();
     groups.join(",")
-}
-
-/// `1.1 GB`
-fn bytes(bytes: &i64) -> String {
-    let mut value = *bytes as f64;
-    let mut units = ["B", "kB", "MB", "GB", "TB"].into_iter();
-    let mut unit = units.next().unwrap_or_default();
-    for next in units {
-        if value < 1000.0 {
-            break;
-        }
-        value /= 1000.0;
-        unit = next;
-    }
-    let decimals = usize::from(value < 10.0 && unit != "B");
-    format!("{value:.decimals$} {unit}")
 }
 
 /// `21:24`, or with the date if it was another day.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{Clock, Database, PATIENCE, free_port};
+use super::{Clock, Database, PATIENCE, eventually, free_port};
 
 /// A command line of `inboxd`, with nothing from the test's own environment that would configure it.
 pub(crate) struct Program {
@@ -54,6 +54,25 @@ impl Program {
     /// Runs the program under a clock, usually that of the database's server.
     pub(crate) fn clock(mut self, clock: &Clock) -> Self {
         self.command.envs(clock.environment());
+        self
+    }
+
+    /// Limits the number of files that the program may have open.
+    pub(crate) fn limit_files(mut self, files: u32) -> Self {
+        let inner = self.command.as_std();
+        let mut command = Command::new("prlimit");
+        command
+            .arg(format!("--nofile={files}"))
+            .arg(inner.get_program())
+            .args(inner.get_args());
+        for (name, value) in inner.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        self.command = command;
         self
     }
 
@@ -170,6 +189,27 @@ impl Service {
         // reqwest wants one even for plain HTTP. All but the first call do nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
         reqwest::Client::new().request(method.parse().unwrap(), format!("{}{path}", self.url))
+    }
+
+    /// The answer to `GET /v1/status`. `None` while the service does not listen.
+    pub(crate) async fn status(&self) -> Option<Value> {
+        self.request("GET", "/v1/status")
+            .send()
+            .await
+            .ok()?
+            .json()
+            .await
+            .ok()
+    }
+
+    /// Waits for a verdict such as `healthy`, and returns the status that has it.
+    pub(crate) async fn wait_for_verdict(&self, verdict: &str) -> Value {
+        let has_it = async || {
+            self.status()
+                .await
+                .filter(|status| status["status"] == verdict)
+        };
+        eventually(verdict, has_it).await
     }
 
     pub(crate) fn folder(&self) -> &Path {

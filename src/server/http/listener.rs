@@ -1,0 +1,98 @@
+//! Accepts HTTP connections, with a header timeout and a limit on their number.
+//!
+//! Clients get at most half of the process's file descriptors, so maintenance always has enough.
+//! At the limit the oldest connection is closed, so slow clients cannot lock out a probe.
+
+use std::{collections::VecDeque, net::SocketAddr, pin::pin, time::Duration};
+
+use axum::{Router, extract::ConnectInfo};
+use hyper::{
+    Request,
+    body::Incoming,
+    server::conn::http1,
+    service::{Service, service_fn},
+};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use rustix::process::{Resource, getrlimit};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::JoinHandle,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use tokio_util::sync::CancellationToken;
+
+const MAX_CONNECTIONS: usize = 512;
+const MAX_HEADER_BYTES: usize = 32 * 1024;
+
+/// The time for the headers of a request. It also ends idle connections.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A connection has this long for its request before it may be closed to make room.
+const MIN_LIFETIME: Duration = Duration::from_millis(500);
+
+/// The time that requests in progress get at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Answers requests until the shutdown. No error ends it.
+pub(crate) async fn listen(listener: TcpListener, router: Router, shutdown: CancellationToken) {
+    let limit = connection_limit();
+    let mut open: VecDeque<(Instant, JoinHandle<()>)> = VecDeque::new();
+    while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
+        let (stream, peer) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "could not accept an HTTP connection");
+                sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+        };
+        open.retain(|(_, task)| !task.is_finished());
+        if open.len() >= limit
+            && let Some((accepted_at, mut oldest)) = open.pop_front()
+            && timeout_at(accepted_at + MIN_LIFETIME, &mut oldest)
+                .await
+                .is_err()
+        {
+            oldest.abort();
+            let _cancelled = oldest.await;
+        }
+        let task = tokio::spawn(serve(stream, peer, router.clone(), shutdown.clone()));
+        open.push_back((Instant::now(), task));
+    }
+    for (_, task) in open {
+        let _ended = task.await;
+    }
+}
+
+fn connection_limit() -> usize {
+    let files = getrlimit(Resource::Nofile).current;
+    let half = files.and_then(|files| usize::try_from(files / 2).ok());
+    half.map_or(MAX_CONNECTIONS, |half| half.min(MAX_CONNECTIONS))
+}
+
+async fn serve(stream: TcpStream, peer: SocketAddr, router: Router, shutdown: CancellationToken) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ConnectInfo(peer));
+        router.call(request)
+    });
+    let mut connection = pin!(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(MAX_HEADER_BYTES)
+            .serve_connection(TokioIo::new(stream), service)
+    );
+    // Errors are not logged: any client could fill the log with them.
+    if shutdown
+        .run_until_cancelled(&mut connection)
+        .await
+        .is_none()
+    {
+        connection.as_mut().graceful_shutdown();
+        let _ended = timeout(SHUTDOWN_TIMEOUT, connection).await;
+    }
+}
