@@ -1,5 +1,7 @@
 //! Times, durations, sizes and counts as people read them. Times are in UTC.
 
+use std::{fmt::Display, time::Duration};
+
 use bytesize::ByteSize;
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -31,4 +33,22 @@ pub(crate) fn count(number: impl ToString, noun: &str) -> String {
 /// `1.1 GB`
 pub(crate) fn bytes(bytes: i64) -> String {
     ByteSize(bytes.unsigned_abs()).display().si().to_string()
+}
+
+/// A setting such as the retention: `7 days`, or `36 hours`.
+pub(crate) fn duration(duration: Duration) -> String {
+    match duration.as_secs().div_ceil(3_600) {
+        hours if hours.is_multiple_of(24) => count(hours / 24, "day"),
+        hours => count(hours, "hour"),
+    }
+}
+
+/// `a, b, c and 2 more`
+pub(crate) fn list(items: &[impl Display]) -> String {
+    const SHOWN: usize = 3;
+    let shown: Vec<String> = items.iter().take(SHOWN).map(ToString::to_string).collect();
+    match items.len().saturating_sub(SHOWN) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
 }

@@ -58,10 +58,12 @@ pub mod consumer;
 mod format;
 #[cfg(feature = "service")]
 mod health;
-#[cfg_attr(not(feature = "service"), allow(dead_code))]
+#[cfg(feature = "service")]
 mod inbox;
 #[cfg(feature = "service")]
 mod maintenance;
+#[cfg_attr(not(feature = "service"), allow(dead_code))]
+mod name;
 #[cfg(feature = "service")]
 mod plan;
 #[cfg(feature = "service")]
@@ -72,4 +74,3 @@ mod server;
 #[cfg(feature = "service")]
 #[doc(hidden)]
 pub use cli::main;
-pub use inbox::{InvalidTable, TableName};

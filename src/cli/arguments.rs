@@ -6,12 +6,13 @@ use clap::{Args, Parser, Subcommand};
 use uuid::Uuid;
 
 use crate::{
-    inbox::{Day, TableName},
-    maintenance::MAX_FORECAST_DAYS,
+    config::Flags,
+    inbox::{Day, QualifiedName},
+    plan::MAX_FORECAST_DAYS,
 };
 
 /// Keeps the daily partitions of PostgreSQL inbox tables, so that every message is processed once.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(
     name = "inboxd",
     version,
@@ -23,8 +24,15 @@ use crate::{
   inboxd serve               keep its partitions, and show them at http://127.0.0.1:8087"
 )]
 pub(super) struct Arguments {
-    /// Configuration file (TOML). Defaults apply without one.
-    #[arg(long, short, global = true, env = "INBOXD_CONFIG", value_name = "FILE")]
+    /// Configuration file (TOML). Without one, the stored policies apply.
+    #[arg(
+        long,
+        short,
+        global = true,
+        env = "INBOXD_CONFIG",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     pub(super) config: Option<PathBuf>,
 
     /// Print JSON instead of text.
@@ -35,33 +43,36 @@ pub(super) struct Arguments {
     pub(super) command: Command,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 pub(super) enum Command {
     /// Create the inboxes, ready for inserts. Repeating it is harmless.
-    Init,
+    #[command(after_help = "Examples:
+  inboxd init
+  inboxd init --inbox billing.inbox --retention 30d")]
+    Init(Flags),
     /// Keep the partitions on schedule, and serve the page, the HTTP API and metrics.
     Serve(Serve),
     /// Create missing partitions and remove expired ones, once.
     ///
     /// The exit code is 1 if the verdict is failing, or if a partition for today or tomorrow is missing.
-    Run,
-    /// Show what a run would do. Changes nothing.
+    Run(Flags),
+    /// Show what a run would do with these settings. Changes nothing.
     #[command(after_help = "Examples:
   inboxd plan --days 30
   inboxd plan --sql --ahead 45 | psql -v ON_ERROR_STOP=1 \"$DATABASE_URL\"")]
     Plan(Plan),
     /// Show the inboxes and their problems.
     ///
-    /// The exit code is 0 if they are healthy, 1 for a warning, and 2 if inserts fail or messages can be lost.
+    /// The exit code is 0 if they are healthy, 1 for a warning, 2 if inserts fail or messages can be lost, and 3 if the arguments or settings are wrong.
     Status,
     /// Keep the messages of a day, even if they have expired.
     #[command(after_help = "Example:
   inboxd hold 2026-12-21 --reason \"audit of the December orders\"")]
-    Hold(DayAct),
+    Hold(OnDay),
     /// End the hold on a day.
-    Release(DayAct),
+    Release(OnDay),
     /// Accept that the messages of a day are lost. Those that are delivered again are processed again.
-    Acknowledge(DayAct),
+    Acknowledge(OnDay),
     /// Pause maintenance. Inserts go on.
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
@@ -87,7 +98,7 @@ pub(super) enum Command {
     Unmanage(Choice),
 }
 
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(super) struct Adopt {
     /// Show the steps. Changes nothing.
     #[arg(long, conflicts_with = "abandon")]
@@ -97,51 +108,54 @@ pub(super) struct Adopt {
     #[arg(long)]
     pub(super) abandon: bool,
 
-    /// The longest that inserts wait at a time. Use more than your longest transaction if the lock is never free.
-    #[arg(long, default_value = "50ms", value_name = "DURATION",
-        value_parser = humantime_serde::re::humantime::parse_duration)]
+    /// The longest that inserts wait at a time. If the lock is never free, use more than your
+    /// longest transaction takes.
+    #[arg(long, default_value = "50ms", value_name = "DURATION", value_parser = lock_timeout)]
     pub(super) lock_timeout: Duration,
 
     #[command(flatten)]
-    pub(super) choice: Choice,
+    flags: Flags,
 }
 
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(super) struct Serve {
     /// Start a private PostgreSQL for a first look, instead of using a configured database.
     #[arg(long)]
     pub(super) embedded: bool,
+
+    #[command(flatten)]
+    flags: Flags,
 }
 
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(super) struct Plan {
     /// Print the SQL that a run executes now.
     #[arg(long, conflicts_with = "days")]
     pub(super) sql: bool,
 
     /// Include the next days.
-    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_FORECAST_DAYS)))]
+    #[arg(long, default_value_t = 0, value_name = "N",
+        value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_FORECAST_DAYS)))]
     pub(super) days: u16,
 
-    /// Create partitions for this number of days in advance, instead of the configured one.
-    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u16).range(1..=366))]
-    pub(super) ahead: Option<u16>,
+    #[command(flatten)]
+    flags: Flags,
 }
 
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(super) struct Choice {
-    /// The inbox. Not needed if only one is configured.
+    /// The inbox. Not needed if the database has only one.
     #[arg(long, value_name = "TABLE")]
-    pub(super) inbox: Option<TableName>,
+    pub(super) inbox: Option<QualifiedName>,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct DayAct {
+#[derive(Args)]
+pub(super) struct OnDay {
     /// The UTC day.
     #[arg(value_name = "YYYY-MM-DD")]
     pub(super) day: Day,
 
-    /// Recorded in the audit.
+    /// Recorded in the audit log.
     #[arg(long, default_value = "", value_name = "TEXT")]
     pub(super) reason: String,
 
@@ -149,10 +163,10 @@ pub(super) struct DayAct {
     pub(super) choice: Choice,
 }
 
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(super) struct Pause {
     /// The length of the pause, such as 30m or 2h.
-    #[arg(long = "for", value_name = "DURATION", value_parser = humantime_serde::re::humantime::parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
     pub(super) length: Duration,
 
     /// Shown while the pause lasts.
@@ -160,7 +174,7 @@ pub(super) struct Pause {
     pub(super) reason: String,
 }
 
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(super) struct Message {
     /// The message's id.
     #[arg(value_name = "UUID")]
@@ -170,10 +184,35 @@ pub(super) struct Message {
     #[arg(long, requires = "reason")]
     pub(super) forget: bool,
 
-    /// Why it is forgotten. Recorded in the audit.
+    /// Why it is forgotten. Recorded in the audit log.
     #[arg(long, requires = "forget", value_name = "TEXT")]
     pub(super) reason: Option<String>,
 
     #[command(flatten)]
     pub(super) choice: Choice,
+}
+
+impl Command {
+    pub(super) fn flags(&self) -> Flags {
+        match self {
+            Self::Init(flags)
+            | Self::Run(flags)
+            | Self::Serve(Serve { flags, .. })
+            | Self::Plan(Plan { flags, .. })
+            | Self::Adopt(Adopt { flags, .. }) => flags.clone(),
+            _ => Flags::default(),
+        }
+    }
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    humantime_serde::re::humantime::parse_duration(text)
+        .map_err(|_| "expected a duration such as 50ms, 30m or 2h")
+}
+
+fn lock_timeout(text: &str) -> Result<Duration, &'static str> {
+    let accepted = Duration::from_millis(1)..=Duration::from_secs(60 * 60);
+    Some(duration(text)?)
+        .filter(|timeout| accepted.contains(timeout))
+        .ok_or("use 1ms to 1h")
 }

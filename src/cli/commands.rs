@@ -1,342 +1,301 @@
-//! The commands. Each reads only the settings that it uses.
+//! The commands: each calls `maintenance` or `health`, and prints the result.
 
 use std::{process::ExitCode, time::Duration};
 
-use anyhow::{Context, Result, bail, ensure};
-use sqlx::{PgConnection, postgres::PgConnectOptions};
+use anyhow::{Context as _, Result};
+use chrono::{DateTime, TimeDelta, Utc};
+use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
 
 use super::{
-    arguments::{Adopt, Arguments, Choice, Command, DayAct, Message, Pause, Plan, Serve},
+    arguments::{self, Arguments, Choice, Command, OnDay},
     embedded::Embedded,
-    output, print, print_text,
+    exit_code, output, print,
 };
 use crate::{
-    clock,
-    config::Config,
-    health::{check, snapshot::Inbox, verdict::Status},
-    inbox::{Day, Maintenance, Policy, TableName},
+    config::{Config, Environment},
+    format,
+    health::{Snapshot, check::check_once},
+    inbox::{Day, Inbox, QualifiedName, Replica, ReplicaKind},
     maintenance::{
-        self, Report, Run,
-        acts::{self, Act, Done},
-        adopt::{self, AdoptionStep},
+        CommandError, acknowledge::acknowledge, adopt, forget, hold, init::init, observe, pause,
+        preview::preview, run::run, unmanage::unmanage,
     },
-    postgres::{self, DbError},
+    postgres::{Database, Session, store::events::Audit},
     server,
 };
 
+/// What all commands need.
+struct Context<'a> {
+    database: Database,
+    replica: Replica,
+    json: bool,
+    stop: &'a CancellationToken,
+}
+
 /// Executes a command. After `stop` no further step begins.
 pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> Result<ExitCode> {
-    let mut config = Config::load(arguments.config.as_deref())?;
-    let json = arguments.json;
-    // A person wants the other commands to act.
-    let may_only_report = matches!(
-        &arguments.command,
-        Command::Status | Command::Serve(Serve { embedded: false })
-    );
-    if !may_only_report {
-        config
-            .inboxes
-            .iter_mut()
-            .for_each(|policy| policy.maintenance = Maintenance::Apply);
-    }
-    match &arguments.command {
-        Command::Init => init(&config, json, stop).await,
-        Command::Run => run(&config, json, stop).await,
-        Command::Plan(options) => plan(&config, options, json).await,
-        Command::Hold(day) => {
-            on_day(
-                &config,
-                day,
-                json,
-                acts::hold,
-                ["is kept", "has no partition"],
-            )
-            .await
-        }
-        Command::Release(day) => {
-            on_day(
-                &config,
-                day,
-                json,
-                acts::release_hold,
-                ["may expire", "is not on hold"],
-            )
-            .await
-        }
-        Command::Acknowledge(day) => {
-            on_day(
-                &config,
-                day,
-                json,
-                acts::acknowledge,
-                ["is accepted as lost", "is not lost"],
-            )
-            .await
-        }
-        Command::Pause(options) => pause(&config, options, json).await,
-        Command::Resume => resume(&config, json).await,
-        Command::Message(options) => message(&config, options, json).await,
-        Command::Serve(options) if options.embedded => serve_embedded(config, stop).await,
-        Command::Serve(_) => serve(config, stop).await,
-        Command::Status => status(&config, json).await,
-        Command::Adopt(options) => adopt(&config, options, json).await,
-        Command::Unmanage(choice) => unmanage(&config, choice, json).await,
-    }
-}
-
-async fn init(config: &Config, json: bool, stop: &CancellationToken) -> Result<ExitCode> {
-    let options = database(config)?;
-    let report = maintenance::init(options, &config.inboxes, stop).await?;
-    let code = report_run(config, report, json).await?;
-    if !json {
-        print_text(&output::first_insert(&config.inboxes, clock::now()))?;
-    }
-    Ok(code)
-}
-
-async fn run(config: &Config, json: bool, stop: &CancellationToken) -> Result<ExitCode> {
-    let run = Run::begin(database(config)?).await?;
-    report_run(config, run.finish(&config.inboxes, stop).await?, json).await
-}
-
-/// The exit code is about the outcome and not about the steps: whether every inbox accepts messages today and tomorrow.
-async fn report_run(config: &Config, report: Report, json: bool) -> Result<ExitCode> {
-    let snapshot = check::status_now(database(config)?, &config.inboxes).await;
-    print(
+    let Arguments {
+        config,
         json,
-        &serde_json::json!({ "run": report, "status": snapshot }),
-        |_| output::run(&report) + &output::status(&snapshot),
-    )?;
-    let now = snapshot.observed_at.unwrap_or_else(clock::now);
-    let until_tomorrow_ends = (Day::containing(now).plus(1).end() - now).num_seconds();
-    let is_ready = |inbox: &Inbox| {
-        inbox
-            .runway_seconds
-            .is_none_or(|runway| runway >= until_tomorrow_ends)
+        command,
+    } = arguments;
+    let flags = command.flags();
+    let config = Config::load(config.as_deref(), &Environment::of_process(), &flags)?;
+    let (kind, only) = match command {
+        Command::Serve(_) => (ReplicaKind::Service, None),
+        Command::Run(_) => (ReplicaKind::Job, flags.table),
+        _ => (ReplicaKind::Operator, flags.table),
     };
-    let succeeded = snapshot.status != Status::Failing && snapshot.inboxes.iter().all(is_ready);
-    Ok(ExitCode::from(u8::from(!succeeded)))
-}
-
-async fn status(config: &Config, json: bool) -> Result<ExitCode> {
-    let snapshot = check::status_now(database(config)?, &config.inboxes).await;
-    print(json, &snapshot, output::status)?;
-    Ok(ExitCode::from(match snapshot.status {
-        Status::Healthy => 0,
-        Status::Warning => 1,
-        Status::Failing => 2,
-    }))
-}
-
-async fn serve(config: Config, stop: &CancellationToken) -> Result<ExitCode> {
-    server::serve(config, stop.clone()).await?;
+    let replica = Replica {
+        id: Uuid::new_v4(),
+        kind,
+        layers: config.layers.clone(),
+        only,
+    };
+    if matches!(command, Command::Serve(options) if options.embedded) {
+        return serve_embedded(config, replica, stop).await;
+    }
+    let missing =
+        "no database is configured: set DATABASE_URL=postgres://user:password@host/database";
+    let database = Database::new(config.database.clone().context(missing)?);
+    let context = Context {
+        database,
+        replica,
+        json: *json,
+        stop,
+    };
+    match command {
+        Command::Init(_) => return context.init().await,
+        Command::Run(_) => return Ok(exit_code::of_run(&context.run().await?)),
+        Command::Status => return context.status().await,
+        Command::Adopt(options) => return context.adopt(options).await,
+        Command::Serve(_) => server::serve(config, context.database, context.replica, stop).await?,
+        Command::Plan(options) => context.plan(options).await?,
+        Command::Hold(day) => context.on_day(day, hold::hold, "is kept").await?,
+        Command::Release(day) => context.on_day(day, hold::release, "may expire").await?,
+        Command::Acknowledge(day) => {
+            context
+                .on_day(day, acknowledge, "is accepted as lost")
+                .await?
+        }
+        Command::Pause(options) => context.pause(options).await?,
+        Command::Resume => context.resume().await?,
+        Command::Message(options) => context.message(options).await?,
+        Command::Unmanage(choice) => context.unmanage(choice).await?,
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Serves with a private PostgreSQL, whose inboxes accept messages before the service starts.
-async fn serve_embedded(mut config: Config, stop: &CancellationToken) -> Result<ExitCode> {
-    let postgres = Embedded::start().await?;
-    config.database.url = Some(postgres.options());
-    let result = async {
-        maintenance::init(&postgres.options(), &config.inboxes, stop).await?;
-        eprintln!("{}", output::first_look(&postgres, &config, clock::now()));
-        serve(config, stop).await
-    }
-    .await;
-    postgres.stop().await?;
-    result
-}
-
-async fn plan(config: &Config, options: &Plan, json: bool) -> Result<ExitCode> {
-    let mut policies = config.inboxes.clone();
-    if let Some(ahead) = options.ahead {
-        policies.iter_mut().for_each(|policy| policy.ahead = ahead);
-    }
-    let observed = maintenance::observe(&mut connect(config).await?, &policies).await?;
-    let steps = observed.forecast(&policies, options.days);
-    print(
-        json,
-        &steps,
-        if options.sql {
-            output::sql
-        } else {
-            output::plan
-        },
-    )
-}
-
-/// Does something with a day. `result` is what follows the day in the text: after success, and if there is nothing to do.
-async fn on_day(
-    config: &Config,
-    options: &DayAct,
-    json: bool,
-    act: impl AsyncFn(&mut PgConnection, &TableName, Day, &Act<'_>) -> Result<Done, DbError>,
-    [success, nothing]: [&str; 2],
+async fn serve_embedded(
+    config: Config,
+    replica: Replica,
+    stop: &CancellationToken,
 ) -> Result<ExitCode> {
-    let DayAct {
-        day,
-        reason,
-        choice,
-    } = options;
-    let table = &choose(config, choice)?.table;
-    let actor = &actor();
-    let done = act(
-        &mut connect(config).await?,
-        table,
-        *day,
-        &Act { actor, reason },
-    )
-    .await?;
-    ensure!(done == Done::Yes, "{day} of {table} {nothing}");
-    let result = serde_json::json!({ "inbox": table, "day": day });
-    print(json, &result, |_| format!("{day} of {table} {success}."))
-}
-
-async fn pause(config: &Config, options: &Pause, json: bool) -> Result<ExitCode> {
-    let Pause { length, reason } = options;
-    let mut connection = connect(config).await?;
-    let (now, actor) = (clock::now(), &actor());
-    let snapshot = check::look(&mut connection, &config.inboxes).await?;
-    if let Some(end) = snapshot.partitions_end() {
-        let end_text = crate::format::time(end);
-        ensure!(
-            now + *length < end,
-            "the partitions run out on {end_text}: choose a shorter pause"
+    let postgres = Embedded::start().await?;
+    let serve = async {
+        let database = Database::new(postgres.connection_string()?);
+        let operator = Replica {
+            kind: ReplicaKind::Operator,
+            ..replica.clone()
+        };
+        init(&database, &operator, stop).await?;
+        run(&database, &operator, stop).await?;
+        let snapshot = check_once(&database, &operator).await;
+        eprintln!(
+            "{}",
+            output::first_look(&postgres, &snapshot, config.http.listen)
         );
-    }
-    let until = now + *length;
-    acts::pause(&mut connection, until, &Act { actor, reason }).await?;
-    let result = serde_json::json!({ "until": until });
-    print(json, &result, |_| {
-        format!(
-            "Maintenance is paused until {}. Inserts go on.",
-            crate::format::time(until)
-        )
-    })
-}
-
-async fn resume(config: &Config, json: bool) -> Result<ExitCode> {
-    let (actor, reason) = (&actor(), "");
-    let done = acts::resume(&mut connect(config).await?, &Act { actor, reason }).await?;
-    let text = if done == Done::Yes {
-        "Maintenance is resumed."
-    } else {
-        "Maintenance was not paused."
+        server::serve(config, database, replica, stop).await
     };
-    print(
-        json,
-        &serde_json::json!({ "was_paused": done == Done::Yes }),
-        |_| text.into(),
-    )
+    let result = serve.await;
+    postgres.stop().await?;
+    result.map(|()| ExitCode::SUCCESS)
 }
 
-async fn message(config: &Config, options: &Message, json: bool) -> Result<ExitCode> {
-    let Message {
-        id, reason, choice, ..
-    } = options;
-    let table = &choose(config, choice)?.table;
-    let mut connection = connect(config).await?;
-    let unknown = || format!("{table} does not know message {id}: its next delivery is processed");
-    let Some(reason) = reason else {
-        let found = acts::find_message(&mut connection, table, *id).await?;
-        return print(json, &found.with_context(unknown)?, output::message);
-    };
-    let actor = &actor();
-    match acts::forget_message(&mut connection, table, *id, &Act { actor, reason }).await? {
-        Done::Yes => print(json, &serde_json::json!({ "forgotten": id }), |_| {
-            format!("Message {id} is forgotten: its next delivery is processed again.")
-        }),
-        Done::NotFound => bail!(unknown()),
-        Done::InProgress => bail!("message {id} is being processed right now: try again later"),
-    }
-}
-
-async fn adopt(config: &Config, options: &Adopt, json: bool) -> Result<ExitCode> {
-    let (policy, database) = (choose(config, &options.choice)?, database(config)?);
-    let table = &policy.table;
-    if options.abandon {
-        adopt::abandon(database, policy, options.lock_timeout).await?;
-        return print(json, &serde_json::json!({ "inbox": table }), |_| {
-            format!("The adoption of {table} is abandoned. Its new indexes stay.")
-        });
-    }
-    if options.dry_run {
-        let mut connection = connect(config).await?;
-        let examined = adopt::examine(&mut connection, policy).await?;
-        let steps = examined.steps(policy, clock::now(), options.lock_timeout);
-        let result = serde_json::json!({ "obstacles": examined.obstacles, "steps": steps });
-        return print(json, &result, |_| {
-            output::adoption(&examined.obstacles, &steps)
-        });
-    }
-    let title = |step: &AdoptionStep| eprintln!("inboxd: {}", step.title);
-    let mut connection = postgres::connect(database).await?;
-    let progress = tokio::spawn(async move {
-        loop {
-            tokio::time::sleep(Duration::from_secs(5)).await;
-            if let Ok(Some(progress)) = adopt::index_progress(&mut connection).await {
-                eprintln!("inboxd:   {progress}");
-            }
+impl Context<'_> {
+    async fn init(&self) -> Result<ExitCode> {
+        init(&self.database, &self.replica, self.stop).await?;
+        let snapshot = self.run().await?;
+        let code = exit_code::of_run(&snapshot);
+        if !self.json && code == ExitCode::SUCCESS {
+            print(false, &(), output::first_insert(&snapshot))?;
         }
-    });
-    let report = adopt::adopt(database, policy, options.lock_timeout, title).await;
-    progress.abort();
-    report_run(config, report?, json).await
-}
+        Ok(code)
+    }
 
-async fn unmanage(config: &Config, choice: &Choice, json: bool) -> Result<ExitCode> {
-    let policy = choose(config, choice)?;
-    maintenance::unmanage(database(config)?, policy).await?;
-    print(json, &serde_json::json!({ "inbox": policy.table }), |_| {
-        format!(
-            "inboxd no longer manages {}. Remove it from the configuration.",
-            policy.table
+    async fn run(&self) -> Result<Snapshot> {
+        let record = run(&self.database, &self.replica, self.stop).await?;
+        let snapshot = check_once(&self.database, &self.replica).await;
+        let text = output::run(&record) + &output::status(&snapshot);
+        print(
+            self.json,
+            &json!({ "run": record, "status": snapshot }),
+            text,
+        )?;
+        Ok(snapshot)
+    }
+
+    async fn status(&self) -> Result<ExitCode> {
+        let snapshot = check_once(&self.database, &self.replica).await;
+        print(self.json, &snapshot, output::status(&snapshot))?;
+        Ok(exit_code::of_status(snapshot.status))
+    }
+
+    async fn plan(mut self, options: &arguments::Plan) -> Result<()> {
+        // `--ahead` is for this plan alone, so its script does not store it.
+        let ahead = self
+            .replica
+            .layers
+            .last_mut()
+            .and_then(|flags| flags.settings.ahead.take());
+        let observation = observe(&mut self.database.connect().await?, &self.replica).await?;
+        for misfit in &observation.misfits {
+            tracing::warn!("nothing is planned for {}: {}", misfit.name, misfit.defect);
+        }
+        let steps = preview(&observation, options.days, ahead);
+        print(
+            self.json,
+            &steps,
+            if options.sql {
+                output::sql(&steps)
+            } else {
+                output::plan(&steps)
+            },
         )
-    })
-}
+    }
 
-fn database(config: &Config) -> Result<&PgConnectOptions> {
-    let url = config.database.url.as_ref();
-    url.context(
-        "no database is configured: set DATABASE_URL=postgres://user:password@host/database",
-    )
-}
+    async fn on_day(
+        &self,
+        OnDay {
+            day,
+            reason,
+            choice,
+        }: &OnDay,
+        command: impl AsyncFn(&mut Session, &Inbox, Day, &Audit) -> Result<(), CommandError>,
+        result: &str,
+    ) -> Result<()> {
+        let (mut session, inbox) = self.choose(choice).await?;
+        command(&mut session, &inbox, *day, &audit(reason)).await?;
+        let name = inbox.name();
+        print(
+            self.json,
+            &json!({ "inbox": name, "day": day }),
+            format!("{day} of {name} {result}."),
+        )
+    }
 
-async fn connect(config: &Config) -> Result<PgConnection> {
-    Ok(postgres::connect(database(config)?).await?)
-}
+    async fn pause(&self, options: &arguments::Pause) -> Result<()> {
+        let mut session = self.database.connect().await?;
+        let observation = observe(&mut session, &self.replica).await?;
+        let length = TimeDelta::from_std(options.length).unwrap_or(TimeDelta::MAX);
+        let until = observation
+            .now
+            .checked_add_signed(length)
+            .unwrap_or(DateTime::<Utc>::MAX_UTC);
+        pause::pause(&mut session, &observation, until, &audit(&options.reason)).await?;
+        let text = format!(
+            "Maintenance is paused until {}. Inserts go on.",
+            format::time(until)
+        );
+        print(self.json, &json!({ "until": until }), text)
+    }
 
-/// The inbox that is named, or the only one.
-fn choose<'a>(config: &'a Config, choice: &Choice) -> Result<&'a Policy> {
-    let names = || {
-        let names: Vec<String> = config
-            .inboxes
-            .iter()
-            .map(|policy| policy.table.to_string())
-            .collect();
-        names.join(", ")
-    };
-    match (&choice.inbox, config.inboxes.as_slice()) {
-        (None, [policy]) => Ok(policy),
-        (None, _) => bail!(
-            "several inboxes are configured: add --inbox with one of {}",
-            names()
-        ),
-        (Some(table), policies) => policies
-            .iter()
-            .find(|policy| policy.table == *table)
-            .with_context(|| {
-                format!(
-                    "the inbox {table} is not configured; these are: {}",
-                    names()
-                )
-            }),
+    async fn resume(&self) -> Result<()> {
+        let was_paused = pause::resume(&mut self.database.connect().await?, &audit("")).await?;
+        let text = if was_paused {
+            "Maintenance is resumed."
+        } else {
+            "Maintenance was not paused."
+        };
+        print(self.json, &json!({ "was_paused": was_paused }), text)
+    }
+
+    async fn message(&self, options: &arguments::Message) -> Result<()> {
+        let (mut session, inbox) = self.choose(&options.choice).await?;
+        let id = options.id;
+        let Some(reason) = &options.reason else {
+            let message = forget::find(&mut session, &inbox, id).await?;
+            return print(self.json, &message, output::message(&message));
+        };
+        forget::forget(&mut session, &inbox, id, &audit(reason)).await?;
+        let text = format!("Message {id} is forgotten: its next delivery is processed again.");
+        print(self.json, &json!({ "forgotten": id }), text)
+    }
+
+    async fn adopt(mut self, options: &arguments::Adopt) -> Result<ExitCode> {
+        let name = match &self.replica.named_tables()[..] {
+            [] => QualifiedName::default_inbox(),
+            [name] => name.clone(),
+            _ => anyhow::bail!("the settings name several tables: add --inbox"),
+        };
+        self.replica.only = Some(name.clone());
+        let adoption = adopt::Adoption {
+            settings: self.replica.settings(&name),
+            name,
+            lock_timeout: options.lock_timeout,
+        };
+        let mut session = self.database.connect().await?;
+        if options.abandon {
+            adoption.abandon(&mut session).await?;
+            let text = format!(
+                "The adoption of {} is abandoned. Its new indexes stay.",
+                adoption.name
+            );
+            print(self.json, &json!({ "inbox": adoption.name }), text)?;
+        } else if options.dry_run {
+            let plan = adoption.plan(&mut session).await?;
+            print(self.json, &plan, output::adoption(&plan))?;
+        } else {
+            let progress = tokio::spawn(show_index_progress(self.database.connect().await?));
+            let result = adoption
+                .apply(session, |title| eprintln!("inboxd: {title}"))
+                .await;
+            progress.abort();
+            result?;
+            return Ok(exit_code::of_run(&self.run().await?));
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn unmanage(&self, choice: &Choice) -> Result<()> {
+        let mut session = self.database.connect().await?;
+        let name = unmanage(
+            &mut session,
+            &self.replica,
+            choice.inbox.as_ref(),
+            &audit(""),
+        )
+        .await?;
+        let text = format!("inboxd no longer manages {name}. Remove any settings that name it.");
+        print(self.json, &json!({ "inbox": name }), text)
+    }
+
+    /// The inbox that `--inbox` names, or the only one.
+    async fn choose(&self, choice: &Choice) -> Result<(Session, Inbox)> {
+        let mut session = self.database.connect().await?;
+        let inbox = observe(&mut session, &self.replica)
+            .await?
+            .choose(choice.inbox.as_ref())?;
+        Ok((session, inbox))
     }
 }
 
-/// The name of the person in the audit.
-fn actor() -> String {
+async fn show_index_progress(mut session: Session) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        if let Ok(Some(progress)) = adopt::index_progress(&mut session).await {
+            eprintln!("inboxd:   {progress}");
+        }
+    }
+}
+
+fn audit(reason: &str) -> Audit {
     let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
-    user.unwrap_or_else(|_| "command line".into())
+    Audit {
+        actor: user.unwrap_or_else(|_| "command line".into()),
+        reason: reason.into(),
+    }
 }

@@ -11,9 +11,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::process::Command;
 use which::which;
+
+use crate::postgres::ConnectionString;
 
 /// Where systems keep the server's programs; `??` is the version.
 const USUAL_PLACES: [&str; 6] = [
@@ -108,14 +110,11 @@ impl Embedded {
         fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
     }
 
-    /// Options that lead to its database.
-    pub(crate) fn options(&self) -> PgConnectOptions {
-        PgConnectOptions::new_without_pgpass()
-            .socket(&self.folder)
-            .port(PORT)
-            .username("postgres")
-            .database("postgres")
-            .ssl_mode(PgSslMode::Disable)
+    pub(crate) fn connection_string(&self) -> Result<ConnectionString> {
+        let folder = self.folder.to_string_lossy();
+        let socket = utf8_percent_encode(&folder, NON_ALPHANUMERIC);
+        let url = format!("postgres://postgres@{socket}:{PORT}/postgres");
+        ConnectionString::parse(&url, |_| None).map_err(anyhow::Error::msg)
     }
 
     /// The command that opens its database in a terminal.

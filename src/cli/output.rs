@@ -1,111 +1,93 @@
 //! Results as text for people. Nothing is decided here.
 
-use std::fmt::Write;
+use std::{fmt::Write, net::SocketAddr};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use uuid::Builder;
 
 use super::embedded::Embedded;
 use crate::{
-    config::Config,
-    format::{date, rounded, time},
-    health::{
-        snapshot::{Inbox, Snapshot},
-        verdict::{Problem, Status},
-    },
-    inbox::{Day, Policy},
-    maintenance::{Outcome, PlannedStep, Report, acts::RememberedMessage, adopt::AdoptionStep},
+    format::{date, list, rounded, time},
+    health::{Problem, Snapshot, Status, snapshot::InboxView},
+    inbox::{Day, QualifiedName},
+    maintenance::{adopt::AdoptionPlan, preview::PlannedStep},
+    postgres::{messages::Message, store::runs::RunRecord},
 };
 
 /// The end of `inboxd init`.
-pub(super) fn first_insert(inboxes: &[Policy], now: DateTime<Utc>) -> String {
-    let insert = inboxes
-        .first()
-        .map(|policy| example_insert(policy, now))
-        .unwrap_or_default();
+pub(super) fn first_insert(snapshot: &Snapshot) -> String {
     format!(
-        "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {insert}\n\n\
-         Keep the inbox ready with `inboxd serve`."
+        "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {}\n\n\
+         Keep the inbox ready with `inboxd serve`.",
+        example_insert(snapshot)
     )
 }
 
 /// The start of `inboxd serve --embedded`.
-pub(super) fn first_look(postgres: &Embedded, config: &Config, now: DateTime<Utc>) -> String {
-    let insert = config
-        .inboxes
-        .first()
-        .map(|policy| example_insert(policy, now))
-        .unwrap_or_default();
+pub(super) fn first_look(postgres: &Embedded, snapshot: &Snapshot, listen: SocketAddr) -> String {
     format!(
         "\nA private PostgreSQL runs in {}. It stops with this program and keeps its data.\n\n\
          Open it in a second terminal:\n\n  {}\n\n\
-         Insert a message. The first time this inserts one row, and none after that:\n\n  {insert}\n\n\
-         See the state of the inbox at http://{}\n",
+         Insert a message. The first time this inserts one row, and none after that:\n\n  {}\n\n\
+         See the state of the inbox at http://{listen}\n",
         postgres.folder.display(),
         postgres.psql(),
-        config.http.listen
+        example_insert(snapshot),
     )
 }
 
-/// An insert as consumers do it.
-fn example_insert(policy: &Policy, now: DateTime<Utc>) -> String {
+fn example_insert(snapshot: &Snapshot) -> String {
     // An inbox that is partitioned by message_id takes only UUIDv7 ids of its time.
-    let milliseconds = u64::try_from(now.timestamp_millis()).unwrap_or_default();
+    let milliseconds = snapshot
+        .observed_at
+        .unwrap_or_default()
+        .timestamp_millis()
+        .unsigned_abs();
     let id = Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
-    let table = policy.table.to_string();
-    let table = table.trim_start_matches("public.");
+    let other = snapshot
+        .inboxes
+        .first()
+        .filter(|inbox| inbox.name != QualifiedName::default_inbox());
+    let table = other.map_or("inbox".into(), |inbox| inbox.name.quoted());
     format!(
         "insert into {table} (message_id, topic) values ('{id}', 'orders') on conflict do nothing;"
     )
 }
 
-/// What is in the way of an adoption, and its steps as SQL with comments.
-pub(super) fn adoption(obstacles: &[String], steps: &[AdoptionStep]) -> String {
-    if steps.is_empty() {
-        return "The table is already an inbox.".into();
-    }
-    let mut text = String::from(
-        "-- To read, not to run: `inboxd adopt` also creates the functions of the guard.\n",
-    );
-    obstacles
+/// What is in the way of an adoption, or its steps as SQL with comments.
+pub(super) fn adoption(plan: &AdoptionPlan) -> String {
+    let mut text: String = plan
+        .obstacles
         .iter()
-        .for_each(|obstacle| text.push_str(&format!("-- First: {obstacle}\n")));
-    for AdoptionStep {
-        title,
-        effect,
-        statements,
-        ..
-    } in steps
-    {
-        let _ = writeln!(text, "\n-- {title}\n-- Effect on inserts: {effect}");
-        let transaction = if statements.len() > 1 {
-            ["begin;\n", "commit;\n"]
-        } else {
-            [""; 2]
-        };
-        text.push_str(transaction[0]);
-        statements
-            .iter()
-            .for_each(|statement| text.push_str(&format!("{};\n", statement.trim_end())));
-        text.push_str(transaction[1]);
+        .map(|obstacle| comment(&format!("First: {obstacle}")))
+        .collect();
+    for step in &plan.steps {
+        let heading = comment(&format!(
+            "{}\nEffect on inserts: {}",
+            step.title, step.effect
+        ));
+        let _ = writeln!(text, "{heading}{}", step.script);
     }
-    text
+    if text.is_empty() {
+        "The table is already an inbox.".into()
+    } else {
+        text
+    }
 }
 
-pub(super) fn run(report: &Report) -> String {
-    let mut text = String::new();
-    for step in &report.steps {
-        let result = match &step.outcome {
-            Outcome::Done => step.step.reason.clone(),
-            Outcome::Failed(error) => format!("FAILED: {error}"),
-        };
-        let _ = writeln!(
-            text,
-            "{} {}: {result}",
-            step.step.action, step.step.partition
-        );
-    }
-    text
+/// An SQL comment. A name in it may have line breaks.
+fn comment(text: &str) -> String {
+    text.split(['\n', '\r'])
+        .map(|line| format!("-- {line}\n"))
+        .collect()
+}
+
+pub(super) fn run(run: &RunRecord) -> String {
+    let lines = run.steps.iter().map(|record| match record.error() {
+        None => format!("{}: {}\n", record.step, record.step.reason),
+        Some(error) => format!("{}: FAILED: {error}\n", record.step),
+    });
+    lines.collect()
 }
 
 pub(super) fn status(snapshot: &Snapshot) -> String {
@@ -136,7 +118,7 @@ fn problem(problem: &Problem) -> String {
 }
 
 /// `public.inbox is healthy. It has partitions for the next 3 days, until Fri 25 Dec.`
-fn inbox(inbox: &Inbox, now: DateTime<Utc>) -> String {
+fn inbox(inbox: &InboxView, now: DateTime<Utc>) -> String {
     let status = match inbox.status {
         Status::Healthy => "is healthy",
         Status::Warning => "has a warning",
@@ -152,30 +134,20 @@ fn inbox(inbox: &Inbox, now: DateTime<Utc>) -> String {
                 rounded(runway)
             )
         }
-        None => "partitions without an end".into(),
+        None => return format!("{} {status}.\n", inbox.name),
     };
     format!("{} {status}. It has {partitions}.\n", inbox.name)
 }
 
-pub(super) fn plan(steps: &Vec<PlannedStep>) -> String {
+pub(super) fn plan(steps: &[PlannedStep]) -> String {
     let mut text = String::new();
-    let mut day = None;
-    for step in steps {
-        let at = Day::containing(step.at);
-        if day.replace(at) != Some(at) {
-            let _ = writeln!(text, "{}", date(step.at));
-        }
-        let _ = writeln!(
-            text,
-            "  {} {}: {}",
-            step.action, step.partition, step.reason
-        );
-        if !step.locks.is_empty() {
-            let _ = writeln!(
-                text,
-                "    waits up to 100 ms for a lock on {}",
-                step.locks.join(", ")
-            );
+    for day in steps.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
+        let _ = writeln!(text, "{}", date(day[0].at));
+        for PlannedStep { step, locks, .. } in day {
+            let _ = writeln!(text, "  {step}: {}", step.reason);
+            if !locks.is_empty() {
+                let _ = writeln!(text, "    waits up to 100 ms for a lock on {}", list(locks));
+            }
         }
     }
     if steps.is_empty() {
@@ -185,29 +157,26 @@ pub(super) fn plan(steps: &Vec<PlannedStep>) -> String {
     }
 }
 
-pub(super) fn sql(steps: &Vec<PlannedStep>) -> String {
-    let mut text = String::from("-- Stop at the first error: psql -v ON_ERROR_STOP=1\n");
-    for step in steps {
-        let _ = writeln!(
-            text,
-            "\n-- {} {}: {}",
-            step.action, step.partition, step.reason
-        );
-        if step.sql.is_empty() {
-            text.push_str("-- The guard changes with this: only `inboxd run` can do it.\n");
-        } else {
-            let _ = write!(text, "{}", step.script);
+pub(super) fn sql(steps: &[PlannedStep]) -> String {
+    let mut text = comment("Stop at the first error: psql -v ON_ERROR_STOP=1");
+    for PlannedStep { step, sql, .. } in steps {
+        text += "\n";
+        text += &comment(&format!("{step}: {}", step.reason));
+        if sql.is_empty() {
+            text += &comment("The guard changes with this: only `inboxd run` can do it.");
         }
+        text.extend(sql.iter().map(|statement| format!("{statement};\n")));
     }
     text
 }
 
-pub(super) fn message(message: &RememberedMessage) -> String {
-    let RememberedMessage {
+pub(super) fn message(
+    Message {
         processed_at,
         topic,
         partition,
-    } = message;
+    }: &Message,
+) -> String {
     format!(
         "Processed on {}, topic {topic}, in {partition}.",
         time(*processed_at)

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::INTERRUPTED;
+use super::exit_code::INTERRUPTED;
 
 /// Ctrl-C can arrive twice: from the terminal, and from a program that passes it on.
 const ONE_SIGNAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, de::Error};
 use crate::inbox::Day;
 
 /// A cron pattern in UTC that fires.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(crate) struct Cron {
     text: String,
     cron: croner::Cron,
@@ -51,12 +51,12 @@ impl FromStr for Cron {
             .dom_and_dow(true)
             .build();
         let invalid =
-            |reason| format!("{text:?} {reason}; write it as \"*/10 * * * *\", every ten minutes");
+            |reason| format!("it {reason}; write it as \"*/10 * * * *\", every ten minutes");
         let cron = parser
             .parse(&with_seconds(text))
-            .map_err(|error| invalid(format!("is not a cron pattern: {error}")))?;
+            .map_err(|_| invalid("is not a cron pattern"))?;
         cron.find_next_occurrence(&DateTime::UNIX_EPOCH, false)
-            .map_err(|_| invalid("never fires".into()))?;
+            .map_err(|_| invalid("never fires"))?;
         Ok(Self {
             text: text.to_owned(),
             cron,

@@ -14,7 +14,10 @@ use sqlx::{AssertSqlSafe, Postgres, Transaction};
 use uuid::Uuid;
 
 use super::{Error, ErrorKind, Message};
-use crate::{InvalidTable, TableName, clock};
+use crate::{
+    clock,
+    name::{InvalidTable, QualifiedName},
+};
 
 /// Whether a message was recorded now or before.
 #[must_use = "a duplicate must not be processed"]
@@ -34,7 +37,7 @@ pub enum Claim {
 /// use inboxd::consumer::Inbox;
 ///
 /// let inbox = Inbox::new("inbox")?.with_lock_timeout(Duration::from_secs(2));
-/// # Ok::<(), inboxd::InvalidTable>(())
+/// # Ok::<(), inboxd::consumer::InvalidTable>(())
 /// ```
 #[derive(Debug, Clone)]
 pub struct Inbox {
@@ -60,7 +63,8 @@ impl Inbox {
     /// # Errors
     /// If this cannot be the name of an inbox.
     pub fn new(table: &str) -> Result<Self, InvalidTable> {
-        let table = table.parse::<TableName>()?.to_string();
+        let name = QualifiedName::parse_inbox(table)?;
+        let table = name.quoted();
         let statements = Statements {
             claim: format!(
                 "insert into {table} (message_id, topic) values ($1, $2) on conflict do nothing"
@@ -70,7 +74,7 @@ impl Inbox {
                 "insert into {table} (message_id, topic) select * from unnest($1::uuid[], $2::text[]) order by 1 \
                  on conflict do nothing returning message_id"
             ),
-            table,
+            table: name.to_string(),
         };
         Ok(Self {
             statements: Arc::new(statements),

@@ -29,3 +29,5 @@ pub use message_id::{InvalidId, Message, MessageId};
 pub use metrics::describe_metrics;
 pub use process::Outcome;
 pub use transaction::{HandlerTransaction, commit};
+
+pub use crate::name::InvalidTable;

@@ -1,5 +1,18 @@
 //! The health of the inboxes: one verdict for the CLI, the page, the API and the metrics.
 
+mod activity;
 pub(crate) mod check;
+mod due_steps;
+mod problem;
+mod remedies;
+mod retention;
 pub(crate) mod snapshot;
-pub(crate) mod verdict;
+mod test_insert;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+pub(crate) use self::{
+    problem::{Problem, ProblemKind, Status},
+    snapshot::Snapshot,
+};

@@ -1,16 +1,20 @@
 //! Everything that is known at one moment: `GET /v1/status`, and what the page, metrics and CLI show.
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use serde::Serialize;
 use strum::{Display, VariantArray};
 use utoipa::ToSchema;
 
+use super::{Problem, Status, activity::Activity};
 use crate::{
     format::date,
-    health::verdict::{Problem, Status, short_name, status},
-    inbox::{Day, InboxState, Partition, PartitionBy, Place, Policy},
-    plan::{Action, Step, is_retained, removal_at},
-    postgres::{PastRun, Pause},
+    inbox::{Day, Inbox, Partition, PartitionBy, QualifiedName, Stage},
+    maintenance::Observation,
+    plan::{Action, Target, plan, removal_at},
+    postgres::store::{
+        pause::Pause,
+        runs::{RunRecord, StepRecord},
+    },
 };
 
 /// The state of all inboxes.
@@ -24,14 +28,13 @@ pub(crate) struct Snapshot {
     pub(crate) stale: bool,
     /// What is wrong, the worst first. One problem has one cause.
     pub(crate) problems: Vec<Problem>,
-    /// The inboxes, in the order of the configuration.
-    pub(crate) inboxes: Vec<Inbox>,
+    /// The inboxes, by name.
+    pub(crate) inboxes: Vec<InboxView>,
     /// The last run that has finished.
-    pub(crate) last_run: Option<Run>,
+    pub(crate) last_run: Option<RunView>,
     /// When the schedule starts the next run. `None` without a service.
     pub(crate) next_run_at: Option<DateTime<Utc>>,
     /// The pause of the maintenance.
-    #[schema(value_type = Option<Object>)]
     pub(crate) paused: Option<Pause>,
     /// What runs and people did lately, newest first.
     pub(crate) activity: Vec<Activity>,
@@ -39,16 +42,17 @@ pub(crate) struct Snapshot {
 
 /// One inbox.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
-pub(crate) struct Inbox {
+pub(crate) struct InboxView {
     /// Its table.
-    pub(crate) name: String,
+    #[schema(value_type = String)]
+    pub(crate) name: QualifiedName,
     /// Its part of the verdict.
     pub(crate) status: Status,
     /// The column that decides a row's partition.
     #[schema(value_type = String)]
     pub(crate) partition_by: PartitionBy,
-    /// How long a message is remembered, at least.
-    pub(crate) retention_days: u64,
+    /// How long a message is remembered, at least. `None` if that is not known.
+    pub(crate) retention_days: Option<u64>,
     /// The time until the first insert fails because its partition is missing. `None` if that is never, or not known.
     pub(crate) runway_seconds: Option<i64>,
     /// Its size on disk.
@@ -65,7 +69,7 @@ pub(crate) struct Inbox {
     pub(crate) duplicates: Option<u64>,
     /// New messages in each minute of the last hour, as far as they were counted.
     pub(crate) last_hour: Vec<u64>,
-    /// Tables that foreign keys of the inbox reference. Creating or removing a partition locks them too.
+    /// The tables at the other end of foreign keys. Creating or removing a partition locks them too.
     pub(crate) references: Vec<String>,
     /// Its partitions, by day.
     pub(crate) partitions: Vec<PartitionView>,
@@ -74,7 +78,7 @@ pub(crate) struct Inbox {
 /// One partition, or one that is missing.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub(crate) struct PartitionView {
-    /// The first day of its range, or the last if it has no lower bound. `None` for a default partition.
+    /// The first day of its range, or the last if it has no lower bound.
     #[schema(value_type = Option<String>)]
     pub(crate) day: Option<Day>,
     /// Its table.
@@ -119,7 +123,7 @@ pub(crate) enum PartitionState {
 
 /// A run of the maintenance.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-pub(crate) struct Run {
+pub(crate) struct RunView {
     /// Its number.
     pub(crate) id: i64,
     /// Its state.
@@ -130,7 +134,7 @@ pub(crate) struct Run {
     pub(crate) finished_at: Option<DateTime<Utc>>,
     /// Its steps, each with its outcome.
     #[schema(value_type = Vec<Object>)]
-    pub(crate) steps: serde_json::Value,
+    pub(crate) steps: Vec<StepRecord>,
     /// Why it ended before its steps.
     pub(crate) error: Option<String>,
 }
@@ -147,43 +151,60 @@ pub(crate) enum RunState {
     Failed,
 }
 
-/// Something that was done.
-#[derive(Debug, Clone, Serialize, ToSchema)]
-pub(crate) struct Activity {
-    /// When.
-    pub(crate) at: DateTime<Utc>,
-    /// What, such as `Partitions: 20 created, 20 removed`.
-    pub(crate) text: String,
-}
-
 impl Snapshot {
-    /// When the first inbox runs out of partitions. A pause ends before. `None` if no inbox ever does.
-    pub(crate) fn partitions_end(&self) -> Option<DateTime<Utc>> {
-        let runway = self
-            .inboxes
-            .iter()
-            .filter_map(|inbox| inbox.runway_seconds)
-            .min()?;
-        Some(self.observed_at? + TimeDelta::seconds(runway))
-    }
-
     /// Adds a problem that was found elsewhere.
     pub(crate) fn add(&mut self, problem: Problem) {
         self.problems.insert(0, problem);
         self.problems
             .sort_by_key(|problem| std::cmp::Reverse(problem.severity));
-        self.status = status(&self.problems);
-    }
-}
-
-impl Inbox {
-    /// Its name, without the schema that most tables are in.
-    pub(crate) fn short_name(&self) -> &str {
-        short_name(&self.name)
+        self.status = Status::of(&self.problems);
     }
 }
 
 impl PartitionView {
+    fn new(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> Self {
+        let state = if partition.stage == Stage::Gone {
+            PartitionState::Missing
+        } else if partition.is_held() {
+            PartitionState::Held
+        } else if partition.range.contains(now) {
+            PartitionState::Today
+        } else if !partition.range.ends_by(now) {
+            PartitionState::Ahead
+        } else if inbox.policy().retains(partition.range, now) {
+            PartitionState::Past
+        } else {
+            PartitionState::Expiring
+        };
+        let facts = inbox
+            .table
+            .partitions
+            .iter()
+            .find(|facts| facts.oid == partition.oid);
+        let reasons = partition
+            .marker
+            .iter()
+            .flat_map(|marker| marker.holds.values().cloned());
+        Self {
+            state,
+            rows_estimate: facts.map_or(0, |facts| facts.estimated_rows),
+            bytes: facts.map_or(0, |facts| facts.bytes),
+            removal_at: removal_at(partition, inbox, now),
+            hold: reasons.reduce(|all, reason| format!("{all}; {reason}")),
+            ..Self::missing(partition.into())
+        }
+    }
+
+    fn missing(Target { partition, range }: Target) -> Self {
+        Self {
+            day: range.day(),
+            table: partition.to_string(),
+            from: range.from.instant(),
+            to: range.to.instant(),
+            ..Self::default()
+        }
+    }
+
     /// What a person reads of it, such as `Fri 25 Dec: missing`.
     pub(crate) fn label(&self) -> String {
         let day = match (self.from, self.to) {
@@ -196,8 +217,8 @@ impl PartitionView {
     }
 }
 
-impl From<PastRun> for Run {
-    fn from(run: PastRun) -> Self {
+impl From<RunRecord> for RunView {
+    fn from(run: RunRecord) -> Self {
         Self {
             id: run.id,
             state: match (&run.error, run.finished_at) {
@@ -213,93 +234,61 @@ impl From<PastRun> for Run {
     }
 }
 
-/// What is known of an inbox before anything was read.
-pub(crate) fn unknown_inbox(policy: &Policy) -> Inbox {
-    Inbox {
-        name: policy.table.to_string(),
-        status: Status::Failing,
-        partition_by: policy.partition_by,
-        retention_days: policy.retention.as_secs() / 86_400,
-        ..Inbox::default()
-    }
-}
-
-/// An inbox as its state shows it. `due` are the steps that a run would take now.
-pub(crate) fn inbox(
-    state: &InboxState,
-    policy: &Policy,
-    due: &[Step],
-    problems: &[Problem],
-    now: DateTime<Utc>,
-) -> Inbox {
-    let name = policy.table.to_string();
-    let covered_until = state.covered_until(now);
-    let mut partitions: Vec<PartitionView> = state
-        .partitions
-        .iter()
-        .filter(|partition| partition.is_attached() || partition.lost)
-        .map(|partition| view(partition, policy, now))
-        .collect();
-    partitions.extend(
-        due.iter()
-            .filter(|step| step.inbox == policy.table)
-            .filter_map(missing),
-    );
-    partitions.sort_by_key(|partition| partition.from);
-    Inbox {
-        status: status(
-            problems
-                .iter()
-                .filter(|problem| problem.inboxes.contains(&name)),
-        ),
-        runway_seconds: (covered_until != Some(DateTime::<Utc>::MAX_UTC))
-            .then(|| covered_until.map_or(0, |until| (until - now).num_seconds())),
-        bytes: state.attached().map(|partition| partition.bytes).sum(),
-        references: state
-            .parent
+impl InboxView {
+    pub(super) fn all(observation: &Observation, problems: &[Problem]) -> Vec<Self> {
+        let inboxes = observation
+            .inboxes
             .iter()
-            .flat_map(|parent| parent.references.clone())
-            .collect(),
-        partitions,
-        ..unknown_inbox(policy)
+            .map(|inbox| Self::new(inbox, observation));
+        let misfits = observation.misfits.iter().map(|misfit| Self {
+            name: misfit.name.clone(),
+            ..Self::default()
+        });
+        let with_status = |view: Self| Self {
+            status: Status::of(
+                problems
+                    .iter()
+                    .filter(|problem| problem.inboxes.contains(&view.name)),
+            ),
+            ..view
+        };
+        inboxes.chain(misfits).map(with_status).collect()
     }
-}
 
-fn view(partition: &Partition, policy: &Policy, now: DateTime<Utc>) -> PartitionView {
-    let range = partition.range;
-    let state = if partition.place == Place::Gone {
-        PartitionState::Missing
-    } else if partition.hold.is_some() {
-        PartitionState::Held
-    } else if range.is_none_or(|range| range.contains(now)) {
-        PartitionState::Today
-    } else if range.is_some_and(|range| !range.ends_by(now)) {
-        PartitionState::Ahead
-    } else if range.is_some_and(|range| is_retained(range, policy, now)) {
-        PartitionState::Past
-    } else {
-        PartitionState::Expiring
-    };
-    PartitionView {
-        day: partition.day(),
-        table: partition.table.clone(),
-        state,
-        from: range.and_then(|range| range.from),
-        to: range.and_then(|range| range.to),
-        rows_estimate: partition.rows,
-        bytes: partition.bytes,
-        removal_at: removal_at(partition, policy, now).filter(|_| partition.is_attached()),
-        hold: partition.hold.clone(),
+    fn new(inbox: &Inbox, observation: &Observation) -> Self {
+        let now = observation.now;
+        let shown = inbox.attached().chain(inbox.lost(now));
+        let mut partitions: Vec<_> = shown
+            .map(|partition| PartitionView::new(partition, inbox, now))
+            .collect();
+        for step in plan(inbox, observation.conditions_without_pause()) {
+            if let Action::Create(target) | Action::Attach(target) = step.action {
+                partitions.push(PartitionView::missing(target));
+            }
+        }
+        partitions.sort_by_key(|partition| partition.from);
+        Self {
+            name: inbox.name().clone(),
+            partition_by: inbox.partition_by,
+            retention_days: inbox
+                .policy()
+                .retention
+                .map(|retention| retention.as_secs() / 86_400),
+            runway_seconds: inbox.runway_end(now).map(|end| (end - now).num_seconds()),
+            bytes: inbox
+                .table
+                .partitions
+                .iter()
+                .map(|partition| partition.bytes)
+                .sum(),
+            references: inbox
+                .table
+                .related_tables
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            partitions,
+            ..Self::default()
+        }
     }
-}
-
-/// A partition that a run would create or attach now.
-fn missing(step: &Step) -> Option<PartitionView> {
-    matches!(step.action, Action::Create | Action::Attach).then(|| PartitionView {
-        day: step.range.from.map(Day::containing),
-        table: step.partition.clone(),
-        from: step.range.from,
-        to: step.range.to,
-        ..PartitionView::default()
-    })
 }

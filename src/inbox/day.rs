@@ -10,8 +10,8 @@ pub(crate) struct Day(NaiveDate);
 
 /// A text that is not a day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a day; write it as YYYY-MM-DD")]
-pub(crate) struct InvalidDay(String);
+#[error("not a day; write it as YYYY-MM-DD")]
+pub(crate) struct InvalidDay;
 
 impl Day {
     /// The day that contains an instant.
@@ -64,7 +64,7 @@ impl FromStr for Day {
             .ok()
             .map(Self)
             .filter(|day| day.to_string() == text)
-            .ok_or_else(|| InvalidDay(text.to_owned()))
+            .ok_or(InvalidDay)
     }
 }
 

@@ -1,151 +1,154 @@
-//! The settings of an inbox. Each `[[inbox]]` of the configuration is one of these.
+//! The policy of an inbox, and the settings that change it. A missing setting means "as stored".
 
 use std::time::Duration;
 
+use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::TableName;
+use super::{Identifier, Range};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The settings of one inbox.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Policy {
-    /// The inbox's table.
-    #[serde(default = "defaults::table")]
-    pub(crate) table: TableName,
-    /// The column that decides a row's partition.
-    #[serde(default)]
-    pub(crate) partition_by: PartitionBy,
-    /// How long a message id is remembered, at least.
-    #[serde(default = "defaults::retention", with = "humantime_serde")]
-    pub(crate) retention: Duration,
+    /// How long a message is remembered, at least. `None` if it is unknown: nothing expires then.
+    #[serde(with = "humantime_serde")]
+    pub(crate) retention: Option<Duration>,
     /// The number of days after today that have a partition.
-    #[serde(default = "defaults::ahead")]
     pub(crate) ahead: u16,
-    /// What becomes of an expired partition.
-    #[serde(default)]
     pub(crate) on_expiry: OnExpiry,
-    /// How long an expired partition stays attached, and still deduplicates, before it is removed.
-    #[serde(default = "defaults::removal_delay", with = "humantime_serde")]
+    /// How long an expired partition stays attached, and still deduplicates.
+    #[serde(with = "humantime_serde")]
     pub(crate) removal_delay: Duration,
-    /// Roles that may insert.
-    #[serde(default)]
-    pub(crate) consumer_roles: Vec<String>,
-    /// What `inboxd serve` does when partitions are due.
-    #[serde(default)]
+    pub(crate) consumer_roles: Vec<Identifier>,
     pub(crate) maintenance: Maintenance,
 }
 
+/// The parts of a policy that a flag, an environment variable or a file sets explicitly.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// Only a new inbox is changed by it. For the others it is checked against the catalog.
+    pub(crate) partition_by: Option<PartitionBy>,
+    #[serde(with = "humantime_serde")]
+    pub(crate) retention: Option<Duration>,
+    pub(crate) ahead: Option<u16>,
+    pub(crate) on_expiry: Option<OnExpiry>,
+    #[serde(with = "humantime_serde")]
+    pub(crate) removal_delay: Option<Duration>,
+    pub(crate) consumer_roles: Option<Vec<Identifier>>,
+    pub(crate) maintenance: Option<Maintenance>,
+}
+
 /// The column by which an inbox is partitioned.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum PartitionBy {
-    /// The time of the insert. Works with any id; the guard makes it exact.
+    /// The time of the insert. It works with any id, and the guard makes it exact.
     #[default]
     ProcessedAt,
-    /// The creation time within a UUIDv7. The table has a real primary key and needs no guard.
+    /// The time within a UUIDv7. The table has a real primary key and needs no guard.
     MessageId,
 }
 
-impl PartitionBy {
-    /// The column's name.
-    pub(crate) fn column(self) -> &'static str {
-        match self {
-            Self::ProcessedAt => "processed_at",
-            Self::MessageId => "message_id",
-        }
-    }
-}
-
-/// What becomes of an expired partition.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OnExpiry {
-    /// It is detached and dropped.
-    #[default]
     Drop,
-    /// It is detached and left to its owner.
+    /// The partition is detached and left to its owner.
     Keep,
 }
 
-/// What `inboxd serve` does when partitions are due.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+/// The duty of `inboxd serve`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Maintenance {
-    /// It creates and removes them.
-    #[default]
     Apply,
-    /// It changes nothing, and reports the SQL for a person.
+    /// The service changes no partition, and reports the SQL for a person.
     Report,
 }
 
-mod defaults {
-    use std::time::Duration;
-
-    use super::TableName;
-
-    #[expect(clippy::expect_used, reason = "a constant that a test reads")]
-    pub(super) fn table() -> TableName {
-        TableName::new("public", "inbox").expect("a valid name")
-    }
-
-    pub(super) fn retention() -> Duration {
-        7 * super::DAY
-    }
-
-    pub(super) fn ahead() -> u16 {
-        7
-    }
-
-    pub(super) fn removal_delay() -> Duration {
-        super::DAY
+impl PartitionBy {
+    pub(crate) fn column(self) -> Identifier {
+        Identifier(self.to_string())
     }
 }
 
-/// The defaults for `public.inbox`.
+/// The policy of a new inbox.
 impl Default for Policy {
     fn default() -> Self {
-        Self::new(defaults::table())
+        Self {
+            retention: Some(7 * DAY),
+            ahead: 7,
+            on_expiry: OnExpiry::Drop,
+            removal_delay: DAY,
+            consumer_roles: Vec::new(),
+            maintenance: Maintenance::Apply,
+        }
     }
 }
 
 impl Policy {
-    /// The defaults for a table: remembered for 7 days, partitions for 7 days ahead.
-    pub(crate) fn new(table: TableName) -> Self {
+    /// The policy of an inbox whose own was lost. It creates days and removes none.
+    pub(crate) fn unknown() -> Self {
         Self {
-            table,
-            partition_by: PartitionBy::default(),
-            retention: defaults::retention(),
-            ahead: defaults::ahead(),
-            on_expiry: OnExpiry::default(),
-            removal_delay: defaults::removal_delay(),
-            consumer_roles: Vec::new(),
-            maintenance: Maintenance::default(),
+            retention: None,
+            ..Self::default()
         }
     }
 
-    /// What is wrong with these settings: key, value and accepted range of each.
-    pub(crate) fn problems(&self) -> Vec<String> {
+    pub(crate) fn with(&self, settings: &Settings) -> Self {
+        let roles = settings.consumer_roles.as_ref();
+        Self {
+            retention: settings.retention.or(self.retention),
+            ahead: settings.ahead.unwrap_or(self.ahead),
+            on_expiry: settings.on_expiry.unwrap_or(self.on_expiry),
+            removal_delay: settings.removal_delay.unwrap_or(self.removal_delay),
+            consumer_roles: roles.unwrap_or(&self.consumer_roles).clone(),
+            maintenance: settings.maintenance.unwrap_or(self.maintenance),
+        }
+    }
+
+    /// When the retention of a range ends. `None` if it never does.
+    pub(crate) fn expires_at(&self, range: Range) -> Option<DateTime<Utc>> {
+        Some(range.to.instant()? + self.retention?)
+    }
+
+    pub(crate) fn retains(&self, range: Range, now: DateTime<Utc>) -> bool {
+        self.expires_at(range).is_none_or(|end| now < end)
+    }
+
+    /// The settings that are out of range, each with its accepted range.
+    pub(crate) fn out_of_range(&self) -> Vec<(&'static str, &'static str)> {
         let mut problems = Vec::new();
-        let shown =
-            |duration| humantime_serde::re::humantime::format_duration(duration).to_string();
-        if !(DAY..=3660 * DAY).contains(&self.retention) {
-            problems.push(format!(
-                "retention = {:?}: use 1d to 3660d",
-                shown(self.retention)
-            ));
+        if self
+            .retention
+            .is_some_and(|retention| !(DAY..=3660 * DAY).contains(&retention))
+        {
+            problems.push(("retention", "use 1d to 3660d"));
         }
         if !(1..=366).contains(&self.ahead) {
-            problems.push(format!("ahead = {}: use 1 to 366 days", self.ahead));
+            problems.push(("ahead", "use 1 to 366 days"));
         }
         if self.removal_delay > 366 * DAY {
-            problems.push(format!(
-                "removal_delay = {:?}: use 0s to 366d",
-                shown(self.removal_delay)
-            ));
+            problems.push(("removal_delay", "use 0s to 366d"));
         }
         problems
+    }
+}
+
+impl Settings {
+    /// These settings, with `fallback` for those that are missing.
+    pub(crate) fn or(self, fallback: Self) -> Self {
+        Self {
+            partition_by: self.partition_by.or(fallback.partition_by),
+            retention: self.retention.or(fallback.retention),
+            ahead: self.ahead.or(fallback.ahead),
+            on_expiry: self.on_expiry.or(fallback.on_expiry),
+            removal_delay: self.removal_delay.or(fallback.removal_delay),
+            consumer_roles: self.consumer_roles.or(fallback.consumer_roles),
+            maintenance: self.maintenance.or(fallback.maintenance),
+        }
     }
 }

@@ -1,84 +1,119 @@
-//! The half-open range of time that a partition holds, as instants for both ways to partition.
+//! The half-open range of time that a partition holds, whatever the type of the partition key.
 
-use chrono::{DateTime, NaiveDateTime, Utc};
+use chrono::{DateTime, NaiveDateTime, TimeDelta, Utc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::PartitionBy;
+use super::Day;
 
-/// The time from an inclusive lower to an exclusive upper bound. `None` is unbounded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+/// One end of a range.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) enum Bound {
+    #[default]
+    Min,
+    At(DateTime<Utc>),
+    Max,
+}
+
+/// The time from an inclusive lower bound to an exclusive upper bound.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct Range {
-    /// The inclusive lower bound.
-    pub(crate) from: Option<DateTime<Utc>>,
-    /// The exclusive upper bound.
-    pub(crate) to: Option<DateTime<Utc>>,
+    pub(crate) from: Bound,
+    pub(crate) to: Bound,
+}
+
+impl Bound {
+    pub(crate) fn instant(self) -> Option<DateTime<Utc>> {
+        match self {
+            Self::At(instant) => Some(instant),
+            Self::Min | Self::Max => None,
+        }
+    }
+
+    /// Reads one end of a partition's bound, which is a time or a UUIDv7.
+    fn parse(text: &str) -> Option<Self> {
+        let instant = match text.trim_matches('\'') {
+            "MINVALUE" | "-infinity" => return Some(Self::Min),
+            "MAXVALUE" | "infinity" => return Some(Self::Max),
+            value => match Uuid::try_parse(value) {
+                Ok(id) => DateTime::from_timestamp_millis((id.as_u128() >> 80).try_into().ok()?)?,
+                Err(_) => NaiveDateTime::parse_from_str(value, "%F %T%.f+00")
+                    .ok()?
+                    .and_utc(),
+            },
+        };
+        Some(Self::At(instant))
+    }
+}
+
+/// The text of a `timestamptz`.
+impl From<Bound> for String {
+    fn from(bound: Bound) -> Self {
+        match bound {
+            Bound::Min => "-infinity".into(),
+            Bound::At(instant) => instant.to_rfc3339(),
+            Bound::Max => "infinity".into(),
+        }
+    }
+}
+
+impl TryFrom<String> for Bound {
+    type Error = chrono::ParseError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        match text.as_str() {
+            "-infinity" => Ok(Self::Min),
+            "infinity" => Ok(Self::Max),
+            instant => instant.parse().map(Self::At),
+        }
+    }
 }
 
 impl Range {
-    /// A range with two ends.
     pub(crate) fn new(from: DateTime<Utc>, to: DateTime<Utc>) -> Self {
         Self {
-            from: Some(from),
-            to: Some(to),
+            from: Bound::At(from),
+            to: Bound::At(to),
         }
     }
 
-    /// Whether the instant is in this range.
-    pub(crate) fn contains(&self, instant: DateTime<Utc>) -> bool {
-        self.from.is_none_or(|from| from <= instant) && self.to.is_none_or(|to| instant < to)
+    pub(crate) fn contains(self, instant: DateTime<Utc>) -> bool {
+        (self.from..self.to).contains(&Bound::At(instant))
     }
 
-    /// Whether the whole range lies before an instant.
-    pub(crate) fn ends_by(&self, instant: DateTime<Utc>) -> bool {
-        self.to.is_some_and(|to| to <= instant)
+    pub(crate) fn ends_by(self, instant: DateTime<Utc>) -> bool {
+        self.to <= Bound::At(instant)
     }
 
-    /// Reads what `pg_get_expr(relpartbound, oid)` prints with `TimeZone = UTC` and `DateStyle = ISO`.
-    ///
-    /// Returns `None` for a default partition and for a bound that is neither a time nor a UUID.
-    pub(crate) fn parse(bound: &str, partition_by: PartitionBy) -> Option<Self> {
+    pub(crate) fn overlaps(self, other: Self) -> bool {
+        self.from < other.to && other.from < self.to
+    }
+
+    /// The first day, or the last one if there is no lower bound.
+    pub(crate) fn day(self) -> Option<Day> {
+        let last = self.to.instant().map(|to| to - TimeDelta::microseconds(1));
+        self.from.instant().or(last).map(Day::containing)
+    }
+
+    /// Reads what `pg_get_expr(relpartbound, oid)` prints in UTC. `None` for a default partition.
+    pub(crate) fn parse(bound: &str) -> Option<Self> {
         let inner = bound.strip_prefix("FOR VALUES FROM (")?.strip_suffix(')')?;
         let (from, to) = inner.split_once(") TO (")?;
         Some(Self {
-            from: parse_end(from, partition_by)?,
-            to: parse_end(to, partition_by)?,
+            from: Bound::parse(from)?,
+            to: Bound::parse(to)?,
         })
     }
+}
 
-    /// Both ends as SQL literals of the partition key.
-    pub(crate) fn literals(&self, partition_by: PartitionBy) -> (String, String) {
-        let literal = |end: Option<DateTime<Utc>>, unbounded: &str| {
-            end.map_or(unbounded.to_owned(), |end| match partition_by {
-                PartitionBy::ProcessedAt => format!("'{}+00'", end.format("%Y-%m-%d %H:%M:%S%.f")),
-                PartitionBy::MessageId => format!("'{}'", first_uuid(end)),
-            })
-        };
-        (literal(self.from, "minvalue"), literal(self.to, "maxvalue"))
+impl From<Day> for Range {
+    fn from(day: Day) -> Self {
+        Self::new(day.start(), day.end())
     }
 }
 
-/// One end: `Some(None)` if it is unbounded, `None` if it cannot be read.
-fn parse_end(text: &str, partition_by: PartitionBy) -> Option<Option<DateTime<Utc>>> {
-    if ["MINVALUE", "MAXVALUE", "'-infinity'", "'infinity'"].contains(&text) {
-        return Some(None);
-    }
-    let value = text.strip_prefix('\'')?.strip_suffix('\'')?;
-    let instant = match partition_by {
-        PartitionBy::ProcessedAt => {
-            NaiveDateTime::parse_from_str(value.strip_suffix("+00")?, "%Y-%m-%d %H:%M:%S%.f")
-                .ok()?
-                .and_utc()
-        }
-        PartitionBy::MessageId => {
-            let milliseconds = Uuid::try_parse(value).ok()?.as_u128() >> 80;
-            DateTime::from_timestamp_millis(i64::try_from(milliseconds).ok()?)?
-        }
-    };
-    Some(Some(instant))
-}
-
-/// The lowest UUID with this creation time. A UUIDv7 begins with 48 bits of Unix time in milliseconds (RFC 9562).
+/// The lowest UUIDv7 of an instant. It begins with 48 bits of Unix time in milliseconds (RFC 9562).
 pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
     let milliseconds = u128::try_from(instant.timestamp_millis()).unwrap_or(0);
     Uuid::from_u128(milliseconds << 80)
@@ -86,39 +121,30 @@ pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-
-    fn read(bound: &str) -> Option<Range> {
-        Range::parse(bound, PartitionBy::ProcessedAt)
-    }
 
     #[test]
     fn bounds_are_read_as_the_catalog_prints_them() {
-        let range =
-            read("FOR VALUES FROM ('2026-12-21 15:00:00+00') TO ('2026-12-22 15:00:00+00')")
-                .unwrap();
-        assert_eq!(
-            range.from.unwrap().to_rfc3339(),
-            "2026-12-21T15:00:00+00:00"
-        );
-        let open = read("FOR VALUES FROM (MINVALUE) TO ('2026-12-22 00:00:00.5+00')").unwrap();
-        assert!(open.from.is_none() && open.to.is_some());
-        assert_eq!(read("DEFAULT"), None);
-        assert_eq!(read("FOR VALUES FROM ('a') TO ('b')"), None);
-    }
-
-    proptest! {
-        #[test]
-        fn literals_read_back(from in 0i64..4_000_000_000_000, length in 1i64..4_000_000_000) {
-            let at = |milliseconds| DateTime::from_timestamp_millis(milliseconds).unwrap();
-            let range = Range::new(at(from), at(from + length));
-            for partition_by in [PartitionBy::ProcessedAt, PartitionBy::MessageId] {
-                let (from, to) = range.literals(partition_by);
-                let printed = format!("FOR VALUES FROM ({from}) TO ({to})");
-                prop_assert_eq!(Range::parse(&printed, partition_by), Some(range));
-            }
+        let instant = "2026-12-22T15:00:00.5Z".parse().unwrap();
+        for (text, bound) in [
+            ("'2026-12-22 15:00:00.5+00'", Some(Bound::At(instant))),
+            (
+                &format!("'{}'", first_uuid(instant)),
+                Some(Bound::At(instant)),
+            ),
+            ("MAXVALUE", Some(Bound::Max)),
+            ("'a'", None),
+        ] {
+            let range = Range::parse(&format!("FOR VALUES FROM (MINVALUE) TO ({text})"));
+            assert_eq!(
+                range,
+                bound.map(|to| Range {
+                    from: Bound::Min,
+                    to
+                }),
+                "{text}"
+            );
         }
+        assert_eq!(Range::parse("DEFAULT"), None);
     }
 }

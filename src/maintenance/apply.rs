@@ -1,79 +1,61 @@
-//! Applies one step of a plan, within limits that inserts do not notice.
+//! Applies one step of a plan, and tries again if a lock was not free.
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use sqlx::PgConnection;
+use backon::{BackoffBuilder, ConstantBuilder};
 
 use crate::{
-    inbox::{InboxState, Policy},
+    inbox::{Inbox, Table},
     plan::{Action, Step},
-    postgres::{self, DbError, ErrorKind, guard},
+    postgres::{DbError, ErrorKind, Script, Session, blockers, ddl, guard},
 };
 
-/// What became of a step.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Outcome {
-    /// It is done.
-    Done,
-    /// It failed, and the next run tries it again.
-    Failed(DbError),
-}
+/// The time in which the sessions that queued behind an attempt can work.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Inserts need what is created: a lock that is taken is worth another try within this run.
-const CREATION_ATTEMPTS: u32 = 5;
-
-/// Applies a step. A lock that is not free in time is tried again for what inserts need, and left to the next run otherwise.
 pub(super) async fn apply(
-    connection: &mut PgConnection,
+    session: &mut Session,
     step: &Step,
-    state: &InboxState,
-    policy: &Policy,
-) -> Outcome {
-    let attempts = match step.action {
-        Action::Create | Action::Attach => CREATION_ATTEMPTS,
+    inbox: &Inbox,
+) -> Result<(), DbError> {
+    let guard_change = match (&step.action, step.action.reopens(inbox)) {
+        (_, Some(from)) => guard::reopen(session, inbox.name(), from).await,
+        (Action::Filter { until }, _) => guard::close_before(session, inbox.name(), *until).await,
+        (Action::UpdateGuard, _) => guard::follow_rename(session, inbox.name()).await,
+        _ => Ok(()),
+    };
+    if let Err(error) = guard_change {
+        return Err(blockers::explain(session, &inbox.table, error).await);
+    }
+    let Some(script) = ddl::script(&step.action, inbox) else {
+        return Ok(());
+    };
+    let retries = match step.action {
+        // Inserts need these.
+        Action::Create(_) | Action::Attach(_) => 4,
+        // Its first half may be committed.
+        Action::Detach(_) => 0,
         _ => 1,
     };
-    let mut attempt = 1;
-    loop {
-        match try_apply(connection, step, state, policy).await {
-            Ok(()) => return Outcome::Done,
-            Err(error) if error.kind() == ErrorKind::Busy && attempt < attempts => {
-                tokio::time::sleep(Duration::from_millis(200) * attempt).await;
-                attempt += 1;
-            }
-            Err(error) if error.kind() == ErrorKind::Busy => {
-                return Outcome::Failed(
-                    postgres::name_blockers(connection, &step.inbox, error).await,
-                );
-            }
-            Err(error) => return Outcome::Failed(error),
-        }
-    }
+    execute_with_retries(session, &script, &inbox.table, retries).await
 }
 
-async fn try_apply(
-    connection: &mut PgConnection,
-    step: &Step,
-    state: &InboxState,
-    policy: &Policy,
+/// Executes a script that needs locks on an inbox. The last error names who was in the way.
+pub(super) async fn execute_with_retries(
+    session: &mut Session,
+    script: &Script,
+    inbox: &Table,
+    retries: usize,
 ) -> Result<(), DbError> {
-    let from = step.range.from.unwrap_or_default();
-    let hides_past = state.guard.hides(step.range);
-    match step.action {
-        Action::Reopen => return guard::reopen(connection, &step.inbox, from).await,
-        Action::Filter => {
-            // The steps before this one may have created the partition of today.
-            let states = postgres::read_inboxes(connection, std::slice::from_ref(policy)).await?;
-            let state = states.first().unwrap_or(state);
-            return guard::close_past(connection, state, step.range.to.unwrap_or_default()).await;
+    let mut delays = ConstantBuilder::new()
+        .with_delay(RETRY_DELAY)
+        .with_max_times(retries)
+        .build();
+    while let Err(error) = session.execute(script).await {
+        match delays.next() {
+            Some(delay) if error.kind == ErrorKind::Busy => tokio::time::sleep(delay).await,
+            _ => return Err(blockers::explain(session, inbox, error).await),
         }
-        // The filter knows nothing of the messages in it.
-        Action::Attach | Action::Create if hides_past => {
-            guard::reopen(connection, &step.inbox, from).await?
-        }
-        _ => {}
     }
-    postgres::execute(connection, &postgres::script(step, state, policy)).await
+    Ok(())
 }

@@ -1,15 +1,29 @@
-//! The life of the partitions: `init`, the run that keeps them, and the acts of operators.
+//! What inboxd does to a database: one module for each command. The CLI and the API share them.
 
-pub(crate) mod acts;
+pub(crate) mod acknowledge;
 pub(crate) mod adopt;
 mod apply;
-mod forecast;
-mod init;
-mod run;
-mod unmanage;
+pub(crate) mod forget;
+pub(crate) mod hold;
+pub(crate) mod init;
+mod observe;
+pub(crate) mod pause;
+pub(crate) mod preview;
+pub(crate) mod run;
+pub(crate) mod unmanage;
 
-pub(crate) use apply::Outcome;
-pub(crate) use forecast::{MAX_FORECAST_DAYS, PlannedStep};
-pub(crate) use init::init;
-pub(crate) use run::{Observed, Report, Run, StepReport, observe};
-pub(crate) use unmanage::unmanage;
+pub(crate) use self::observe::{Observation, observe};
+use crate::postgres::DbError;
+
+/// Why an operator's command has changed nothing.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    Invalid(String),
+    #[error("a transaction is processing this message now: try again later")]
+    InProgress,
+    #[error(transparent)]
+    Database(#[from] DbError),
+}

@@ -1,61 +1,81 @@
-//! Hands an inbox back.
+//! `inboxd unmanage`: hands an inbox back to its owner. The guard stays, so inserts remain exact.
 
-use sqlx::postgres::PgConnectOptions;
 use tokio_util::sync::CancellationToken;
 
+use super::{CommandError, observe};
 use crate::{
-    inbox::{Policy, Range},
-    plan::{Action, Step},
-    postgres::{self, DbError, LOCK_WAIT, Script},
+    inbox::{Bound, Defect, QualifiedName, Range, Replica},
+    plan::{Action, Target},
+    postgres::{
+        Role, Script, Session, Store, ddl, lock,
+        store::{
+            events::{self, Audit},
+            inboxes,
+        },
+    },
 };
 
-/// Hands an inbox back to its owner: one more partition takes all days to come, and inboxd forgets the table. The guard stays,
-/// so that inserts remain exact.
-pub(crate) async fn unmanage(options: &PgConnectOptions, policy: &Policy) -> Result<(), DbError> {
-    let mut connection = postgres::connect(options).await?;
-    postgres::acquire_run_lock(&mut connection, &CancellationToken::new()).await?;
-    let states = postgres::read_inboxes(&mut connection, std::slice::from_ref(policy)).await?;
-    let managed = states
-        .iter()
-        .flat_map(|state| &state.partitions)
-        .filter(|partition| partition.managed);
-    let mut names: Vec<String> = managed.map(|partition| partition.table.clone()).collect();
-    let Some(state) = states.first().filter(|_| !names.is_empty()) else {
-        return Err(DbError::found(
-            format!("hand back {}", policy.table),
-            "inboxd does not manage it",
-            "`inboxd adopt --abandon` takes back an adoption that was interrupted",
-        ));
+/// Removes our markers, or forgets an inbox whose table is gone. Returns the inbox's name.
+pub(crate) async fn unmanage(
+    session: &mut Session,
+    replica: &Replica,
+    name: Option<&QualifiedName>,
+    audit: &Audit,
+) -> Result<QualifiedName, CommandError> {
+    lock::acquire_run_lock(session, &CancellationToken::new()).await?;
+    let forget = |name| {
+        vec![
+            inboxes::delete(name),
+            events::insert(audit, &format!("unmanage {name}")),
+        ]
     };
-    let ends = state
-        .attached()
-        .map(|partition| partition.range.and_then(|range| range.to));
-    // Without an end, there is a partition that takes all days to come already.
-    if let Some(end) = ends
-        .collect::<Option<Vec<_>>>()
-        .and_then(|ends| ends.into_iter().max())
+    let observation = observe(session, replica).await?;
+    if let Some(name) = name
+        && observation.misfits.iter().any(|misfit| {
+            misfit.name == *name && !matches!(misfit.defect, Defect::MissingColumn { .. })
+        })
     {
-        let rest = Step {
-            inbox: policy.table.clone(),
-            action: Action::Create,
-            partition: policy.table.derived("rest"),
-            range: Range {
-                from: Some(end),
-                to: None,
-            },
-            reason: String::new(),
-        };
-        postgres::execute(&mut connection, &postgres::script(&rest, state, policy)).await?;
-        names.push(rest.partition);
+        Store::open(session).await?.write(forget(name)).await?;
+        return Ok(name.clone());
     }
-    let script = Script {
-        statements: names
-            .iter()
-            .map(|name| format!("comment on table {name} is null"))
-            .collect(),
-        transaction: true,
-        lock_wait: LOCK_WAIT,
-    };
-    postgres::execute(&mut connection, &script).await?;
-    postgres::forget_partitions(&mut connection, &policy.table).await
+
+    let inbox = observation.choose(name)?;
+    if let Some(held) = inbox
+        .partitions
+        .iter()
+        .find(|partition| partition.is_held())
+    {
+        return Err(CommandError::Invalid(format!(
+            "{} is on hold: end that with `inboxd release` first",
+            held.name
+        )));
+    }
+    let ours = inbox
+        .partitions
+        .iter()
+        .filter(|partition| partition.marker.is_some());
+    let mut statements: Vec<_> = ours.map(|partition| ddl::unmark(&partition.name)).collect();
+    let end = inbox.attached().map(|partition| partition.range.to).max();
+    if let (Some(from @ Bound::At(_)), None) = (end, inbox.table.default_partition()) {
+        let rest = Target {
+            partition: inbox.name().with_suffix("rest"),
+            range: Range {
+                from,
+                to: Bound::Max,
+            },
+        };
+        statements.push(ddl::unmark(&rest.partition));
+        if let Some(create) = ddl::script(&Action::Create(rest), &inbox) {
+            session.execute(&create).await?;
+        }
+    }
+    statements.push(ddl::remove_policy(&inbox.table));
+    statements.extend(forget(inbox.name()));
+    session
+        .execute(&Script::transaction(
+            Role::owner(&inbox.table.owner),
+            statements,
+        ))
+        .await?;
+    Ok(inbox.name().clone())
 }

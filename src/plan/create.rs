@@ -2,82 +2,85 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{Action, Step, is_retained, with_range};
-use crate::inbox::{Day, InboxState, Partition, PartitionBy, Place, Policy, Range};
+use super::{Action, Conditions, Phase, Step, Target, repair::reason_to_attach};
+use crate::inbox::{Bound, Day, Inbox, Partition, PartitionBy, QualifiedName, Range, Stage};
 
-/// The partitions that inserts need, now and in the next days.
-pub(super) fn create(
-    state: &InboxState,
-    policy: &Policy,
-    now: DateTime<Utc>,
-) -> impl Iterator<Item = Step> {
-    missing_ranges(state, policy, now)
-        .into_iter()
-        .map(move |range| {
-            let name = state.table.sibling(&free_name(state, range, now));
-            let reason = if range.contains(now) {
-                "inserts need it now"
-            } else {
-                "inserts need it soon"
-            };
-            Step::new(state, Action::Create, &name, range, reason)
-        })
-}
-
-/// The ranges that need a partition and have none, cut at UTC midnights.
-fn missing_ranges(state: &InboxState, policy: &Policy, now: DateTime<Utc>) -> Vec<Range> {
-    let today = Day::containing(now);
-    let first = match policy.partition_by {
-        PartitionBy::ProcessedAt => today,
-        PartitionBy::MessageId => Day::containing(now - policy.retention),
+/// The partitions that inserts need, now and in the next days. Each ends by the next midnight.
+pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+    let now = conditions.now;
+    let (first, end) = needed(inbox, conditions);
+    let will_be_attached = |partition: &&Partition| {
+        matches!(partition.stage, Stage::Attached | Stage::Detaching(_))
+            || reason_to_attach(partition, inbox, conditions).is_some()
     };
-    let end = today.plus(policy.ahead.into()).end();
-    let mut covered: Vec<Range> = with_range(state)
-        .filter(|(partition, range)| match partition.place {
-            Place::Attached | Place::Pending => true,
-            // It is attached in this run.
-            Place::Detached => partition.managed && is_retained(*range, policy, now),
-            Place::Gone => false,
-        })
-        .map(|(_, range)| range)
+    let present: Vec<Range> = inbox
+        .partitions
+        .iter()
+        .filter(will_be_attached)
+        .map(|day| day.range)
         .collect();
-    covered.sort_by_key(|range| range.from);
-    let mut missing = Vec::new();
-    let mut at = first.start();
-    for range in covered {
-        cut_at_midnights(at, range.from.unwrap_or(at).min(end), &mut missing);
-        at = range.to.map_or(end, |to| to.max(at));
-    }
-    cut_at_midnights(at, end, &mut missing);
-    missing
-}
-
-fn cut_at_midnights(mut from: DateTime<Utc>, to: DateTime<Utc>, ranges: &mut Vec<Range>) {
-    while from < to {
-        let next = Day::containing(from).end().min(to);
-        ranges.push(Range::new(from, next));
-        from = next;
-    }
-}
-
-/// `inbox_2026_12_22`, or with the time behind it if a partition of that name holds something else.
-fn free_name(state: &InboxState, range: Range, now: DateTime<Utc>) -> String {
-    let from = range.from.unwrap_or_default();
-    let name = state.table.partition(Day::containing(from));
-    // The record of a past partition that vanished still uses its name.
-    let is_taken = |other: &Partition| {
-        other.place != Place::Gone || other.range.is_some_and(|range| range.ends_by(now))
-    };
-    let taken = |name: &str| {
-        state
-            .partitions
+    let mut steps = Vec::new();
+    let mut next = first;
+    while let Some(from) = next.instant().filter(|from| *from < end) {
+        if let Some(range) = present.iter().find(|range| range.contains(from)) {
+            next = range.to;
+            continue;
+        }
+        let later_starts = present
             .iter()
-            .any(|other| other.name == name && is_taken(other))
-    };
-    let at_midnight = Day::containing(from).start() == from;
-    if at_midnight && !taken(&name) {
-        name
-    } else {
-        format!("{name}_{}", from.format("%H%M"))
+            .map(|range| range.from)
+            .filter(|start| *start > next);
+        let range = Range {
+            from: next,
+            to: later_starts.fold(Bound::At(Day::containing(from).end()), Ord::min),
+        };
+        let reason = if from <= now {
+            "inserts need it now"
+        } else {
+            "inserts need it soon"
+        };
+        let target = Target {
+            partition: free_name(inbox, from, now),
+            range,
+        };
+        steps.push(Step::new(
+            inbox,
+            Phase::Provide,
+            Action::Create(target),
+            reason,
+        ));
+        next = range.to;
     }
+    steps
+}
+
+/// The start and the end of the time that needs partitions.
+fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
+    let (policy, now) = (inbox.policy(), conditions.now);
+    let oldest = match (inbox.partition_by, policy.retention) {
+        (PartitionBy::MessageId, Some(retention)) => now - retention,
+        _ => now,
+    };
+    let first = Bound::At(Day::containing(oldest).start()).max(inbox.stored.removed_until);
+    let ahead = conditions.ahead.unwrap_or(policy.ahead);
+    (first, Day::containing(now).plus(ahead.into()).end())
+}
+
+/// `inbox_2026_12_22`, or with the time behind it if that name is taken or would mislead.
+fn free_name(inbox: &Inbox, from: DateTime<Utc>, now: DateTime<Utc>) -> QualifiedName {
+    let day = Day::containing(from);
+    let name = inbox.name().with_suffix(&day.underscored());
+    // A lost day keeps its name, so that it can be restored.
+    let uses_name = |other: &Partition| {
+        other.name == name && (other.stage != Stage::Gone || other.range.ends_by(now))
+    };
+    if day.start() == from
+        && !inbox.partitions.iter().any(uses_name)
+        && !inbox.table.taken_names.contains(&name)
+    {
+        return name;
+    }
+    inbox
+        .name()
+        .with_suffix(&format!("{}_{}", day.underscored(), from.format("%H%M")))
 }

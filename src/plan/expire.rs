@@ -1,73 +1,110 @@
-//! When a partition expires, and when it may be removed.
+//! When a partition expires, and when its removal delay is over.
 
-use chrono::{DateTime, TimeDelta, Utc};
+use std::time::Duration;
 
-use super::{Action, Step, with_range};
-use crate::inbox::{Expiry, InboxState, OnExpiry, Partition, Place, Policy, Range};
+use chrono::{DateTime, Utc};
+
+use super::{Action, Conditions, Phase, Step, repair::reason_to_attach};
+use crate::{
+    format,
+    inbox::{Bound, Expiry, Inbox, OnExpiry, Partition, PartitionBy, Policy, Stage},
+};
 
 /// The removal of what has expired, also if an earlier run got halfway.
-pub(super) fn remove(state: &InboxState, policy: &Policy, now: DateTime<Utc>) -> Vec<Step> {
-    let hours = policy.retention.as_secs() / 3_600;
-    let retention = if hours.is_multiple_of(24) {
-        format!("{} days", hours / 24)
-    } else {
-        format!("{hours} hours")
-    };
-    let reason = format!("expired; messages are remembered for {retention}");
-    let last = match policy.on_expiry {
-        OnExpiry::Drop => Action::Drop,
-        OnExpiry::Keep => Action::Release,
-    };
+pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+    let step = |action, reason: &str| Step::new(inbox, Phase::Remove, action, reason);
     let mut steps = Vec::new();
-    for (partition, range) in with_range(state) {
-        let is_due = removal_at(partition, policy, now).is_some_and(|at| at <= now);
-        let actions: &[Action] = match partition.place {
-            Place::Attached if is_due => &[Action::Detach, last],
-            Place::Detached | Place::Pending if partition.removing && is_due => &[last],
-            _ => &[],
-        };
-        steps.extend(
-            actions
-                .iter()
-                .map(|action| Step::new(state, *action, &partition.table, range, &*reason)),
-        );
+    // PostgreSQL allows one pending detach at a time, so it comes first.
+    for partition in &inbox.partitions {
+        if matches!(partition.stage, Stage::Detaching(_))
+            && reason_to_attach(partition, inbox, conditions).is_none()
+        {
+            steps.push(step(
+                Action::Finalize(partition.into()),
+                "its detach was interrupted",
+            ));
+        }
+    }
+    let retention = format::duration(inbox.policy().retention.unwrap_or_default());
+    let reason = format!("expired; messages are remembered for {retention}");
+    let keeps = all_policies(inbox).any(|policy| policy.on_expiry == OnExpiry::Keep);
+    let last_action = if keeps { Action::Keep } else { Action::Drop };
+    for partition in removable(inbox, conditions) {
+        if partition.stage == Stage::Attached {
+            steps.push(step(Action::Detach(partition.into()), &reason));
+        }
+        steps.push(step(last_action(partition.into()), &reason));
     }
     steps
 }
 
-/// Whether messages of this range must still be remembered.
-pub(crate) fn is_retained(range: Range, policy: &Policy, now: DateTime<Utc>) -> bool {
-    !range.ends_by(now - policy.retention)
+fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Partition> {
+    inbox.partitions.iter().filter(move |partition| {
+        conditions.clocks_agree
+            && (partition.stage == Stage::Attached || partition.is_removing())
+            && is_due(partition, inbox, conditions.now)
+    })
 }
 
-/// How long a partition has been found expired after this run. `None` while it is retained.
+/// The end of the latest UUIDv7 day that is removed, by an earlier run or by this one.
+pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
+    let is_by_id = inbox.partition_by == PartitionBy::MessageId;
+    let ends = removable(inbox, conditions)
+        .filter(|_| is_by_id)
+        .map(|day| day.range.to);
+    ends.fold(inbox.stored.removed_until, Ord::max)
+}
+
+pub(super) fn is_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
+    removal_at(partition, inbox, now).is_some_and(|at| at <= now)
+}
+
+/// How long a partition has been found expired after this run. `None` if it is retained or held.
 ///
-/// The time between two runs counts for at most half of the removal delay. A clock that leaps, or a restored backup, can
-/// therefore not use up the delay at once.
+/// The time between two runs counts for at most half of the removal delay. So a clock that leaps,
+/// or a restored backup, cannot use up the delay at once.
 pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>) -> Option<Expiry> {
-    if is_retained(partition.range?, policy, now) {
+    if policy.retains(partition.range, now) || partition.is_held() {
         return None;
     }
-    let half = TimeDelta::from_std(policy.removal_delay / 2).unwrap_or(TimeDelta::MAX);
-    let lasted = partition.expiry.map_or(TimeDelta::zero(), |before| {
-        before.lasted + (now - before.seen).clamp(TimeDelta::zero(), half)
+    let lasted = partition.expiry.map_or(Duration::ZERO, |before| {
+        let since = (now - before.last_seen).to_std().unwrap_or_default();
+        before
+            .lasted
+            .saturating_add(since.min(policy.removal_delay / 2))
     });
-    Some(Expiry { lasted, seen: now })
+    Some(Expiry {
+        lasted,
+        last_seen: now,
+    })
 }
 
-/// When a run may remove a partition, if every run until then finds it expired. `None` if nothing removes it.
+/// When a run may remove a partition, if every run until then finds it expired. `None` if never.
 pub(crate) fn removal_at(
     partition: &Partition,
-    policy: &Policy,
+    inbox: &Inbox,
     now: DateTime<Utc>,
 ) -> Option<DateTime<Utc>> {
-    if !partition.managed || partition.hold.is_some() {
+    if partition.marker.is_none() || partition.is_held() {
         return None;
     }
-    let expires_at = partition.range?.to? + policy.retention;
-    let delay = TimeDelta::from_std(policy.removal_delay).ok()?;
-    Some(match expiry(partition, policy, now) {
-        Some(expiry) => now + (delay - expiry.lasted).max(TimeDelta::zero()),
-        None => expires_at + delay,
+    let lasted =
+        expiry(partition, inbox.policy(), now).map_or(Duration::ZERO, |expiry| expiry.lasted);
+    all_policies(inbox).try_fold(now, |latest, policy| {
+        let earliest = policy.expires_at(partition.range)? + policy.removal_delay;
+        Some(
+            latest
+                .max(earliest)
+                .max(now + policy.removal_delay.saturating_sub(lasted)),
+        )
     })
+}
+
+/// The stored policy, and the policy of each replica. The most careful one decides.
+fn all_policies(inbox: &Inbox) -> impl Iterator<Item = Policy> {
+    let leased = inbox
+        .leases
+        .iter()
+        .map(|lease| inbox.policy().with(&lease.settings));
+    leased.chain([inbox.policy().clone()])
 }

@@ -3,137 +3,76 @@
 mod close;
 mod create;
 mod expire;
+mod forecast;
+mod repair;
+mod step;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-
 use chrono::{DateTime, Utc};
-use serde::{Deserialize, Serialize};
 
-use crate::inbox::{InboxState, Partition, Place, Policy, Range, TableName};
+pub(crate) use self::{
+    expire::{expiry, removal_at, removed_until},
+    forecast::{MAX_FORECAST_DAYS, forecast},
+    step::{Action, Phase, Step, Target},
+};
+use crate::inbox::Inbox;
 
-pub(crate) use expire::{expiry, is_retained, removal_at};
-
-/// One thing that a run does.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct Step {
-    /// The inbox.
-    pub(crate) inbox: TableName,
-    /// What is done.
-    pub(crate) action: Action,
-    /// The partition's table, ready for SQL text. For [`Action::Reopen`] and [`Action::Filter`] it is the inbox.
-    pub(crate) partition: String,
-    /// The time that it holds.
-    pub(crate) range: Range,
-    /// Why, as a person reads it.
-    pub(crate) reason: String,
+/// What a plan depends on besides the inbox.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Conditions {
+    /// The database's clock.
+    pub(crate) now: DateTime<Utc>,
+    pub(crate) clocks_agree: bool,
+    pub(crate) is_paused: bool,
+    /// The days to create in advance, for this plan alone.
+    pub(crate) ahead: Option<u16>,
 }
 
-/// What a step does with a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
-    /// Search past days and accept their rows again: the clock stepped back, or the filter does not know an attached partition.
-    Reopen,
-    /// End a detach that was interrupted.
-    Finalize,
-    /// Attach a table that was detached although it is still needed.
-    Attach,
-    /// Create it.
-    Create,
-    /// Detach it; what follows is [`Action::Drop`] or [`Action::Release`].
-    Detach,
-    /// Drop the detached table.
-    Drop,
-    /// Leave the detached table to its owner.
-    Release,
-    /// Refuse rows of past days from now on, and summarise them in a new filter.
-    Filter,
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Reopen => "reopen",
-            Self::Finalize => "finalize detach",
-            Self::Attach => "attach",
-            Self::Create => "create",
-            Self::Detach => "detach",
-            Self::Drop => "drop",
-            Self::Release => "release",
-            Self::Filter => "close and filter",
-        })
-    }
-}
-
-impl Step {
-    fn new(
-        state: &InboxState,
-        action: Action,
-        partition: &str,
-        range: Range,
-        reason: impl Into<String>,
-    ) -> Self {
+impl Conditions {
+    pub(crate) fn at(now: DateTime<Utc>) -> Self {
         Self {
-            inbox: state.table.clone(),
-            action,
-            partition: partition.to_owned(),
-            range,
-            reason: reason.into(),
+            now,
+            clocks_agree: true,
+            is_paused: false,
+            ahead: None,
         }
     }
 }
 
 /// Decides what a run does with one inbox, by these rules.
 ///
-/// 1. Past days are opened again if the clock stepped back into them, or if somebody attached a partition that is not in the
-///    filter.
-/// 2. A detach that was interrupted is finalized, since PostgreSQL allows one at a time.
-/// 3. The time from today to `ahead` days after it has partitions without a gap. With `partition_by = "message_id"` it begins
-///    `retention` days ago. A gap that does not begin or end at midnight is bridged up to the next midnight. A partition that
-///    somebody detached is attached again while it is retained.
-/// 4. A partition is removed if inboxd created or adopted it, every run for `removal_delay` found its whole range expired, and nobody
-///    holds it. Nothing else is ever removed, and nothing at all while `clocks_agree` is false.
-/// 5. An hour after midnight the past days are closed and summarised in the filter.
-pub(crate) fn plan(
-    state: &InboxState,
-    policy: &Policy,
-    now: DateTime<Utc>,
-    clocks_agree: bool,
-) -> Vec<Step> {
+/// 1. A changed policy is stored.
+/// 2. A detached partition that is retained or held is attached again. A removal that is no longer
+///    due is undone. During a pause, the plan ends here.
+/// 3. The guard follows a rename, and our objects follow the privileges of the inbox.
+/// 4. The time from today to `ahead` days after it has partitions without a gap. For UUIDv7 ids it
+///    begins `retention` ago, but a day that was removed is never created again.
+/// 5. Past days are opened again if the clock stepped back into them, or if somebody attached a
+///    partition that is not in the filter.
+/// 6. A partition is removed if it has our marker and no hold, every run for `removal_delay` found
+///    its whole range expired, no replica would keep it, and the clocks agree.
+/// 7. An hour after midnight the past days are closed and added to the filter.
+pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
-    steps.extend(close::reopen(state, now));
-    steps.extend(interrupted(state, policy, now));
-    steps.extend(create::create(state, policy, now));
-    if clocks_agree {
-        steps.extend(expire::remove(state, policy, now));
+    steps.extend(repair::store_policy(inbox));
+    steps.extend(repair::reattach(inbox, conditions));
+    if conditions.is_paused {
+        return steps;
     }
-    steps.extend(close::filter(state, policy, now));
+    steps.extend(repair::follow_rename(inbox));
+    steps.extend(repair::follow_privileges(inbox));
+    steps.extend(create::create(inbox, conditions));
+    steps.extend(close::reopen(inbox, conditions.now));
+    steps.extend(expire::remove(inbox, conditions));
+    steps.extend(close::close(inbox, conditions.now));
     steps
 }
 
-/// What was detached halfway, or although it is still needed.
-fn interrupted(
-    state: &InboxState,
-    policy: &Policy,
-    now: DateTime<Utc>,
-) -> impl Iterator<Item = Step> {
-    with_range(state).filter_map(move |(partition, range)| {
-        let (action, reason) = match partition.place {
-            Place::Pending => (Action::Finalize, "its detach was interrupted"),
-            Place::Detached if partition.managed && is_retained(range, policy, now) => {
-                (Action::Attach, "it was detached but is still needed")
-            }
-            _ => return None,
-        };
-        Some(Step::new(state, action, &partition.table, range, reason))
-    })
-}
-
-fn with_range(state: &InboxState) -> impl Iterator<Item = (&Partition, Range)> {
-    state
-        .partitions
-        .iter()
-        .filter_map(|partition| Some((partition, partition.range?)))
+/// The steps at the end of a run. A hold or a pause may have come between a detach and its drop,
+/// and a new consumer role reads the objects that existed before.
+pub(crate) fn follow_up(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+    let mut steps = repair::reattach(inbox, conditions);
+    steps.extend(repair::follow_privileges(inbox).filter(|_| !conditions.is_paused));
+    steps
 }

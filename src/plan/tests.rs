@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::TimeDelta;
 use proptest::prelude::*;
+use uuid::Uuid;
 
-use super::*;
+use super::{forecast::simulate_run, *};
 use crate::inbox::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -14,177 +15,166 @@ fn at(text: &str) -> DateTime<Utc> {
     text.parse().unwrap()
 }
 
-fn policy() -> Policy {
-    Policy {
-        retention: 72 * HOUR,
+fn inbox(days: &[&str]) -> Inbox {
+    let policy = Policy {
+        retention: Some(72 * HOUR),
         ahead: 2,
-        removal_delay: 24 * HOUR,
-        ..Policy::new("inbox".parse().unwrap())
-    }
+        ..Policy::default()
+    };
+    Inbox::example("inbox", policy, days.iter().map(|day| day.parse().unwrap()))
 }
 
-fn partition(name: &str, range: Range) -> Partition {
-    Partition::new(&"inbox".parse().unwrap(), name, range)
-}
-
-fn inbox(partitions: Vec<Partition>) -> InboxState {
-    InboxState {
-        table: "inbox".parse().unwrap(),
-        parent: Some(Parent::default()),
-        partitions,
-        guard: GuardState::default(),
-    }
-}
-
-/// Does to the state what a run does to the database, without the filter.
-fn run(state: &mut InboxState, policy: &Policy, now: DateTime<Utc>) -> Vec<Step> {
-    let steps = plan(state, policy, now, true);
-    for known in &mut state.partitions {
-        known.expiry = expiry(known, policy, now);
-    }
-    for step in &steps {
-        let known = state
-            .partitions
-            .iter_mut()
-            .find(|known| known.table == step.partition);
-        match (step.action, known) {
-            (Action::Create, None) => {
-                let name = step.partition.trim_start_matches("public.");
-                state.partitions.push(partition(name, step.range));
-            }
-            (Action::Attach, Some(known)) => known.place = Place::Attached,
-            (Action::Finalize, Some(known)) => known.place = Place::Detached,
-            (Action::Detach, Some(known)) => {
-                known.removing = true;
-                known.place = Place::Detached;
-            }
-            (Action::Drop | Action::Release, Some(_)) => {
-                state
-                    .partitions
-                    .retain(|known| known.table != step.partition);
-            }
-            (Action::Filter | Action::Reopen, _) => {}
-            (action, known) => panic!("{action} of {known:?}"),
-        }
-    }
-    steps
-}
-
-fn actions(steps: &[Step]) -> Vec<String> {
+fn run(inbox: &mut Inbox, now: DateTime<Utc>) -> Vec<String> {
+    let steps = simulate_run(inbox, Conditions::at(now));
     steps
         .iter()
-        .filter(|step| step.action != Action::Filter)
-        .map(|step| {
-            format!(
-                "{} {}",
-                step.action,
-                step.partition.trim_start_matches("public.inbox_")
-            )
-        })
+        .map(|step| step.to_string().replace("public.inbox_", ""))
         .collect()
 }
 
 #[test]
 fn an_empty_inbox_gets_today_and_the_days_ahead() {
-    let mut state = inbox(Vec::new());
-    let steps = run(&mut state, &policy(), at("2026-12-30T23:59:59Z"));
+    let steps = run(&mut inbox(&[]), at("2026-12-30T23:59:59Z"));
     assert_eq!(
-        actions(&steps),
+        steps,
         [
             "create 2026_12_30",
             "create 2026_12_31",
             "create 2027_01_01"
         ]
     );
-    assert_eq!(
-        actions(&run(&mut state, &policy(), at("2026-12-30T23:59:59Z"))),
-        [""; 0]
-    );
 }
 
 #[test]
 fn uuidv7_partitions_reach_back_to_the_retention() {
-    let policy = Policy {
+    let mut inbox = Inbox {
         partition_by: PartitionBy::MessageId,
-        ..policy()
+        ..inbox(&[])
     };
-    let steps = run(&mut inbox(Vec::new()), &policy, at("2026-12-22T12:00:00Z"));
-    assert_eq!(steps.len(), 3 + 3);
-    assert_eq!(steps[0].partition, "public.inbox_2026_12_19");
+    let steps = run(&mut inbox, at("2026-12-22T12:00:00Z"));
+    assert_eq!(
+        (steps.len(), steps[0].as_str()),
+        (3 + 3, "create 2026_12_19")
+    );
 }
 
 #[test]
 fn a_gap_between_local_days_is_bridged_up_to_midnight() {
-    // Made by hand with timezone = 'Asia/Seoul'.
-    let local = Range::new(at("2026-12-21T15:00:00Z"), at("2026-12-22T15:00:00Z"));
-    let mut state = inbox(vec![partition("inbox_2026_12_22", local)]);
-    let steps = run(&mut state, &policy(), at("2026-12-22T12:00:00Z"));
-    let created = [
-        "create 2026_12_22_1500",
-        "create 2026_12_23",
-        "create 2026_12_24",
-    ];
-    assert_eq!(actions(&steps), created);
+    let mut inbox = inbox(&["2026-12-22"]);
+    inbox.partitions[0].range = Range::new(at("2026-12-21T15:00:00Z"), at("2026-12-22T15:00:00Z"));
+    let steps = run(&mut inbox, at("2026-12-22T12:00:00Z"));
     assert_eq!(
-        steps[0].range,
-        Range::new(at("2026-12-22T15:00:00Z"), at("2026-12-23T00:00:00Z"))
+        steps,
+        [
+            "create 2026_12_22_1500",
+            "create 2026_12_23",
+            "create 2026_12_24"
+        ]
     );
 }
 
+/// The actions on a day that has been found expired for the whole delay, after a change.
+fn fate(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
+    let mut conditions = Conditions::at(at("2026-12-22T12:00:00Z"));
+    let mut inbox = inbox(&["2026-12-10"]);
+    inbox.partitions[0].expiry = Some(Expiry {
+        lasted: 23 * HOUR,
+        last_seen: conditions.now - HOUR,
+    });
+    change(&mut inbox, &mut conditions);
+    let verb = |step: &Step| {
+        Some(
+            step.to_string()
+                .strip_suffix(" public.inbox_2026_12_10")?
+                .to_owned(),
+        )
+    };
+    plan(&inbox, conditions)
+        .iter()
+        .filter_map(verb)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+fn lease(inbox: &mut Inbox, settings: &str) {
+    let settings = toml::from_str(settings).unwrap();
+    inbox.leases.push(Lease {
+        inbox: Uuid::nil(),
+        replica: Uuid::nil(),
+        settings,
+        is_stored: true,
+        is_connected: true,
+    });
+}
+
+fn hold(inbox: &mut Inbox) {
+    let holds = [("2026-12-10".parse().unwrap(), String::new())].into();
+    inbox.partitions[0].marker = Some(PartitionMarker { holds });
+}
+
+type Change = fn(&mut Inbox, &mut Conditions);
+
+const REASONS_TO_STAY: [(&str, Change); 7] = [
+    ("a hold", |inbox, _| hold(inbox)),
+    ("a pause", |_, conditions| conditions.is_paused = true),
+    ("the delay", |inbox, _| inbox.partitions[0].expiry = None),
+    ("an unknown retention", |inbox, _| {
+        inbox.stored.policy.retention = None
+    }),
+    ("a retained part", |inbox, _| {
+        inbox.partitions[0].range.to = Bound::Max
+    }),
+    ("a replica's retention", |inbox, _| {
+        lease(inbox, "retention = '30d'")
+    }),
+    ("a replica's delay", |inbox, _| {
+        lease(inbox, "removal_delay = '2d'")
+    }),
+];
+
 #[test]
-fn only_what_expired_for_the_delay_and_is_ours_is_removed() {
-    let range = Range::new(at("2026-12-10T00:00:00Z"), at("2026-12-11T00:00:00Z"));
-    let now = at("2026-12-22T12:00:00Z");
-    let ready = Partition {
-        expiry: Some(Expiry {
-            lasted: TimeDelta::hours(23),
-            seen: now - TimeDelta::hours(1),
-        }),
-        ..partition("inbox_2026_12_10", range)
-    };
-    let removed = |change: fn(&mut Partition), clocks_agree| {
-        let mut changed = ready.clone();
-        change(&mut changed);
-        let steps = plan(&inbox(vec![changed]), &policy(), now, clocks_agree);
-        steps
-            .iter()
-            .any(|step| matches!(step.action, Action::Detach | Action::Drop))
-    };
-    assert!(removed(|_| {}, true));
-    assert!(!removed(|_| {}, false), "the clocks differ");
-    assert!(
-        !removed(|partition| partition.managed = false, true),
-        "somebody else's"
+fn only_a_day_of_ours_without_any_reason_to_stay_is_removed() {
+    assert_eq!(fate(|_, _| {}), "detach, drop");
+    assert_eq!(
+        fate(|inbox, _| lease(inbox, "on_expiry = 'keep'")),
+        "detach, keep"
     );
-    assert!(
-        !removed(|partition| partition.hold = Some("audit".into()), true),
-        "on hold"
+    assert_eq!(fate(|_, conditions| conditions.clocks_agree = false), "");
+    assert_eq!(fate(|inbox, _| inbox.partitions[0].marker = None), "");
+    assert_eq!(
+        fate(|inbox, _| inbox.partitions[0].stage = Stage::Detached(DetachedBy::Person)),
+        ""
     );
-    assert!(
-        !removed(|partition| partition.expiry = None, true),
-        "found expired for the first time"
-    );
-    let retained = |partition: &mut Partition| {
-        partition.range = Some(Range::new(
-            at("2026-12-10T00:00:00Z"),
-            at("2027-12-11T00:00:00Z"),
-        ))
-    };
-    assert!(!removed(retained, true), "a part of its range is retained");
+    for (reason, change) in REASONS_TO_STAY {
+        assert_eq!(fate(change), "", "{reason}");
+    }
+}
+
+#[test]
+fn a_removal_that_has_begun_is_undone_by_any_reason_to_stay() {
+    for (reason, change) in REASONS_TO_STAY {
+        let halfway = fate(|inbox, conditions| {
+            inbox.partitions[0].stage = Stage::Detaching(DetachedBy::Run);
+            change(inbox, conditions);
+        });
+        assert_eq!(halfway, "finalize the detach of, attach", "{reason}");
+    }
 }
 
 #[test]
 fn a_clock_that_leaps_does_not_use_up_the_delay() {
-    let mut state = inbox(Vec::new());
-    let now = at("2026-12-22T12:00:00Z");
+    let mut inbox = inbox(&[]);
     for days in [0, 400, 800, 0] {
-        run(&mut state, &policy(), now + TimeDelta::days(days));
+        let steps = run(
+            &mut inbox,
+            at("2026-12-22T12:00:00Z") + TimeDelta::days(days),
+        );
+        assert!(
+            steps.iter().all(|step| step.starts_with("create")),
+            "{steps:?}"
+        );
     }
-    let today = state
-        .partitions
-        .iter()
-        .find(|partition| partition.name == "inbox_2026_12_22");
-    assert_eq!(today.unwrap().expiry, None);
+    assert_eq!(inbox.partitions[0].expiry, None);
 }
 
 proptest! {
@@ -193,32 +183,28 @@ proptest! {
         foreign in prop::collection::vec((-60i64..60, 1i64..40), 0..4),
         hours in prop::collection::vec(0i64..40, 1..40),
     ) {
-        let policy = policy();
         let mut now = at("2026-12-28T10:30:00Z");
-        let mut state = inbox(Vec::new());
+        let mut inbox = inbox(&[]);
         for (index, (start, length)) in foreign.into_iter().enumerate() {
             let from = now + TimeDelta::hours(start);
             let range = Range::new(from, from + TimeDelta::hours(length));
-            let overlaps = state.partitions.iter().filter_map(|known| known.range).any(|known| known.from < range.to && range.from < known.to);
-            if !overlaps {
-                state.partitions.push(Partition { managed: false, ..partition(&format!("by_hand_{index}"), range) });
+            if !inbox.partitions.iter().any(|known| known.range.overlaps(range)) {
+                let name = inbox.name().with_suffix(&index.to_string());
+                inbox.partitions.push(Partition { marker: None, ..Partition::new(name, range) });
             }
         }
+        inbox.partitions.sort_by_key(|partition| partition.range);
         for hours in hours {
             now += TimeDelta::hours(hours);
-            let before = state.clone();
-            let steps = run(&mut state, &policy, now);
-            let end = Day::containing(now).plus(2).end();
-            prop_assert!(state.covered_until(now) >= Some(end));
-            let mut ranges: Vec<Range> = state.partitions.iter().filter_map(|known| known.range).collect();
-            ranges.sort_by_key(|range| range.from);
-            prop_assert!(ranges.windows(2).all(|pair| pair[0].to <= pair[1].from), "overlap: {ranges:?}");
-            for step in steps.iter().filter(|step| step.action == Action::Drop) {
-                let gone = before.partitions.iter().find(|known| known.table == step.partition).unwrap();
-                prop_assert!(gone.managed);
-                prop_assert!(gone.range.unwrap().ends_by(now - policy.retention - policy.removal_delay));
+            let mut gone = inbox.partitions.clone();
+            run(&mut inbox, now);
+            prop_assert!(inbox.runway_end(now) >= Some(Day::containing(now).plus(2).end()));
+            prop_assert!(inbox.partitions.is_sorted_by(|a, b| a.range.to <= b.range.from));
+            gone.retain(|old| inbox.attached().all(|day| day.name != old.name));
+            for day in gone {
+                prop_assert!(day.marker.is_some() && day.range.ends_by(now - (72 + 24) * HOUR));
             }
-            prop_assert_eq!(actions(&plan(&state, &policy, now, true)), Vec::<String>::new(), "a second run does nothing");
+            prop_assert_eq!(run(&mut inbox, now), [""; 0], "a second run does nothing");
         }
     }
 }

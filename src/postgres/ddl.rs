@@ -1,227 +1,357 @@
-//! The statements that change partitions, as text: a run executes them, and `inboxd plan --sql` prints them.
+//! The statements that create, attach, detach and drop partitions, and that change our comments.
 //!
-//! None of them makes an insert wait longer than milliseconds. `create table … partition of`, `drop table` of an attached
-//! partition and a plain `detach` would: they queue for an exclusive lock on the parent, and every insert queues behind them.
+//! None of them queues for an exclusive lock on the inbox, as `create table … partition of` and
+//! `drop table` of an attached partition would: every insert would queue behind them.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
-use chrono::{DateTime, Utc};
-use sqlx::{AssertSqlSafe, Connection, PgConnection};
-use uuid::Uuid;
-
-use super::error::{Attempt, DbError};
+use super::{
+    Part, Role, Script, Sql, ToSql,
+    lock::PAUSE_LOCK,
+    messages, privileges,
+    script::{LOCK_TIMEOUT, SHORT_LOCK_TIMEOUT},
+    sql, sql_file, store,
+};
 use crate::{
-    inbox::{InboxState, PartitionBy, Policy, Range, first_uuid},
-    plan::{Action, Step},
+    inbox::{
+        Bound, Identifier, Inbox, MARKER, PartitionBy, PartitionMarker, QualifiedName,
+        ReplicaIdentity, StoredPolicy, Table, first_uuid, marker,
+    },
+    plan::{Action, Target},
 };
 
-/// The comment that makes a table ours.
-pub(crate) const MARKER: &str = "Managed by inboxd";
-
-/// A step's statements.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Script {
-    /// The statements, in their order, without semicolons.
-    pub(crate) statements: Vec<String>,
-    /// Whether they are one transaction. A concurrent detach refuses to run in one.
-    pub(crate) transaction: bool,
-    /// The longest time that a statement waits for a lock.
-    pub(crate) lock_wait: Duration,
-}
-
-/// Longer than most business transactions. A statement that waits for this lock does not block inserts.
-pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(2);
-
-/// For a lock that others queue behind: on a table that a foreign key of the inbox references, on a default partition, and on an
-/// inbox that Citus has distributed.
-const SHORT_LOCK_WAIT: Duration = Duration::from_millis(100);
-
-/// The statements of a step. A [`Action::Reopen`] or [`Action::Filter`] is the guard's work and has none here.
-pub(crate) fn script(step: &Step, state: &InboxState, policy: &Policy) -> Script {
-    let (inbox, partition) = (&step.inbox, &step.partition);
-    let is_distributed = state
-        .parent
-        .as_ref()
-        .is_some_and(|parent| parent.distributed);
-    let statements = match step.action {
-        Action::Create => {
-            let mut statements = create(step, state, policy);
-            statements.extend(attach(step, policy));
-            statements
+/// The script of an action. `None` if it is the work of the module `guard`.
+pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
+    let table = &inbox.table;
+    let statements = match action {
+        Action::StorePolicy => store_policy(table, &inbox.stored),
+        Action::SetPrivileges => privileges::restrict(
+            table,
+            table
+                .wrong_privileges()
+                .iter()
+                .map(|relation| &relation.name)
+                .collect(),
+            table.guard.iter().map(|guard| &guard.function).collect(),
+        ),
+        Action::Create(target) => [create(target, inbox), attach(target, inbox)].concat(),
+        Action::Attach(target) => {
+            [lock_if_unused(&target.partition), attach(target, inbox)].concat()
         }
-        Action::Attach => attach(step, policy),
-        Action::Finalize => vec![format!(
-            "alter table {inbox} detach partition {partition} finalize"
-        )],
-        Action::Detach => vec![
-            // From now on the table may be dropped, also by a later run.
-            format!(
-                "update inboxd.partitions set removing = true where inbox = {} and name = {}",
-                quote_text(&inbox.to_string()),
-                quote_text(partition)
-            ),
-            // Citus refuses a concurrent detach of a distributed table.
-            format!(
-                "alter table {inbox} detach partition {partition}{}",
-                if is_distributed { "" } else { " concurrently" }
-            ),
-        ],
-        Action::Drop => vec![format!("drop table {partition}")],
-        Action::Release => vec![format!("comment on table {partition} is null")],
-        Action::Reopen | Action::Filter => Vec::new(),
+        Action::Detach(target) => return Some(as_owner(table, detach(target, inbox))),
+        Action::Finalize(Target { partition, .. }) => {
+            let finalize = sql!(
+                "alter table {inbox} detach partition {partition} finalize",
+                inbox = table.name,
+                partition
+            );
+            [lock_if_unused(partition), vec![finalize]].concat()
+        }
+        Action::Drop(Target { partition, .. }) => [
+            vec![check_removal(partition, inbox, false)],
+            drop_table(partition),
+        ]
+        .concat(),
+        Action::Keep(Target { partition, .. }) => {
+            vec![check_removal(partition, inbox, false), unmark(partition)]
+        }
+        Action::UpdateGuard | Action::Reopen { .. } | Action::Filter { .. } => return None,
     };
-    let has_references = state
-        .parent
-        .as_ref()
-        .is_some_and(|parent| !parent.references.is_empty());
-    let has_default = state.attached().any(|partition| partition.range.is_none());
+    Some(as_owner(table, vec![Part::Transaction(statements)]))
+}
+
+/// The script for a person. `None` if only a run can do it, because the guard changes with it.
+pub(crate) fn script_by_hand(action: &Action, inbox: &Inbox) -> Option<Script> {
+    script(action, inbox).filter(|_| action.reopens(inbox).is_none())
+}
+
+fn as_owner(table: &Table, parts: Vec<Part>) -> Script {
     Script {
-        statements,
-        transaction: matches!(step.action, Action::Create | Action::Attach),
-        lock_wait: if has_references || has_default || is_distributed {
-            SHORT_LOCK_WAIT
-        } else {
-            LOCK_WAIT
-        },
+        lock_timeout: lock_timeout(table),
+        ..Script::new(Role::owner(&table.owner), parts)
     }
 }
 
-/// The statements of a step for a person. There are none if only a run can do it, because the guard changes with it.
-pub(crate) fn script_by_hand(step: &Step, state: &InboxState, policy: &Policy) -> Script {
-    let mut script = script(step, state, policy);
-    if matches!(step.action, Action::Create | Action::Attach) && state.guard.hides(step.range) {
-        script.statements.clear();
-    }
-    script
-}
-
-fn quote_text(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
-/// The script as `psql` takes it.
-impl fmt::Display for Script {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "set lock_timeout = {};", self.lock_wait.as_millis())?;
-        let (begin, commit) = if self.transaction {
-            ("begin;\n", "commit;\n")
-        } else {
-            ("", "")
-        };
-        write!(f, "{begin}{};\n{commit}", self.statements.join(";\n"))
+/// Other sessions queue behind the locks on related tables, on a default partition, and on an
+/// inbox with a plain detach. The waits for these add up.
+fn lock_timeout(table: &Table) -> Duration {
+    let locks = table.related_tables.len()
+        + usize::from(table.default_partition().is_some() || needs_plain_detach(table));
+    match u32::try_from(locks) {
+        Ok(0) | Err(_) => LOCK_TIMEOUT,
+        Ok(locks) => (SHORT_LOCK_TIMEOUT / locks).max(Duration::from_millis(1)),
     }
 }
 
-/// Executes a script.
-///
-/// # Errors
-/// At the first statement that fails; what a transaction did before it is rolled back.
-pub(crate) async fn execute(connection: &mut PgConnection, script: &Script) -> Result<(), DbError> {
-    sqlx::query("select set_config('lock_timeout', $1, false)")
-        .bind(script.lock_wait.as_millis().to_string())
-        .execute(&mut *connection)
-        .await
-        .attempt(|| "limit the wait for locks".into())?;
-    if !script.transaction {
-        return execute_each(connection, &script.statements).await;
+/// Creates the default table, without partitions.
+pub(crate) fn create_inbox(inbox: &QualifiedName, partition_by: PartitionBy) -> Vec<Sql> {
+    let mut statements = vec![sql!(
+        sql_file!("templates/inbox"),
+        inbox,
+        column = partition_by.column()
+    )];
+    if partition_by == PartitionBy::MessageId {
+        statements.push(sql!(
+            "alter table {inbox} add primary key (message_id)",
+            inbox
+        ));
     }
-    let mut transaction = connection.begin().await.attempt(|| "begin".into())?;
-    execute_each(&mut transaction, &script.statements).await?;
-    transaction.commit().await.attempt(|| "commit".into())
-}
-
-async fn execute_each(connection: &mut PgConnection, statements: &[String]) -> Result<(), DbError> {
-    for statement in statements {
-        sqlx::raw_sql(AssertSqlSafe(statement.clone()))
-            .execute(&mut *connection)
-            .await
-            .attempt(|| statement.clone())?;
-    }
-    Ok(())
-}
-
-/// The row that every partition holds. The guard turns each duplicate into a conflict with it: see `sql/guard.sql`.
-fn first_row(policy: &Policy, from: DateTime<Utc>) -> Uuid {
-    match policy.partition_by {
-        PartitionBy::ProcessedAt => Uuid::max(),
-        PartitionBy::MessageId => first_uuid(from),
-    }
-}
-
-/// A test insert of the row that the current partition already contains. It changes nothing if it succeeds.
-///
-/// # Errors
-/// If inserts fail or wait for a lock. If the row breaks a rule of the table, that proves nothing: see [`ErrorKind::Constraint`].
-///
-/// [`ErrorKind::Constraint`]: super::ErrorKind::Constraint
-pub(crate) async fn probe(
-    connection: &mut PgConnection,
-    policy: &Policy,
-    partition: Range,
-) -> Result<(), DbError> {
-    let inbox = &policy.table;
-    let statement = format!(
-        "insert into {inbox} (message_id, topic) values ($1, 'inboxd') on conflict do nothing"
-    );
-    sqlx::query(AssertSqlSafe(statement))
-        .bind(first_row(policy, partition.from.unwrap_or_default()))
-        .execute(connection)
-        .await
-        .attempt(|| format!("insert into {inbox}"))?;
-    Ok(())
+    statements
 }
 
 /// A table like the inbox, with the key and the row that make it deduplicate.
-fn create(step: &Step, state: &InboxState, policy: &Policy) -> Vec<String> {
-    let (inbox, partition) = (&step.inbox, &step.partition);
-    let owner = state
-        .parent
-        .as_ref()
-        .map(|parent| parent.owner.as_str())
+fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
+    let table = &inbox.table;
+    let tablespace = table
+        .tablespace
+        .iter()
+        .map(|name| sql!("set local default_tablespace = {name}", name));
+    let mut statements = Vec::from_iter(tablespace);
+    statements.extend([
+        // The table is dropped whole. A vacuum after inserts gains nothing, and one that truncates
+        // the file makes inserts wait.
+        sql!(
+            "create table {partition} (
+  like {inbox} including defaults including constraints including generated including storage
+    including compression,
+  primary key (message_id)
+) with (autovacuum_vacuum_insert_threshold = -1, vacuum_truncate = false)",
+            partition,
+            inbox = table.name,
+        ),
+        sql!(
+            "insert into {partition} (message_id, topic, processed_at) values ({id}, 'inboxd', {from})",
+            partition,
+            id = messages::own_id(inbox.partition_by, *range),
+            from = range.from,
+        ),
+        sql!("comment on table {partition} is {MARKER}", partition, MARKER),
+    ]);
+    statements.extend(match table.replica_identity {
+        ReplicaIdentity::Key => None,
+        ReplicaIdentity::Full => Some(sql!(
+            "alter table {partition} replica identity full",
+            partition
+        )),
+        ReplicaIdentity::Nothing => Some(sql!(
+            "alter table {partition} replica identity nothing",
+            partition
+        )),
+    });
+    statements.extend(privileges::restrict(table, vec![partition], Vec::new()));
+    statements
+}
+
+/// A check constraint that matches the bounds spares the attach a scan under its locks.
+fn attach(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
+    let column = inbox.partition_by.column();
+    let [from, to] = [range.from, range.to].map(|bound| literal(bound, inbox.partition_by));
+    let mut within = vec![sql!("{column} is not null", column)];
+    within.extend(
+        range
+            .from
+            .instant()
+            .map(|_| sql!("{column} >= {from}", column, from)),
+    );
+    within.extend(
+        range
+            .to
+            .instant()
+            .map(|_| sql!("{column} < {to}", column, to)),
+    );
+    let default = inbox.table.default_partition();
+    let mut statements =
+        Vec::from_iter(default.map(|default| yield_to_dump(&default.name, inbox.name())));
+    statements.extend([
+        sql!(
+            "alter table {partition} add constraint inboxd_bounds check ({within})",
+            partition,
+            within = Sql::join(within, " and ")
+        ),
+        sql!(
+            "alter table {inbox} attach partition {partition} for values from ({from}) to ({to})",
+            inbox = inbox.name(),
+            partition,
+            from,
+            to
+        ),
+        sql!(
+            "alter table {partition} drop constraint inboxd_bounds",
+            partition
+        ),
+    ]);
+    statements
+}
+
+fn literal(bound: Bound, partition_by: PartitionBy) -> Sql {
+    match (bound, partition_by) {
+        (Bound::Min, _) => sql!("minvalue"),
+        (Bound::Max, _) => sql!("maxvalue"),
+        (Bound::At(instant), PartitionBy::ProcessedAt) => instant.to_sql(),
+        (Bound::At(instant), PartitionBy::MessageId) => first_uuid(instant).to_sql(),
+    }
+}
+
+fn detach(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Part> {
+    let checks = Part::Transaction(vec![
+        yield_to_dump(partition, inbox.name()),
+        check_removal(partition, inbox, true),
+        store::partitions::begin_removal(inbox, partition),
+    ]);
+    let detach = sql!(
+        "alter table {inbox} detach partition {partition}",
+        inbox = inbox.name(),
+        partition
+    );
+    if needs_plain_detach(&inbox.table) {
+        vec![checks, Part::Transaction(vec![detach])]
+    } else {
+        vec![
+            checks,
+            Part::Standalone(sql!("{detach} concurrently", detach)),
+        ]
+    }
+}
+
+/// Citus refuses a concurrent detach. And that statement evaluates the partition's checks, but
+/// cannot be confined to the owner's rights.
+fn needs_plain_detach(table: &Table) -> bool {
+    table.is_distributed
+        || table
+            .partitions
+            .iter()
+            .any(|day| day.has_check_with_foreign_code)
+}
+
+fn check_removal(partition: &QualifiedName, inbox: &Inbox, is_attached: bool) -> Sql {
+    sql!(
+        sql_file!("templates/check_removal"),
+        partition,
+        partition_name = partition.quoted(),
+        inbox_name = inbox.name().quoted(),
+        policy = marker::encode(&inbox.stored),
+        pause_lock = PAUSE_LOCK,
+        is_attached,
+    )
+}
+
+/// Drops a table, or fails at once if a dump or any other session uses it.
+pub(super) fn drop_table(table: &QualifiedName) -> Vec<Sql> {
+    [
+        lock_if_unused(table),
+        vec![sql!("drop table {table}", table)],
+    ]
+    .concat()
+}
+
+/// Takes an exclusive lock without queueing for it. The first lock makes autovacuum give way.
+fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
+    vec![
+        sql!("lock table {table} in share update exclusive mode", table),
+        sql!("lock table {table} in access exclusive mode nowait", table),
+    ]
+}
+
+pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql {
+    sql!(
+        sql_file!("templates/yield_to_dump"),
+        table = table.quoted(),
+        inbox = inbox.quoted()
+    )
+}
+
+pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
+    sql!("comment on table {partition} is null", partition)
+}
+
+/// Stores the policy with the table, and lets its new consumer roles insert.
+pub(crate) fn store_policy(table: &Table, stored: &StoredPolicy) -> Vec<Sql> {
+    let comment = stored.to_comment(table.policy_comment.as_deref());
+    let granted = table
+        .stored_policy()
+        .map(|old| old.policy.consumer_roles)
         .unwrap_or_default();
-    let from = step.range.from.unwrap_or_default();
-    let first_row = first_row(policy, from);
-    vec![
-        // The table lives for days and is dropped whole: a vacuum after inserts gains nothing, and one that cuts the file's end
-        // makes inserts wait.
-        format!(
-            "create table {partition} (like {inbox} including defaults including constraints including generated \
-             including storage) with (autovacuum_vacuum_insert_threshold = -1, vacuum_truncate = false)"
-        ),
-        format!(
-            "alter table {partition} owner to {}",
-            crate::inbox::quote(owner)
-        ),
-        format!("alter table {partition} add primary key (message_id)"),
-        format!(
-            "insert into {partition} (message_id, topic, processed_at) values ('{first_row}', 'inboxd', '{}')",
-            from.to_rfc3339()
-        ),
-        format!("comment on table {partition} is '{MARKER}'"),
-    ]
+    let new_roles = stored
+        .policy
+        .consumer_roles
+        .iter()
+        .filter(|role| !granted.contains(role));
+    let grants = new_roles.map(|role| privileges::grant_to_consumer(&table.name, role));
+    [replace_policy_comment(table, &comment)]
+        .into_iter()
+        .chain(grants)
+        .collect()
 }
 
-/// Attaches a table. A check constraint that matches the bounds spares the scan under the lock.
-fn attach(step: &Step, policy: &Policy) -> Vec<String> {
-    let (inbox, partition) = (&step.inbox, &step.partition);
-    let (from, to) = step.range.literals(policy.partition_by);
-    vec![
-        format!(
-            "alter table {partition} add constraint inboxd_bounds check ({})",
-            within(step.range, policy)
-        ),
-        format!(
-            "alter table {inbox} attach partition {partition} for values from ({from}) to ({to})"
-        ),
-        format!("alter table {partition} drop constraint inboxd_bounds"),
-    ]
+pub(crate) fn remove_policy(table: &Table) -> Sql {
+    replace_policy_comment(
+        table,
+        &marker::users_lines(table.policy_comment.as_deref()).join("\n"),
+    )
 }
 
-fn within(range: Range, policy: &Policy) -> String {
-    let column = policy.partition_by.column();
-    let (from, to) = range.literals(policy.partition_by);
-    let mut conditions = vec![format!("{column} is not null")];
-    conditions.extend(range.from.map(|_| format!("{column} >= {from}")));
-    conditions.extend(range.to.map(|_| format!("{column} < {to}")));
-    conditions.join(" and ")
+fn replace_policy_comment(table: &Table, new: &str) -> Sql {
+    replace_comment(
+        &table.name,
+        table.range_column.as_ref(),
+        table.policy_comment.as_deref(),
+        new,
+    )
+}
+
+pub(crate) fn replace_marker(
+    partition: &QualifiedName,
+    old: &PartitionMarker,
+    new: &PartitionMarker,
+) -> Sql {
+    replace_comment(partition, None, Some(&old.to_comment()), &new.to_comment())
+}
+
+fn replace_comment(
+    table: &QualifiedName,
+    column: Option<&Identifier>,
+    old: Option<&str>,
+    new: &str,
+) -> Sql {
+    let object = match column {
+        Some(column) => sql!("column {table}.{column}", table, column),
+        None => sql!("table {table}", table),
+    };
+    let (table_name, column) = (table.quoted(), column.map(|column| &column.0));
+    sql!(
+        sql_file!("templates/replace_comment"),
+        table,
+        table_name,
+        column,
+        object,
+        old,
+        new
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inbox::Policy;
+
+    #[test]
+    fn the_life_of_a_day_reads_as_reviewed() {
+        let inbox = Inbox::example(
+            "json.inbox",
+            Policy::default(),
+            ["2026-12-21".parse().unwrap()],
+        );
+        let actions = [
+            Action::Create,
+            Action::Detach,
+            Action::Finalize,
+            Action::Drop,
+        ];
+        let scripts = actions.map(|action| {
+            script(&action((&inbox.partitions[0]).into()), &inbox)
+                .unwrap()
+                .to_string()
+        });
+        insta::assert_snapshot!("life_of_a_day", scripts.join("\n"));
+    }
 }

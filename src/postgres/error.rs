@@ -1,124 +1,108 @@
-//! A database error as a person can act on it: what was attempted, and all that the server said.
+//! A database error as a person can act on it. This is the only place that matches SQLSTATEs.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use sqlx::postgres::PgDatabaseError;
 
-/// An attempt that the database refused or did not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct DbError {
-    /// What was attempted, such as `drop public.inbox_2026_12_21`.
-    pub(crate) attempt: String,
-    /// The server's message, or the driver's if there was no answer.
+    pub(crate) kind: ErrorKind,
     pub(crate) message: String,
-    /// The server's DETAIL.
     pub(crate) detail: Option<String>,
-    /// The server's HINT.
     pub(crate) hint: Option<String>,
-    /// The SQLSTATE; `None` if the server did not answer.
+    /// `None` if the error is not the server's.
     pub(crate) sqlstate: Option<String>,
 }
 
-impl DbError {
-    /// Keeps what the driver reports.
-    pub(crate) fn new(attempt: impl Into<String>, error: &sqlx::Error) -> Self {
-        let database = error.as_database_error();
-        let postgres =
-            database.and_then(|error| error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>());
-        Self {
-            attempt: attempt.into(),
-            message: database.map_or_else(|| error.to_string(), |error| error.message().to_owned()),
-            detail: postgres.and_then(|error| error.detail()).map(str::to_owned),
-            hint: postgres.and_then(|error| error.hint()).map(str::to_owned),
-            sqlstate: database.and_then(|error| error.code()).map(Into::into),
-        }
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ErrorKind {
+    /// Another session is in the way, or the time is up. A later attempt may succeed.
+    Busy,
+    /// The control schema or one of its tables does not exist.
+    NotInitialized,
+    /// A value breaks a rule of its type or of its table.
+    InvalidData,
+    /// A later attempt fails too, until somebody removes the cause.
+    Refused,
+    Unreachable,
+}
 
-    /// An error that inboxd itself found, with what to do about it.
-    pub(crate) fn found(
-        attempt: impl Into<String>,
-        message: impl Into<String>,
-        hint: impl Into<String>,
-    ) -> Self {
+impl DbError {
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
-            attempt: attempt.into(),
+            kind,
             message: message.into(),
             detail: None,
-            hint: Some(hint.into()),
+            hint: None,
             sqlstate: None,
         }
     }
 
-    /// Adds what to do if the control schema does not exist.
-    pub(crate) fn or_init(self) -> Self {
-        match self.kind() {
-            ErrorKind::Missing => Self {
-                hint: Some("Run `inboxd init` on this database first".into()),
-                ..self
-            },
-            _ => self,
+    pub(crate) fn refused(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Refused, message).with_hint(hint)
+    }
+
+    pub(crate) fn no_answer(within: Duration) -> Self {
+        Self::new(
+            ErrorKind::Unreachable,
+            format!("no answer within {} s", within.as_secs()),
+        )
+    }
+
+    pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self {
+            hint: Some(hint.into()),
+            ..self
         }
     }
 
-    /// All that the server said, without what was attempted.
-    pub(crate) fn reason(&self) -> String {
-        let mut reason = self.message.clone();
-        if let Some(sqlstate) = &self.sqlstate {
-            reason.push_str(&format!(" ({sqlstate})"));
-        }
-        for text in [&self.detail, &self.hint].into_iter().flatten() {
-            reason.push_str(". ");
-            reason.push_str(text.trim_end_matches('.'));
-        }
-        reason
-    }
-
-    /// The meaning of the SQLSTATE to a run.
-    pub(crate) fn kind(&self) -> ErrorKind {
-        match self.sqlstate.as_deref() {
-            // lock_not_available, query_canceled (statement_timeout), deadlock_detected, object_in_use
-            Some("55P03" | "57014" | "40P01" | "55006") => ErrorKind::Busy,
-            // undefined_table, invalid_schema_name
-            Some("42P01" | "3F000") => ErrorKind::Missing,
-            // integrity_constraint_violation, data_exception
-            Some(code) if code.starts_with("23") || code.starts_with("22") => ErrorKind::Constraint,
-            Some(_) => ErrorKind::Refused,
-            None if self.hint.is_some() => ErrorKind::Refused,
-            None => ErrorKind::Unreachable,
+    /// Puts what was attempted before the message.
+    pub(crate) fn context(self, attempt: impl fmt::Display) -> Self {
+        Self {
+            message: format!("{attempt}: {}", self.message),
+            ..self
         }
     }
 }
 
-/// What an error means to a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ErrorKind {
-    /// Something else holds a lock or the time is up: try again later.
-    Busy,
-    /// An object does not exist.
-    Missing,
-    /// The row breaks a rule of its table.
-    Constraint,
-    /// The server refuses, and will do so again.
-    Refused,
-    /// The server did not answer.
-    Unreachable,
+impl From<sqlx::Error> for DbError {
+    fn from(error: sqlx::Error) -> Self {
+        let server = error
+            .as_database_error()
+            .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+        let Some(server) = server else {
+            return Self::new(ErrorKind::Unreachable, error.to_string());
+        };
+        let kind = match server.code() {
+            // lock_not_available, query_canceled, deadlock_detected, object_in_use
+            "55P03" | "57014" | "40P01" | "55006" => ErrorKind::Busy,
+            // integrity_constraint_violation, data_exception
+            code if code.starts_with("23") || code.starts_with("22") => ErrorKind::InvalidData,
+            // The server shuts down, starts, or has ended the session.
+            code if code.starts_with("57P") => ErrorKind::Unreachable,
+            _ => ErrorKind::Refused,
+        };
+        Self {
+            kind,
+            message: server.message().to_owned(),
+            detail: server.detail().map(str::to_owned),
+            hint: server.hint().map(str::to_owned),
+            sqlstate: Some(server.code().to_owned()),
+        }
+    }
 }
 
 impl fmt::Display for DbError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.attempt, self.reason())
+        f.write_str(&self.message)?;
+        if let Some(sqlstate) = &self.sqlstate {
+            write!(f, " ({sqlstate})")?;
+        }
+        let mut sentences = self.detail.iter().chain(&self.hint);
+        sentences.try_for_each(|text| write!(f, ". {}", text.trim_end_matches('.')))
     }
 }
 
 impl std::error::Error for DbError {}
-
-/// Names the attempt behind a driver's error.
-pub(crate) trait Attempt<T> {
-    fn attempt(self, attempt: impl FnOnce() -> String) -> Result<T, DbError>;
-}
-
-impl<T> Attempt<T> for Result<T, sqlx::Error> {
-    fn attempt(self, attempt: impl FnOnce() -> String) -> Result<T, DbError> {
-        self.map_err(|error| DbError::new(attempt(), &error))
-    }
-}

@@ -1,45 +1,48 @@
-//! The lock that lets one run at a time work on a database. It ends with the session that holds it.
+//! Our advisory locks. The run lock lets one run at a time work on a database.
 
 use std::time::Duration;
 
-use sqlx::PgConnection;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::error::{Attempt, DbError};
+use super::{DbError, Role, Session, sql};
 
-/// A number that nobody else uses: "inboxd" in ASCII.
+/// "inboxd" in ASCII.
 const RUN_LOCK: i64 = 0x696e_626f_7864;
+
+/// Orders a new pause and the transaction that drops a partition.
+pub(super) const PAUSE_LOCK: i64 = RUN_LOCK + 1;
+
+/// "inbx" in ASCII: the first key of the lock that shows that a replica is connected.
+pub(super) const REPLICA_LOCKS: i32 = 0x696e_6278;
+
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Waits until no other run works on this database. Returns `false` if `stop` comes first.
 ///
-/// It polls, because a session that waits within a statement holds a snapshot, and a concurrent detach waits for that.
-///
-/// # Errors
-/// If another run does not end within ten minutes.
+/// It polls, because a concurrent detach would wait for the snapshot of a waiting statement. The
+/// lock ends with the session, which the server ends if it does not hear from us for a minute.
 pub(crate) async fn acquire_run_lock(
-    connection: &mut PgConnection,
+    session: &mut Session,
     stop: &CancellationToken,
 ) -> Result<bool, DbError> {
     let deadline = Instant::now() + PATIENCE;
-    while Instant::now() < deadline && !stop.is_cancelled() {
-        let acquired: bool = sqlx::query_scalar("select pg_try_advisory_lock($1)")
-            .bind(RUN_LOCK)
-            .fetch_one(&mut *connection)
-            .await
-            .attempt(|| "start a run".into())?;
-        if acquired {
+    let try_lock = sql!(
+        "select pg_try_advisory_lock({RUN_LOCK})
+         from set_config('idle_session_timeout', '1min', false)",
+        RUN_LOCK
+    );
+    while !stop.is_cancelled() {
+        if session.fetch_value(&Role::Login, try_lock.clone()).await? {
             return Ok(true);
+        }
+        if Instant::now() > deadline {
+            return Err(DbError::refused(
+                "another run has not ended for ten minutes",
+                "Look for the session with application_name = 'inboxd' in pg_stat_activity",
+            ));
         }
         sleep(Duration::from_millis(200)).await;
     }
-    if stop.is_cancelled() {
-        return Ok(false);
-    }
-    Err(DbError::found(
-        "start a run",
-        "another run has not ended for ten minutes",
-        "Look for the session with application_name = 'inboxd' in pg_stat_activity",
-    ))
+    Ok(false)
 }

@@ -1,24 +1,31 @@
-//! The only modules that talk to PostgreSQL about catalogs, partitions and the guard.
+//! Everything that talks to PostgreSQL. It reads facts and applies decisions, and makes none.
 
-mod catalog;
-mod ddl;
+pub(crate) mod blockers;
+pub(crate) mod catalog;
+mod connection_string;
+pub(crate) mod ddl;
+mod deadline;
 mod error;
+mod failover;
 pub(crate) mod guard;
-mod history;
-mod lock;
-mod schema;
+pub(crate) mod lock;
+pub(crate) mod messages;
+mod pooler;
+pub(crate) mod privileges;
+mod role;
+mod script;
 mod session;
+pub(crate) mod store;
+mod template;
 
-pub(crate) use error::Attempt;
-pub(crate) use {
-    catalog::{name_blockers, now, read_inboxes},
-    ddl::{LOCK_WAIT, MARKER, Script, execute, probe, script, script_by_hand},
+pub(crate) use self::{
+    connection_string::ConnectionString,
+    deadline::Heartbeat,
     error::{DbError, ErrorKind},
-    history::{
-        PastRun, Pause, begin_run, finish_run, forget_partitions, read_acts, read_pause, read_run,
-        read_runs, remember,
-    },
-    lock::acquire_run_lock,
-    schema::{create_inbox, migrate},
-    session::{connect, describe},
+    failover::Database,
+    role::Role,
+    script::{Part, Script},
+    session::Session,
+    store::Store,
+    template::{Sql, ToSql, sql, sql_file},
 };

@@ -1,83 +1,182 @@
-//! Database sessions of our own: the same settings everywhere, whatever the role or the database prescribes.
+//! A database session: the only place that sends statements.
+//!
+//! A transaction is sent as one message, so a lost answer or a cancelled task never leaves one
+//! open. Every wait has a deadline.
 
 use std::time::Duration;
 
-use sqlx::{ConnectOptions, Connection, PgConnection, postgres::PgConnectOptions};
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, de::DeserializeOwned};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, Row, postgres::PgConnectOptions};
 
-use super::error::{Attempt, DbError};
+use super::{
+    DbError, ErrorKind, Heartbeat, Part, Role, Script, Sql,
+    deadline::Deadline,
+    pooler,
+    role::Login,
+    script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
+    sql, sql_file,
+};
 
-/// Longer than most business transactions, shorter than anybody would notice.
-const LOCK_TIMEOUT: &str = "2s";
-const STATEMENT_TIMEOUT: &str = "30s";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Connection options with which sessions behave the same everywhere.
-///
-/// The settings travel in the first packet, where they outrank those of the role and of the database.
-pub(crate) fn session_options(options: &PgConnectOptions) -> PgConnectOptions {
-    options
-        .clone()
-        .application_name("inboxd")
-        .options([
-            ("search_path", "pg_catalog,pg_temp"),
-            ("lock_timeout", LOCK_TIMEOUT),
-            ("statement_timeout", STATEMENT_TIMEOUT),
-            ("idle_in_transaction_session_timeout", "60s"),
-            ("default_transaction_isolation", "read committed"),
-            ("client_min_messages", "warning"),
-            // A policy that hides rows from the filter would let duplicates through: make it an error.
-            ("row_security", "off"),
-            ("default_tablespace", ""),
-            ("jit", "off"),
-            // The locks of a process that vanished are free after a minute.
-            ("tcp_keepalives_idle", "30"),
-            ("tcp_keepalives_interval", "10"),
-            ("tcp_keepalives_count", "3"),
-        ])
-        // The observer inserts into each inbox with a statement of its own. Preparing it again costs more than the insert.
-        .statement_cache_capacity(1_000)
-        .disable_statement_logging()
+pub(crate) struct Session {
+    /// `None` after a statement got no answer.
+    connection: Option<PgConnection>,
+    options: PgConnectOptions,
+    heartbeat: Heartbeat,
+    pub(crate) backend: Backend,
 }
 
-/// Opens a session.
-///
-/// # Errors
-/// If the server does not accept it within ten seconds, or if a pooler such as pgbouncer is in between.
-pub(crate) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, DbError> {
-    let place = || format!("connect to {}", describe(options));
-    let options = session_options(options);
-    let mut connection =
-        tokio::time::timeout(CONNECT_TIMEOUT, PgConnection::connect_with(&options))
-            .await
-            .unwrap_or_else(|_| {
-                Err(sqlx::Error::Io(std::io::Error::other(
-                    "no answer within 10 s",
-                )))
-            })
-            .attempt(place)?;
-    let path: String = sqlx::query_scalar("select current_setting('search_path')")
-        .persistent(false)
-        .fetch_one(&mut connection)
-        .await
-        .attempt(place)?;
-    if path != "pg_catalog,pg_temp" {
-        return Err(DbError::found(
-            place(),
-            "the session's settings were not applied",
-            "Connect to PostgreSQL directly, not through a pooler",
-        ));
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Backend {
+    pid: i32,
+    connected_at: DateTime<Utc>,
+    pub(crate) is_read_only: bool,
+    pub(crate) login: Login,
+}
+
+impl Session {
+    pub(super) async fn open(
+        options: PgConnectOptions,
+        heartbeat: Heartbeat,
+    ) -> Result<Self, DbError> {
+        let mut connection = options.connect().await?;
+        pooler::require_own_backend(&mut connection, &options).await?;
+        let backend = Backend::default();
+        let mut session = Self {
+            connection: Some(connection),
+            options,
+            heartbeat,
+            backend,
+        };
+        session.apply_settings().await?;
+        session.backend = session
+            .fetch_one(&Role::Login, sql!(sql_file!("catalog/session")))
+            .await?;
+        Ok(session)
     }
-    Ok(connection)
-}
 
-/// Where the options lead, without a password.
-pub(crate) fn describe(options: &PgConnectOptions) -> String {
-    let host = options.get_socket().map_or_else(
-        || options.get_host().to_owned(),
-        |socket| socket.display().to_string(),
-    );
-    let database = options
-        .get_database()
-        .unwrap_or_else(|| options.get_username());
-    format!("database {database} at {host}:{}", options.get_port())
+    async fn apply_settings(&mut self) -> Result<(), DbError> {
+        let settings = sql!(
+            sql_file!("templates/session"),
+            statement_timeout = STATEMENT_TIMEOUT,
+            lock_timeout = LOCK_TIMEOUT,
+        );
+        self.send(vec![settings], STATEMENT_TIMEOUT).await.map(drop)
+    }
+
+    /// Executes a script up to its first error.
+    pub(crate) async fn execute(&mut self, script: &Script) -> Result<(), DbError> {
+        for part in &script.parts {
+            match part {
+                Part::Transaction(statements) => {
+                    drop(self.transact(script, statements, false).await?)
+                }
+                Part::Standalone(statement) => {
+                    self.send(script.settings("session"), STATEMENT_TIMEOUT)
+                        .await?;
+                    let result = self
+                        .send(vec![statement.clone()], script.statement_timeout)
+                        .await;
+                    let usual = Script::new(Role::Login, Vec::new()).settings("session");
+                    result.and(self.send(usual, STATEMENT_TIMEOUT).await)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the rows of a query, whose columns are the fields of `T`.
+    pub(crate) async fn fetch_all<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+    ) -> Result<Vec<T>, DbError> {
+        let query = sql!(
+            "with result as ({query}\n) select coalesce(json_agg(result), '[]') from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+    }
+
+    /// Returns the only row of a query.
+    pub(crate) async fn fetch_one<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+    ) -> Result<T, DbError> {
+        let query = sql!(
+            "with result as ({query}\n) select to_json(result) from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+    }
+
+    /// Returns the only value of a query, or a null if it has no row.
+    pub(crate) async fn fetch_value<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+    ) -> Result<T, DbError> {
+        let query = sql!(
+            "with result (value) as ({query}\n) select to_json(value) from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+    }
+
+    /// Returns the result of a query that selects one `json` value.
+    pub(super) async fn fetch_json<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+        statement_timeout: Duration,
+    ) -> Result<T, DbError> {
+        let script = Script {
+            statement_timeout,
+            ..Script::new(role.clone(), Vec::new())
+        };
+        let json = self.transact(&script, &[query], true).await?;
+        serde_json::from_str(json.as_deref().unwrap_or("null")).map_err(|error| {
+            DbError::new(ErrorKind::Refused, format!("unexpected result: {error}"))
+        })
+    }
+
+    async fn transact(
+        &mut self,
+        script: &Script,
+        statements: &[Sql],
+        is_query: bool,
+    ) -> Result<Option<String>, DbError> {
+        let mut message = script.settings("local");
+        for statement in statements {
+            message.push(
+                self.backend
+                    .login
+                    .confine(&script.role, statement, is_query),
+            );
+        }
+        self.send(message, script.statement_timeout).await
+    }
+
+    /// Sends statements as one message, which the server runs as one transaction. Returns the
+    /// first column of the last row.
+    async fn send(
+        &mut self,
+        statements: Vec<Sql>,
+        timeout: Duration,
+    ) -> Result<Option<String>, DbError> {
+        let lost = || DbError::new(ErrorKind::Unreachable, "the connection was lost");
+        let mut connection = self.connection.take().ok_or_else(lost)?;
+        let text = Sql::join(statements, ";\n").to_string();
+        let deadline = Deadline {
+            options: &self.options,
+            pid: self.backend.pid,
+            connected_at: self.backend.connected_at,
+            heartbeat: &self.heartbeat,
+        };
+        let answer = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(&mut connection);
+        let rows = deadline.wait_for(answer, timeout).await?;
+        self.connection = Some(connection);
+        Ok(rows?.last().and_then(|row| row.try_get_unchecked(0).ok()))
+    }
 }

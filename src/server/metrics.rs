@@ -6,8 +6,8 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use strum::VariantArray;
 
 use crate::health::{
-    snapshot::{Inbox, PartitionState, Snapshot},
-    verdict::Status,
+    Status,
+    snapshot::{InboxView, PartitionState, Snapshot},
 };
 
 /// The metrics in Prometheus' text format.
@@ -85,8 +85,8 @@ fn record(snapshot: &Snapshot) {
     }
 }
 
-fn record_inbox(inbox: &Inbox) {
-    let name = || inbox.name.clone();
+fn record_inbox(inbox: &InboxView) {
+    let name = || inbox.name.to_string();
     for status in Status::VARIANTS {
         gauge!("inboxd_inbox_status", "inbox" => name(), "status" => status.to_string())
             .set(u8::from(inbox.status == *status));

@@ -1,11 +1,12 @@
-//! The service: configuration, scheduler, observer and HTTP.
+//! `inboxd serve`: the scheduler, the observer, HTTP and the webhook, each in a task of its own.
 
-pub(crate) mod http;
+mod http;
 mod metrics;
-pub(crate) mod observer;
+mod observer;
 mod page;
 mod rates;
-pub(crate) mod scheduler;
+mod scheduler;
+mod watchdog;
 mod webhook;
 
 use std::time::Duration;
@@ -14,11 +15,13 @@ use anyhow::Context;
 use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
-use crate::postgres;
-use http::{Access, Api};
-use observer::Observer;
-use scheduler::Scheduler;
+use self::{
+    http::{Access, Api},
+    observer::Observer,
+    scheduler::Scheduler,
+    watchdog::Watchdog,
+};
+use crate::{config::Config, inbox::Replica, postgres::Database};
 
 /// Longer than any statement of a run, except the one that fills a filter.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(35);
@@ -27,27 +30,35 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(35);
 ///
 /// # Errors
 /// If the configuration cannot be used, or if a task ends before the shutdown. The process should then end and start again.
-pub(crate) async fn serve(config: Config, shutdown: CancellationToken) -> anyhow::Result<()> {
-    let options = config
-        .database
-        .url
-        .context("no database is configured: set DATABASE_URL or database.url")?;
-    let access = Access::read(&config.http)?;
-    let listener = TcpListener::bind(config.http.listen)
+pub(crate) async fn serve(
+    config: Config,
+    database: Database,
+    replica: Replica,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<()> {
+    let Config {
+        cron,
+        http,
+        webhook_url,
+        ..
+    } = config;
+    let access = Access::read(&http)?;
+    let listener = TcpListener::bind(http.listen)
         .await
-        .with_context(|| format!("cannot listen on {}", config.http.listen))?;
+        .with_context(|| format!("cannot listen on {}", http.listen))?;
+    tracing::info!(http = %listener.local_addr()?, schedule = %cron, "started");
 
-    let (scheduler, worker) = Scheduler::new(options.clone(), config.inboxes.clone());
-    let cron = config.schedule.cron;
+    let watchdog = Watchdog::new();
+    let (scheduler, worker) =
+        Scheduler::new(&database, replica.clone(), watchdog.scheduler.clone());
     let (observer, snapshots) = Observer::new(
-        options.clone(),
-        config.inboxes.clone(),
+        database.with_heartbeat(&watchdog.observer),
+        replica.clone(),
         cron.clone(),
         worker.clone(),
     );
-    let place = postgres::describe(&options);
-    let api = Api::new(snapshots.clone(), worker, options, &config.inboxes);
-    tracing::info!(http = %listener.local_addr()?, inboxes = config.inboxes.len(), schedule = %cron, "started");
+    let place = database.to_string();
+    let api = Api::new(snapshots.clone(), worker, watchdog, database, replica);
 
     let stop = shutdown.child_token();
     let mut tasks = JoinSet::new();
@@ -58,7 +69,7 @@ pub(crate) async fn serve(config: Config, shutdown: CancellationToken) -> anyhow
         Ok(())
     });
     tasks.spawn(until(stop.clone(), observer.run()));
-    if let Some(url) = config.webhook.url {
+    if let Some(url) = webhook_url {
         tasks.spawn(until(stop.clone(), webhook::run(url, place, snapshots)));
     }
     supervise(tasks, &stop).await

@@ -4,26 +4,24 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use chrono::{DateTime, TimeDelta, Utc};
-use sqlx::{PgConnection, postgres::PgConnectOptions};
+use chrono::{DateTime, Utc};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{rates::Rates, scheduler::Worker};
-use crate::health::check::{examine, unreadable};
+use super::{rates::Rates, scheduler::Worker, watchdog};
 use crate::{
     clock,
     config::cron::Cron,
     health::{
-        snapshot::Snapshot,
-        verdict::{Problem, Status},
+        Problem, Snapshot,
+        check::{check, unreadable},
     },
-    inbox::{Maintenance, Place, Policy},
-    maintenance::Observed,
-    plan::{Action, Step},
-    postgres::{self, DbError},
+    inbox::Replica,
+    maintenance::{Observation, run::is_duty},
+    plan::{Phase, plan},
+    postgres::{Database, DbError, ErrorKind, Session, store::leases},
 };
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -31,11 +29,13 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Together with the interval, below 15 seconds.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
-/// The last part of the timeout belongs to the second look, after a run.
-const SECOND_LOOK: Duration = Duration::from_secs(2);
+/// The last part of the timeout belongs to the second check, after a run.
+const SECOND_CHECK: Duration = Duration::from_secs(2);
 
 /// What a run could not repair is tried again after this time.
 const RETRY: Duration = Duration::from_secs(60);
+
+type CheckResult = Result<(Snapshot, Observation), DbError>;
 
 /// Reads the current snapshot, from any task.
 #[derive(Clone)]
@@ -67,14 +67,14 @@ impl Snapshots {
 
 /// The task that observes.
 pub(crate) struct Observer {
-    options: PgConnectOptions,
-    policies: Vec<Policy>,
+    database: Database,
+    replica: Replica,
     cron: Cron,
     worker: Worker,
     sender: watch::Sender<Option<Arc<Snapshot>>>,
     /// Who waits for the next snapshot.
     refresh: mpsc::Receiver<oneshot::Sender<()>>,
-    connection: Option<PgConnection>,
+    session: Option<Session>,
     rates: Rates,
     /// The first time that each problem was seen.
     since: HashMap<String, DateTime<Utc>>,
@@ -86,22 +86,22 @@ pub(crate) struct Observer {
 impl Observer {
     /// An observer that starts runs through `worker`, and the reader of its snapshots.
     pub(crate) fn new(
-        options: PgConnectOptions,
-        policies: Vec<Policy>,
+        database: Database,
+        replica: Replica,
         cron: Cron,
         worker: Worker,
     ) -> (Self, Snapshots) {
         let (sender, receiver) = watch::channel(None);
         let (refresh, waiters) = mpsc::channel(8);
         let observer = Self {
-            rates: Rates::new(policies.len()),
-            options,
-            policies,
+            rates: Rates::default(),
+            database,
+            replica,
             cron,
             worker,
             sender,
             refresh: waiters,
-            connection: None,
+            session: None,
             since: HashMap::new(),
             attempted: Vec::new(),
             attempted_at: Instant::now(),
@@ -126,28 +126,24 @@ impl Observer {
         }
     }
 
-    /// Looks, lets a run repair what it can, and looks again.
+    /// Checks, lets a run repair what it can, and checks again.
     async fn observe(&mut self) -> Snapshot {
         let deadline = Instant::now() + TIMEOUT;
-        let mut result = self.examine(deadline).await;
-        while let Ok((snapshot, observed)) = &result
-            && self.should_repair(snapshot, observed)
-        {
-            let _ = timeout_at(deadline - SECOND_LOOK, self.worker.run()).await;
-            result = self.examine(deadline).await.or(result);
+        let mut result = self.check(deadline).await;
+        while self.should_run(self.reasons_to_run(&result)) {
+            let _ = timeout_at(deadline - SECOND_CHECK, self.worker.run()).await;
+            result = self.check(deadline).await.or(result);
         }
         let mut snapshot = match result {
-            Ok((mut snapshot, observed)) => {
-                self.rates.add(&observed, &mut snapshot.inboxes);
-                if self.is_overdue(&snapshot) {
-                    snapshot.add(self.overdue());
+            Ok((mut snapshot, observation)) => {
+                self.rates.add(&observation, &mut snapshot.inboxes);
+                if let Some(problem) = self.overdue(&snapshot) {
+                    snapshot.add(problem);
                 }
                 snapshot
             }
             Err(error) => unreadable(
-                self.sender.borrow().as_deref(),
-                &self.policies,
-                &self.options,
+                self.sender.borrow().as_deref().cloned().unwrap_or_default(),
                 &error,
             ),
         };
@@ -156,66 +152,67 @@ impl Observer {
         snapshot
     }
 
-    async fn examine(&mut self, deadline: Instant) -> Result<(Snapshot, Observed), DbError> {
-        let last = self.connection.take();
-        let looking = async {
-            // A session that the server has ended shows it only when it is used.
-            if let Some(mut connection) = last
-                && let Ok(examined) = examine(&mut connection, &self.policies).await
+    /// A session that fails, is silent or is read-only is replaced.
+    async fn check(&mut self, deadline: Instant) -> CheckResult {
+        let last = self.session.take();
+        let attempt = async {
+            if let Some(mut session) = last
+                && let Ok(checked) = check(&mut session, &self.replica).await
             {
-                return Ok((connection, examined));
+                return Ok((session, checked));
             }
-            let mut connection = postgres::connect(&self.options).await?;
-            let examined = examine(&mut connection, &self.policies).await?;
-            Ok((connection, examined))
+            let mut session = self.database.connect().await?;
+            leases::keep_alive(&mut session, &self.replica).await?;
+            check(&mut session, &self.replica)
+                .await
+                .map(|checked| (session, checked))
         };
-        let no_answer = |_| {
-            Err(DbError::new(
-                "observe",
-                &std::io::Error::other("no answer within 9 s").into(),
-            ))
-        };
-        let (connection, examined) = timeout_at(deadline, looking)
+        let (session, (snapshot, observation)) = timeout_at(deadline, attempt)
             .await
-            .unwrap_or_else(no_answer)?;
-        self.connection = Some(connection);
-        Ok(examined)
+            .map_err(|_| DbError::no_answer(TIMEOUT))??;
+        self.session = (!observation.is_read_only).then_some(session);
+        Ok((snapshot, observation))
     }
 
-    /// Whether to start a run: at once if there is something new to repair, and then again from time to time.
-    fn should_repair(&mut self, snapshot: &Snapshot, observed: &Observed) -> bool {
-        let mut repairs = if snapshot.paused.is_none() {
-            repairs(observed, &self.policies)
-        } else {
-            Vec::new()
+    /// What should not wait for the schedule.
+    fn reasons_to_run(&self, result: &CheckResult) -> Vec<String> {
+        let (snapshot, observation) = match result {
+            Ok(checked) if !checked.1.is_read_only => checked,
+            Err(error) if error.kind == ErrorKind::NotInitialized => {
+                return vec![error.to_string()];
+            }
+            _ => return Vec::new(),
         };
-        repairs.extend(self.is_overdue(snapshot).then(|| "overdue".to_owned()));
-        let is_new = repairs
+        let mut reasons = Vec::from_iter(self.overdue(snapshot).map(|problem| problem.id));
+        reasons.extend(
+            self.worker
+                .last_error()
+                .map(|_| "the last run failed".into()),
+        );
+        for inbox in &observation.inboxes {
+            let steps = plan(inbox, observation.conditions()).into_iter();
+            let urgent = steps
+                .filter(|step| step.phase < Phase::Remove && is_duty(&self.replica, inbox, step));
+            reasons.extend(urgent.map(|step| step.to_string()));
+        }
+        reasons
+    }
+
+    /// A run starts at once for a new reason, and from time to time for one that remains.
+    fn should_run(&mut self, reasons: Vec<String>) -> bool {
+        let is_new = reasons
             .iter()
-            .any(|repair| !self.attempted.contains(repair));
-        let is_due = is_new || (!repairs.is_empty() && self.attempted_at.elapsed() >= RETRY);
+            .any(|reason| !self.attempted.contains(reason));
+        let is_due = is_new || (!reasons.is_empty() && self.attempted_at.elapsed() >= RETRY);
         if is_due {
             self.attempted_at = Instant::now();
         }
-        self.attempted = repairs;
+        self.attempted = reasons;
         is_due
     }
 
-    /// Whether the last run is older than two intervals of the schedule.
-    fn is_overdue(&self, snapshot: &Snapshot) -> bool {
-        let after = |instant| self.cron.next_after(instant);
-        let last = snapshot.last_run.as_ref().map(|run| run.started_at);
-        let due = last.and_then(after).and_then(after);
-        // A schedule of seconds would make a run overdue while it works.
-        due.zip(snapshot.observed_at)
-            .is_none_or(|(due, now)| due + TimeDelta::minutes(1) < now)
-    }
-
-    fn overdue(&self) -> Problem {
-        let error = self.worker.last_error().map(|error| error.to_string());
-        let detail = error.unwrap_or_else(|| "The last run has not ended.".into());
-        let title = "Maintenance does not run".into();
-        Problem::new("overdue", Status::Warning, title, detail, None)
+    fn overdue(&self, snapshot: &Snapshot) -> Option<Problem> {
+        watchdog::overdue(snapshot, &self.cron, self.worker.last_error())
     }
 
     /// A problem keeps the time at which it was first seen. While the database is away, the others are not forgotten.
@@ -231,37 +228,6 @@ impl Observer {
                 .or_insert_with(clock::now);
         }
     }
-}
-
-/// The partitions that a run would repair because inserts need them, and those whose loss it has yet to note.
-fn repairs(observed: &Observed, policies: &[Policy]) -> Vec<String> {
-    let reported = |step: &Step| {
-        policies
-            .iter()
-            .any(|policy| policy.table == step.inbox && policy.maintenance == Maintenance::Report)
-    };
-    let steps = observed.plan(policies).into_iter();
-    let due = steps.filter(|step| {
-        matches!(
-            step.action,
-            Action::Reopen | Action::Create | Action::Attach
-        ) && !reported(step)
-    });
-    let existing = observed
-        .inboxes
-        .iter()
-        .filter(|state| state.parent.is_some());
-    let lost = existing
-        .flat_map(|state| &state.partitions)
-        .filter(|partition| {
-            let is_past = partition
-                .range
-                .is_some_and(|range| range.ends_by(observed.now));
-            partition.place == Place::Gone && is_past && !partition.removing && !partition.lost
-        });
-    due.map(|step| step.partition)
-        .chain(lost.map(|partition| partition.table.clone()))
-        .collect()
 }
 
 /// One line for each problem that begins or ends.

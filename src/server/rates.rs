@@ -4,19 +4,24 @@ use std::collections::{HashMap, VecDeque};
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use crate::{health::snapshot::Inbox, inbox::InboxState, maintenance::Observed};
+use crate::{
+    health::snapshot::InboxView,
+    inbox::{QualifiedName, Table},
+    maintenance::Observation,
+};
 
 /// What was counted in each inbox since the start of this process.
-pub(super) struct Rates(Vec<Counts>);
+#[derive(Default)]
+pub(super) struct Rates(HashMap<QualifiedName, Counts>);
 
 #[derive(Default)]
 struct Counts {
-    /// The server's counters at the last look. A partition may come or go without changing the rates.
-    inserted: HashMap<String, i64>,
+    /// The server's counters at the last check. A partition may come or go without changing the rates.
+    inserted: HashMap<u32, i64>,
     calls: Option<i64>,
     /// Calls of the guard that are not test inserts.
     called: i64,
-    /// The sums at each look of the last hour.
+    /// The sums at each check of the last hour.
     sums: VecDeque<Sum>,
 }
 
@@ -28,19 +33,17 @@ struct Sum {
 }
 
 impl Rates {
-    pub(super) fn new(inboxes: usize) -> Self {
-        Self(
-            std::iter::repeat_with(Counts::default)
-                .take(inboxes)
-                .collect(),
-        )
-    }
-
-    /// Takes the counters of a look, and writes the rates into its inboxes.
-    pub(super) fn add(&mut self, observed: &Observed, inboxes: &mut [Inbox]) {
+    /// Takes the counters of a check, and writes the rates into its inboxes.
+    pub(super) fn add(&mut self, observed: &Observation, inboxes: &mut [InboxView]) {
         let positive = |count: i64| u64::try_from(count).unwrap_or_default();
-        for ((counts, state), inbox) in self.0.iter_mut().zip(&observed.inboxes).zip(inboxes) {
-            let now = counts.add(state, observed.now);
+        self.0
+            .retain(|name, _| inboxes.iter().any(|view| view.name == *name));
+        for table in observed.inboxes.iter().map(|inbox| &inbox.table) {
+            let Some(inbox) = inboxes.iter_mut().find(|view| view.name == table.name) else {
+                continue;
+            };
+            let counts = self.0.entry(table.name.clone()).or_default();
+            let now = counts.add(table, observed.now);
             let minute_ago = counts
                 .sum_at(observed.now - TimeDelta::minutes(1))
                 .unwrap_or(counts.sums[0]);
@@ -62,17 +65,17 @@ impl Rates {
 }
 
 impl Counts {
-    fn add(&mut self, state: &InboxState, now: DateTime<Utc>) -> Sum {
-        let partitions = state.attached();
-        let inserted: HashMap<String, i64> = partitions
-            .map(|partition| (partition.table.clone(), partition.inserted))
+    fn add(&mut self, table: &Table, now: DateTime<Utc>) -> Sum {
+        let partitions = table.partitions.iter();
+        let inserted: HashMap<u32, i64> = partitions
+            .map(|partition| (partition.oid, partition.inserted_rows))
             .collect();
         let growth =
-            |(table, count): (&String, &i64)| Some((count - self.inserted.get(table)?).max(0));
+            |(table, count): (&u32, &i64)| Some((count - self.inserted.get(table)?).max(0));
         let last = self.sums.back().copied().unwrap_or_default();
         let messages = last.messages + inserted.iter().filter_map(growth).sum::<i64>();
-        let calls = state.parent.as_ref().and_then(|parent| parent.guard_calls);
-        // Each look inserts a test row. The server counts it up to ten seconds later, when the sum is right again.
+        let calls = table.guard.as_ref().and_then(|guard| guard.calls);
+        // Each check inserts a test row. The server counts it up to ten seconds later, when the sum is right again.
         self.called += calls
             .zip(self.calls)
             .map_or(0, |(calls, before)| (calls - before).max(0) - 1);

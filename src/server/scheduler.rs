@@ -2,12 +2,20 @@
 //!
 //! The scheduler's job only wakes the worker. tokio-cron-scheduler lets runs overlap, and stops a job that panics for ever.
 
-use sqlx::postgres::PgConnectOptions;
+use std::time::Duration;
+
 use tokio::sync::{mpsc, watch};
 use tokio_cron_scheduler::{Job, JobScheduler};
 use tokio_util::sync::CancellationToken;
 
-use crate::{config::cron::Cron, inbox::Policy, maintenance::Run, postgres::DbError};
+use crate::{
+    config::cron::Cron,
+    inbox::Replica,
+    maintenance::run::Run,
+    postgres::{Database, DbError, Heartbeat},
+};
+
+const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// Starts runs, from any task.
 #[derive(Clone)]
@@ -47,9 +55,9 @@ impl Worker {
             }
         }
         progress.id.ok_or_else(|| {
-            progress.error.unwrap_or_else(|| {
-                DbError::found("start a run", "the service shuts down", "Try again later")
-            })
+            progress
+                .error
+                .unwrap_or_else(|| DbError::refused("the service shuts down", "Try again later"))
         })
     }
 
@@ -88,8 +96,9 @@ impl Worker {
 
 /// The task that runs the maintenance.
 pub(crate) struct Scheduler {
-    options: PgConnectOptions,
-    policies: Vec<Policy>,
+    database: Database,
+    replica: Replica,
+    heartbeat: Heartbeat,
     woken: mpsc::Receiver<()>,
     wake: mpsc::Sender<()>,
     progress: watch::Sender<Progress>,
@@ -97,12 +106,17 @@ pub(crate) struct Scheduler {
 
 impl Scheduler {
     /// A scheduler, and the handle that starts runs beside it.
-    pub(crate) fn new(options: PgConnectOptions, policies: Vec<Policy>) -> (Self, Worker) {
+    pub(crate) fn new(
+        database: &Database,
+        replica: Replica,
+        heartbeat: Heartbeat,
+    ) -> (Self, Worker) {
         let (wake, woken) = mpsc::channel(1);
         let (sender, progress) = watch::channel(Progress::default());
         let scheduler = Self {
-            options,
-            policies,
+            database: database.with_heartbeat(&heartbeat),
+            replica,
+            heartbeat,
             woken,
             wake: wake.clone(),
             progress: sender,
@@ -130,6 +144,7 @@ impl Scheduler {
         loop {
             tokio::select! {
                 _ = self.woken.recv() => self.run_once(&shutdown).await,
+                () = tokio::time::sleep(IDLE_HEARTBEAT) => self.heartbeat.beat(),
                 () = shutdown.cancelled() => break,
             }
         }
@@ -138,25 +153,23 @@ impl Scheduler {
     }
 
     async fn run_once(&self, shutdown: &CancellationToken) {
-        let begun = Run::begin(&self.options).await;
+        let begun = Run::begin(&self.database, &self.replica, shutdown).await;
         self.progress.send_modify(|progress| {
             *progress = Progress {
                 attempts: progress.attempts + 1,
-                id: begun.as_ref().ok().map(Run::id),
+                id: begun.as_ref().ok().map(|run| run.id),
                 is_running: begun.is_ok(),
-                error: begun.as_ref().err().cloned(),
+                error: begun.as_ref().err().cloned().or(progress.error.take()),
             }
         });
         let Ok(run) = begun else { return };
-        let (policies, stop) = (self.policies.clone(), shutdown.clone());
         // In a task of its own a panic ends the run, and not the worker.
-        let result = tokio::spawn(async move { run.finish(&policies, &stop).await }).await;
+        let result = tokio::spawn(run.finish()).await;
         let error = match result {
             Ok(result) => result.err(),
             Err(panic) => {
                 tracing::error!("a maintenance run ended with a panic");
-                Some(DbError::found(
-                    "run",
+                Some(DbError::refused(
                     panic.to_string(),
                     "Report this as a bug of inboxd",
                 ))

@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
-use reqwest::Url;
+use secrecy::{ExposeSecret, SecretString};
 use serde::Serialize;
 
 use super::observer::Snapshots;
-use crate::health::{
-    snapshot::Snapshot,
-    verdict::{Problem, Status},
-};
+use crate::health::{Problem, Snapshot, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
@@ -28,7 +25,11 @@ struct Message<'a> {
 ///
 /// # Errors
 /// If no HTTP client can be made.
-pub(super) async fn run(url: Url, place: String, mut snapshots: Snapshots) -> anyhow::Result<()> {
+pub(super) async fn run(
+    url: SecretString,
+    place: String,
+    mut snapshots: Snapshots,
+) -> anyhow::Result<()> {
     // An error means that there is one already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().timeout(TIMEOUT).build()?;
@@ -51,10 +52,10 @@ pub(super) async fn run(url: Url, place: String, mut snapshots: Snapshots) -> an
 }
 
 /// Returns whether the receiver has accepted the message. If not, the next snapshot leads to another attempt.
-async fn post(client: &reqwest::Client, url: &Url, message: &Message<'_>) -> bool {
+async fn post(client: &reqwest::Client, url: &SecretString, message: &Message<'_>) -> bool {
     let send = || async {
         client
-            .post(url.clone())
+            .post(url.expose_secret())
             .json(message)
             .send()
             .await?

@@ -157,14 +157,12 @@ fn check_locks(log: &str) {
         .fold(0.0, f64::max);
     eprintln!("the longest wait for a lock was {waited} ms");
     assert!(waited < 1_000.0, "an insert waited {waited} ms");
-    for pair in lines
-        .windows(2)
-        .filter(|pair| pair[0].contains("verifying table \"inbox"))
-    {
+    for after in log.split("verifying table \"inbox").skip(1) {
+        let statement = after.split("DEBUG:").next().unwrap();
         let allowed = ["validate constraint", "add constraint inboxd_bounds"]; // The second one is about a new partition.
         assert!(
-            allowed.iter().any(|text| pair[1].contains(text)),
-            "{pair:?}"
+            allowed.iter().any(|text| statement.contains(text)),
+            "{statement}"
         );
     }
 }
@@ -209,7 +207,8 @@ impl World<'_> {
                 .iter()
                 .map(|step| step["title"].as_str().unwrap())
                 .collect();
-            for step in 0..titles.len() {
+            // The last step is one message, which the server completes without its client.
+            for step in 0..titles.len() - usize::from(abandon) {
                 self.execute("adopt", &titles[step..]).await;
                 if abandon {
                     adopt("--abandon").await.success();
@@ -468,11 +467,7 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
     for new in [100, 0] {
         command("unmanage").await;
         let again = inboxd(&database, &["unmanage"]).run().await;
-        assert!(
-            again.stderr.contains("inboxd does not manage it"),
-            "{}",
-            again.stderr
-        );
+        assert!(again.stderr.contains("has no inbox"), "{}", again.stderr);
         database.execute("drop schema inboxd cascade").await;
         for days in [0, 1, 30] {
             server.clock.step(TimeDelta::days(days));

@@ -68,13 +68,8 @@ async fn a_renamed_inbox_searches_its_own_days_and_not_those_of_its_successor() 
         .app
         .execute("alter table inbox rename to orders")
         .await;
-    // The successor needs these names.
-    for day in 1..=9 {
-        let rename = format!("alter table inbox_2027_03_0{day} rename to orders_2027_03_0{day}");
-        scenario.app.execute(&rename).await;
-    }
-    let both = "[[inbox]]\ntable = 'orders'\n[[inbox]]\ntable = 'inbox'";
-    scenario.inboxd(&["init"]).config(both).run().await;
+    scenario.ok(&["init", "--inbox", "inbox"]).await;
+    scenario.run().await;
     let into_orders =
         async |number| attempt(&scenario.app, &insert(number).replace("inbox", "orders")).await;
     assert_eq!(

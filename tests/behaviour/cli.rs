@@ -30,8 +30,8 @@ async fn drop_day(database: &Database, days_ahead: i64) {
 
 #[tokio::test]
 async fn init_prints_an_insert_that_works_once() {
-    let database = database().await;
     for partition_by in ["processed_at", "message_id"] {
+        let database = database().await;
         let config =
             format!("[[inbox]]\ntable = 'by_{partition_by}'\npartition_by = '{partition_by}'");
         let output = inboxd(&database, &["init"])
@@ -106,7 +106,7 @@ async fn plan_as_sql_leaves_the_same_catalog_as_a_run() {
         let scenario = Scenario::first_day_due().await;
         if by_hand {
             let sql = scenario.ok(&["plan", "--sql"]).await.stdout;
-            scenario.app.psql(&sql).await.unwrap();
+            scenario.admin.psql(&sql).await.unwrap();
         } else {
             scenario.run().await;
         }
@@ -261,7 +261,7 @@ async fn operators_can_hold_a_day_pause_and_forget_a_message() {
     .success();
     database.execute(&insert).await;
     let acts: i64 = database
-        .value("select count(*) from inboxd.audit where actor <> ''")
+        .value("select count(*) from inboxd.events where actor <> ''")
         .await;
     assert_eq!(acts, 3, "hold, release and forget");
 }
@@ -270,6 +270,11 @@ async fn operators_can_hold_a_day_pause_and_forget_a_message() {
 async fn wrong_input_is_refused_with_the_remedy() {
     let database = inbox().await;
     let two = "[[inbox]]\ntable = 'a'\n[[inbox]]\ntable = 'b'";
+    inboxd(&database, &["init"])
+        .config(two)
+        .run()
+        .await
+        .success();
     let day = ["hold", "2026-12-21"];
     inboxd(&database, &day)
         .config(two)
@@ -278,7 +283,7 @@ async fn wrong_input_is_refused_with_the_remedy() {
         .fails(1, "add --inbox with one of public.a, public.b");
     run(&database, &["hold", "2026-12-21", "--inbox", "c"])
         .await
-        .fails(1, "public.c is not configured");
+        .fails(1, "public.c is not an inbox");
     run(&database, &["hold", "21.12.2026"])
         .await
         .fails(2, "write it as YYYY-MM-DD");
@@ -291,11 +296,11 @@ async fn wrong_input_is_refused_with_the_remedy() {
         .env("INBOXD_LOG", "inof")
         .run()
         .await
-        .fails(1, "INBOXD_LOG=inof");
+        .fails(1, "INBOXD_LOG is invalid");
     let typos = "[[inbox]]\nretension = '7d'\nahead = 0";
     let output = inboxd(&database, &["plan"]).config(typos).run().await;
     output.fails(1, "inbox[0].retension");
-    output.fails(1, "ahead = 0: use 1 to 366 days");
+    output.fails(1, "ahead: use 1 to 366 days");
 }
 
 #[tokio::test]

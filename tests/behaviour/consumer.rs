@@ -13,7 +13,7 @@ use inboxd::consumer::{
 };
 use sqlx::{Connection, PgPool, Row, postgres::PgPoolOptions};
 
-use crate::support::{Database, Proxy, Server, database, eventually, free_port, inboxd};
+use crate::support::{Database, Pgbouncer, Proxy, Server, database, eventually, inboxd};
 
 /// An inbox as `inboxd init` creates it, and a table in which handlers record their work without any check.
 pub(crate) async fn create_tables(database: &Database) -> Inbox {
@@ -434,34 +434,10 @@ async fn an_inbox_works_in_a_transaction_of_a_connection_without_a_pool() {
 async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transaction_mode() {
     let database = database().await;
     let inbox = create_tables(&database).await.without_prepared_statements();
-    let port = free_port();
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
-    let file = folder.path().join("pgbouncer.ini");
-    let server = database.options.get_port();
-    let settings = format!(
-        "[databases]\n* = host=127.0.0.1 port={server} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
-         listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n\
-         ignore_startup_parameters = extra_float_digits\n"
-    );
-    std::fs::write(&file, settings).unwrap();
-    // It refuses to run as root.
-    let start = r#"if [ "$(id -u)" = 0 ]; then exec pgbouncer -q -u nobody "$0"; else exec pgbouncer -q "$0"; fi"#;
-    let mut command = tokio::process::Command::new("sh");
-    let _pgbouncer = command
-        .args(["-c", start])
-        .arg(&file)
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let connects = async || {
-        tokio::net::TcpStream::connect(("127.0.0.1", port))
-            .await
-            .ok()
-    };
-    eventually("pgbouncer", connects).await;
-
-    let name = database.options.get_database().unwrap();
-    let pool = pool(&Database::on_port(port, name), 8).await;
+    let pgbouncer = Pgbouncer::start(database.options.get_port(), "transaction").await;
+    let mut pooled = database.clone();
+    pooled.options = pooled.options.port(pgbouncer.port).extra_float_digits(None);
+    let pool = pool(&pooled, 8).await;
     let messages: Vec<_> = (0..200)
         .map(|number| message(&number.to_string()))
         .collect();

@@ -63,3 +63,18 @@ async fn a_day_that_another_table_references_stays_and_the_other_expired_days_go
     scenario.app.execute("delete from orders").await;
     assert_eq!(command("run").await.done("drop"), [FIRST_PARTITION]);
 }
+
+#[tokio::test]
+async fn a_foreign_key_to_the_inbox_does_not_hold_up_the_writers_of_its_table() {
+    let scenario = Scenario::inbox_with(&["--partition-by", "message_id"]).await;
+    scenario
+        .app
+        .execute("create table orders (message_id uuid references inbox)")
+        .await;
+    scenario.skip_days(1);
+    let order = "insert into orders values (null)";
+    let open = scenario.open_transaction(order).await;
+    assert!(scenario.run_beside(order).await.failures()[0].contains("has a transaction open"));
+    commit(open).await;
+    assert_eq!(scenario.run().await.done("create").len(), 1);
+}

@@ -89,7 +89,7 @@ async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
     assert_eq!(today().await["hold"], Value::Null);
     assert_eq!(
         database
-            .value::<i64>("select count(*) from inboxd.audit where actor = 'local'")
+            .value::<i64>("select count(*) from inboxd.events where actor = 'local'")
             .await,
         2
     );
@@ -410,7 +410,7 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         String::from_utf8_lossy(&output.stderr)
     );
     let acts: i64 = database
-        .value("select count(distinct act) from inboxd.audit")
+        .value("select count(distinct description) from inboxd.events")
         .await;
     assert!(acts >= 3, "only {acts} acts were accepted");
 }

@@ -217,3 +217,44 @@ async fn odd_settings_of_the_role_change_nothing() {
     assert_eq!(scenario.run().await.steps(), [""; 0]);
     assert_eq!(attempt(&scenario.admin, &insert(1)).await, Ok(1));
 }
+
+#[tokio::test]
+async fn new_days_have_the_tablespace_and_the_replica_identity_of_the_inbox() {
+    let scenario = Scenario::inbox().await;
+    let changes =
+        "set allow_in_place_tablespaces = on; create tablespace fast owner app location '';
+                   alter table inbox set tablespace fast; alter table inbox replica identity full";
+    scenario.admin.psql(changes).await.unwrap();
+    scenario.live_days(1).await;
+    let day = "select format('%s %s', spcname, relreplident) from pg_class
+               left join pg_tablespace on pg_tablespace.oid = reltablespace
+               where relname = 'inbox_2027_03_09'";
+    assert_eq!(scenario.app.value::<String>(day).await, "fast f");
+}
+
+/// The leader of a parallel dump locks its tables, and each worker locks one again with `nowait`.
+#[tokio::test]
+async fn a_run_never_queues_for_a_table_that_a_dump_has_locked() {
+    for (application, tables) in [("pg_dump", "^inbox"), ("other", "_filter_|03_01$")] {
+        let scenario = Scenario::first_day_due().await;
+        let names = format!(
+            "select string_agg(oid::regclass::text, ', ') from pg_class
+             where relname ~ '{tables}' and relkind in ('r', 'p')"
+        );
+        let lock = format!(
+            "lock {} in access share mode",
+            scenario.app.value::<String>(&names).await
+        );
+        let leader = scenario
+            .open_transaction(&format!("set application_name = {application}; {lock}"))
+            .await;
+        let run = scenario.run_beside(&format!("{lock} nowait")).await;
+        assert_eq!(
+            (run.done("drop").len(), run.done("filter").len()),
+            (0, 1),
+            "{run:?}"
+        );
+        commit(leader).await;
+        assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
+    }
+}

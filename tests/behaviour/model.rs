@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chrono::{DateTime, TimeDelta, TimeZone, Utc};
+use chrono::{DateTime, NaiveDate, TimeDelta, TimeZone, Utc};
 use proptest::prelude::*;
-use proptest::sample::Index;
+use proptest::sample::{Index, select};
 use proptest::test_runner::{Config, TestRunner};
 use sqlx::{AssertSqlSafe, Connection};
 use uuid::Uuid;
 
 use crate::support::consumer::{Style, code, create_work, process};
-use crate::support::{Database, Server, inboxd};
+use crate::support::{Database, Proxy, Server, inboxd};
 
-const RETENTION: TimeDelta = TimeDelta::days(7);
+/// Longer than the default, and given to `init` alone.
+const RETENTION: TimeDelta = TimeDelta::days(10);
 const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
 const DAYS_AHEAD: TimeDelta = TimeDelta::days(7);
 
@@ -25,7 +26,14 @@ enum Action {
     StepClock {
         hours: i64,
     },
-    Run,
+    /// A run under this role, without any settings.
+    Run(&'static str),
+    /// A run that gets no answer to a statement with this text.
+    SilentRun(&'static str),
+    /// A hold on the day of a message, some milliseconds after the start of a run.
+    Hold(Index, u64),
+    Release(Index),
+    DropControlSchema,
     RestartServer,
     /// Somebody removes a partition without inboxd.
     DropPartition(Index),
@@ -42,8 +50,12 @@ fn action() -> impl Strategy<Value = Action> {
         8 => (style(), proptest::collection::vec(any::<Index>(), 1..30))
             .prop_map(|(style, messages)| Action::Redeliver(style, messages)),
         4 => (1..30_i64).prop_map(|hours| Action::StepClock { hours }),
-        1 => prop_oneof![Just(-30), Just(-2), Just(24 * 5), Just(24 * 40)].prop_map(|hours| Action::StepClock { hours }),
-        6 => Just(Action::Run),
+        3 => prop_oneof![Just(-30), Just(-2), Just(24 * 5), Just(24 * 40)].prop_map(|hours| Action::StepClock { hours }),
+        9 => select(&["app", "dba", "postgres"]).prop_map(Action::Run),
+        1 => select(&["concurrently", "drop table", "attach partition"]).prop_map(Action::SilentRun),
+        2 => (any::<Index>(), 0..150_u64).prop_map(|(day, delay)| Action::Hold(day, delay)),
+        1 => any::<Index>().prop_map(Action::Release),
+        1 => Just(Action::DropControlSchema),
         1 => Just(Action::RestartServer),
         1 => any::<Index>().prop_map(Action::DropPartition),
         1 => any::<Index>().prop_map(Action::DetachPartition),
@@ -59,6 +71,8 @@ fn a_message_is_a_duplicate_exactly_while_the_inbox_remembers_it() {
         .enable_all()
         .build()
         .unwrap();
+    let roles = "create role app login; create role dba login in role app";
+    runtime.block_on(async { server.database().await.execute(roles).await });
     let cases = std::env::var("PROPTEST_CASES").map_or(10, |cases| cases.parse().unwrap());
     let config = Config {
         cases,
@@ -73,7 +87,7 @@ fn a_message_is_a_duplicate_exactly_while_the_inbox_remembers_it() {
             for action in actions {
                 world.apply(action).await;
             }
-            world.run().await;
+            world.run("app").await;
             world
                 .deliver(Style::Skip, &[Uuid::from_u128(rand::random())])
                 .await;
@@ -93,6 +107,9 @@ struct World<'a> {
     /// The latest time at which a run worked. It may have removed what had expired by then.
     latest_run: DateTime<Utc>,
     last_run: DateTime<Utc>,
+    held: BTreeSet<NaiveDate>,
+    /// The messages of held days that were there when their hold began.
+    protected: BTreeMap<Uuid, NaiveDate>,
     partition_removed: bool,
     /// Partitions that somebody took away, with their bounds.
     taken: Vec<(String, String)>,
@@ -105,7 +122,10 @@ impl<'a> World<'a> {
         let start = Utc.with_ymd_and_hms(2027, 12, 25, 12, 0, 0).unwrap();
         server.clock.set(start);
         let database = server.database().await;
-        inboxd(&database, &["init"])
+        database
+            .execute(&format!("alter database {} owner to app", database.name()))
+            .await;
+        inboxd(&database.as_role("app"), &["init", "--retention", "10d"])
             .clock(&server.clock)
             .run()
             .await
@@ -119,6 +139,8 @@ impl<'a> World<'a> {
             lost,
             latest_run: start,
             last_run: start,
+            held: BTreeSet::new(),
+            protected: BTreeMap::new(),
             partition_removed: false,
             taken: Vec::new(),
             partition_returned: false,
@@ -140,7 +162,37 @@ impl<'a> World<'a> {
             }
             Action::Redeliver(..) => {}
             Action::StepClock { hours } => self.server.clock.step(TimeDelta::hours(hours)),
-            Action::Run => self.run().await,
+            Action::Run(role) => self.run(role).await,
+            Action::SilentRun(statement) => {
+                let proxy = Proxy::start(self.server.port).await;
+                proxy.swallow_answer_to(statement);
+                let silent = Database::on_port(proxy.port, self.database.name());
+                inboxd(&silent, &["run"])
+                    .clock(&self.server.clock)
+                    .run()
+                    .await;
+                self.run("app").await;
+            }
+            Action::Hold(index, delay) if !self.processed.is_empty() => {
+                let times: Vec<_> = self.processed.values().copied().collect();
+                self.hold(index.get(&times).date_naive(), delay).await;
+            }
+            Action::Release(index) if !self.held.is_empty() => {
+                let day = **index.get(&Vec::from_iter(&self.held));
+                self.held.remove(&day);
+                self.protected.retain(|_, held| *held != day);
+                inboxd(&self.database, &["release", &day.to_string()])
+                    .run()
+                    .await;
+            }
+            Action::Hold(..) | Action::Release(_) => {}
+            // Only the control schema knows the range of a partition that somebody has detached.
+            Action::DropControlSchema if self.partition_removed => {}
+            Action::DropControlSchema => {
+                self.database
+                    .execute("drop schema if exists inboxd cascade")
+                    .await
+            }
             Action::RestartServer => {
                 self.server.crash();
                 self.server.resume();
@@ -211,11 +263,35 @@ impl<'a> World<'a> {
         }
     }
 
+    async fn hold(&mut self, day: NaiveDate, delay_ms: u64) {
+        let before = self.remembered().await;
+        let run = tokio::spawn(
+            inboxd(&self.database, &["run"])
+                .clock(&self.server.clock)
+                .run(),
+        );
+        tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;
+        if inboxd(&self.database, &["hold", &day.to_string()])
+            .run()
+            .await
+            .code
+            == Some(0)
+        {
+            self.held.insert(day);
+            let of_day = before
+                .into_iter()
+                .filter(|id| self.processed[id].date_naive() == day);
+            self.protected.extend(of_day.map(|id| (id, day)));
+        }
+        run.await.unwrap();
+        self.run("dba").await;
+    }
+
     /// Runs maintenance. It may forget messages only after their retention and the removal delay.
-    async fn run(&mut self) {
+    async fn run(&mut self, role: &str) {
         self.last_run = self.server.clock.now();
         self.latest_run = self.latest_run.max(self.last_run);
-        let output = inboxd(&self.database, &["run"])
+        let output = inboxd(&self.database.as_role(role), &["run"])
             .clock(&self.server.clock)
             .run()
             .await;
@@ -232,7 +308,8 @@ impl<'a> World<'a> {
             .iter()
             .filter(|(id, _)| !self.lost.contains(*id))
         {
-            let forgotten = retained(processed) && !remembered.contains(id);
+            let forgotten = (retained(processed) || self.protected.contains_key(id))
+                && !remembered.contains(id);
             assert!(
                 !forgotten,
                 "a message of {processed} is forgotten on {}",

@@ -59,7 +59,8 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
             // After a wrong clock, a pause keeps today closed.
             if !world
                 .admin
-                .value::<bool>("select first_open <= clock_timestamp() from inboxd.inboxes")
+                .value::<bool>(r#"select substring(description from '"first_open":"(.*?)"')::timestamptz <= now()
+                       from pg_description where description ~ 'first_open'"#)
                 .await
             {
                 return None;
@@ -111,13 +112,9 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
             world.show(world.now);
             standing("clocks that differ", None, Undo::HostClock)
         }
-        6 if world.held.is_none() => {
-            let partition = any_past?;
-            let day = partition["inbox_".len()..].replace('_', "-");
-            let hold = inboxd(&world.service, &["hold", &day, "--reason", "fault harness"]);
-            hold.clock(&world.host_clock).run().await.success();
-            world.held = Some(partition);
-            standing("a hold", None, Undo::Program(vec!["release".into(), day]))
+        6 => {
+            world.hold_or_release().await;
+            None
         }
         7 => {
             let pause = inboxd(
@@ -221,9 +218,6 @@ impl Standing {
                     .clock(&world.host_clock)
                     .run()
                     .await;
-                if arguments[0] == "release" {
-                    world.held = None;
-                }
             }
             Undo::HostClock => {
                 world.host_clock_error = TimeDelta::zero();

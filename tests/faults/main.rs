@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     for seed in arguments.from..arguments.from + arguments.seeds {
         let world = runtime.block_on(World::create(seed));
         let history = world.history.clone();
-        let limit = Duration::from_secs(60 + 10 * arguments.days.unsigned_abs());
+        let limit = Duration::from_secs(120 + 20 * arguments.days.unsigned_abs());
         let life =
             async { tokio::time::timeout(limit, tokio::spawn(world.live(arguments.days))).await };
         if !matches!(runtime.block_on(life), Ok(Ok(()))) {

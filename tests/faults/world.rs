@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use chrono::{DateTime, TimeDelta, TimeZone, Utc};
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -15,10 +16,18 @@ use crate::faults::{self, Standing};
 use crate::messages::Messages;
 use crate::support::consumer::create_work;
 use crate::support::inbox::{blocked, partitions};
-use crate::support::{Clock, Database, Output, Server, inboxd};
+use crate::support::{Clock, Database, Output, Program, Proxy, Server, inboxd};
 
-const RETENTION: TimeDelta = TimeDelta::days(7);
+/// Longer than the default, and given to `init` alone.
+const RETENTION: TimeDelta = TimeDelta::days(8);
 const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
+const STATEMENTS: [&str; 5] = [
+    "attach partition",
+    "concurrently",
+    "drop table",
+    "create or replace function",
+    "advisory_lock",
+];
 const CONSUMERS: u64 = 4;
 
 pub(crate) struct World {
@@ -53,13 +62,14 @@ impl World {
         host_clock.set(now);
         let admin = server.database().await;
         let roles = "create role inboxd login; create role consumer login;
+                     create role dba login in role inboxd;
                      grant create on schema public to inboxd; grant pg_signal_backend to inboxd";
         admin.execute(roles).await;
         admin
             .execute("do $$ begin execute format('grant create on database %I to inboxd', current_database()); end $$")
             .await;
         let (service, consumer) = (admin.as_role("inboxd"), admin.as_role("consumer"));
-        inboxd(&service, &["init"])
+        inboxd(&service, &["init", "--retention", "8d"])
             .clock(&host_clock)
             .run()
             .await
@@ -128,6 +138,9 @@ impl World {
         for fault in standing {
             fault.end(&mut self).await;
         }
+        if self.held.is_some() {
+            self.hold_or_release().await;
+        }
         for day in days + 1..=days + 10 {
             self.begin_day(day);
             for time in [TimeDelta::minutes(90), TimeDelta::hours(13)] {
@@ -170,12 +183,35 @@ impl World {
         self.host_clock.set(time + self.host_clock_error);
     }
 
+    /// A command without settings, under any role that may act as the owner.
+    pub(crate) fn program(&mut self, arguments: &[&str]) -> Program {
+        let role = ["inboxd", "dba", "postgres"]
+            .choose(&mut self.random)
+            .unwrap();
+        inboxd(&self.admin.as_role(role), arguments).clock(&self.host_clock)
+    }
+
+    /// Releases the day on hold, or else holds the one that is removed next.
+    pub(crate) async fn hold_or_release(&mut self) {
+        let (command, partition) = match &self.held {
+            Some(held) => ("release", held.clone()),
+            None => ("hold", self.partitions.keys().next().unwrap().clone()),
+        };
+        let day = partition["inbox_".len()..].replace('_', "-");
+        let output = self.program(&[command, &day]).run().await;
+        self.note(format!(
+            "  {command} {day}: {}{}",
+            output.stdout.trim(),
+            output.stderr.trim()
+        ));
+        if output.code == Some(0) {
+            self.held = (command == "hold").then_some(partition);
+        }
+    }
+
     /// Runs maintenance. Afterwards inserts must work.
     pub(crate) async fn run(&mut self) -> Output {
-        let output = inboxd(&self.service, &["run"])
-            .clock(&self.host_clock)
-            .run()
-            .await;
+        let output = self.program(&["run"]).run().await;
         assert!(
             output.code.is_some() && !output.stderr.contains("panicked"),
             "{output:?}"
@@ -195,22 +231,31 @@ impl World {
     /// A run while something kills it or its sessions, or another run works.
     async fn disturbed_run(&mut self) {
         let delay = Duration::from_millis(self.random.random_range(0..150));
-        let run = tokio::spawn(
-            inboxd(&self.service, &["run"])
-                .clock(&self.host_clock)
-                .run(),
-        );
+        let proxy = Proxy::start(self.server.port).await;
+        let mut program = self.program(&["run"]);
+        if self.random.random_ratio(1, 12) {
+            let statement = *STATEMENTS.choose(&mut self.random).unwrap();
+            self.note(format!("  the answer to {statement:?} is swallowed"));
+            proxy.swallow_answer_to(statement);
+            program = program.env(
+                "DATABASE_URL",
+                Database::on_port(proxy.port, self.admin.name()).url,
+            );
+        }
+        let run = tokio::spawn(program.run());
         tokio::time::sleep(delay).await;
         match self.random.random_range(0..8) {
             0 | 1 => {
                 self.note(format!("  a run is killed after {delay:?}"));
                 run.abort(); // which drops the process, and so kills it
+                proxy.cut(); // or else the server ends a silent session after a minute
             }
             2 => {
                 self.note(format!(
                     "  the sessions of a run are terminated after {delay:?}"
                 ));
-                let terminate = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'inboxd'";
+                let terminate = "select pg_terminate_backend(pid) from pg_stat_activity where application_name <> ''
+                                 and application_name <> 'consumer'";
                 self.admin.execute(terminate).await;
             }
             3 => {
@@ -220,6 +265,7 @@ impl World {
                 self.server.crash();
                 self.server.resume();
             }
+            4 | 5 => self.hold_or_release().await,
             _ => {}
         }
         let another = self.random.random_ratio(1, 2);
@@ -255,10 +301,13 @@ impl World {
                 self.host_clock_error.is_zero(),
                 "{name} was removed while the clocks differed"
             );
-            assert_ne!(
-                self.held.as_ref(),
-                Some(name),
-                "a partition on hold was removed"
+        }
+        // It may be detached for as long as a reader keeps it from being attached again.
+        if let Some(held) = &self.held {
+            let exists = format!("select count(*) = 1 from pg_class where relname = '{held}'");
+            assert!(
+                self.admin.value::<bool>(&exists).await,
+                "{held} was dropped while on hold"
             );
         }
         self.partitions = partitions;
@@ -343,8 +392,7 @@ impl World {
 /// Panics when a consumer waits for maintenance.
 async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
     // A moment in which locks are released, or a person forgets the message that is inserted.
-    let is_brief =
-        |wait: &str| wait.ends_with("waits for COMMIT") || wait.contains("waits for delete from");
+    let is_brief = |wait: &str| wait.ends_with("waits for COMMIT") || wait.contains("delete from");
     let mut last_free = Instant::now();
     while !messages.lock().unwrap().ended {
         match blocked(&database).await {

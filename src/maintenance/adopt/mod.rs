@@ -1,179 +1,134 @@
-//! Makes an inbox of a table that is in use. Consumers go on inserting meanwhile.
+//! `inboxd adopt`: makes an inbox of a table that is in use. Consumers go on inserting meanwhile.
 //!
-//! What is done is read from the catalog, never remembered: an adoption that was interrupted can be run again or taken back.
+//! Progress is read from the catalog, so an interrupted adoption can be run again or taken back.
 
 mod steps;
 
 use std::time::Duration;
 
-use chrono::TimeDelta;
-use sqlx::{AssertSqlSafe, Connection, PgConnection, postgres::PgConnectOptions};
+use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
-use self::steps::{DAYS_UNTIL_DEADLINE, StepKind};
-use super::run::{Report, run};
+use self::steps::{Adoptable, AdoptionStep};
+use super::{apply::execute_with_retries, init::install_control_schema};
 use crate::{
-    clock,
-    inbox::Policy,
-    postgres::{self, Attempt, DbError, ErrorKind, guard},
+    inbox::{QualifiedName, Settings, Table},
+    postgres::{DbError, ErrorKind, Role, Session, Store, catalog, lock, sql},
 };
 
-pub(crate) use self::steps::{AdoptionStep, examine};
-
 /// Inserts wait together with an exclusive lock, so each wait is short and repeated.
-const LOCK_ATTEMPTS: u32 = 100;
+const LOCK_RETRIES: usize = 50;
 
-/// Does the steps that are left, and then what a run does. `progress` sees each step when it begins.
-///
-/// # Errors
-/// If there are obstacles, or at the first step that fails. The steps before it stay done; [`abandon`] takes them back.
-pub(crate) async fn adopt(
-    options: &PgConnectOptions,
-    policy: &Policy,
-    lock_timeout: Duration,
-    progress: impl Fn(&AdoptionStep),
-) -> Result<Report, DbError> {
-    let mut connection = postgres::connect(options).await?;
-    postgres::acquire_run_lock(&mut connection, &CancellationToken::new()).await?;
-    // If this process ends, its statement ends soon and gives the locks back. Not every platform has this.
-    let _ = sqlx::query("set client_connection_check_interval = '5s'")
-        .execute(&mut connection)
-        .await;
-    let mut table = examine(&mut connection, policy).await?;
-    while !table.is_adopted() {
-        let now = postgres::now(&mut connection).await?;
-        let mut steps = table.steps(policy, now, lock_timeout);
-        if table.deadline.is_some_and(|deadline| deadline <= now) {
-            // Inserts fail already. Begin again, so that they go on at once.
-            steps = table.steps_back(policy, lock_timeout);
-        } else if !table.obstacles.is_empty() {
-            return Err(DbError::found(
-                format!("adopt {}", policy.table),
-                table.obstacles.join("; "),
-                "Then run `inboxd adopt` again",
+pub(crate) struct Adoption {
+    pub(crate) name: QualifiedName,
+    pub(crate) settings: Settings,
+    /// The longest that inserts wait at a time.
+    pub(crate) lock_timeout: Duration,
+}
+
+#[derive(Serialize)]
+pub(crate) struct AdoptionPlan {
+    /// What must be changed by hand first, each with its remedy.
+    pub(crate) obstacles: Vec<String>,
+    /// Empty if the table is an inbox already.
+    pub(crate) steps: Vec<AdoptionStep>,
+    #[serde(skip)]
+    table: Table,
+}
+
+impl Adoption {
+    pub(crate) async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan, DbError> {
+        let table = catalog::table(session, &self.name).await?;
+        let (obstacles, steps) = Adoptable::read(session, &table)
+            .await?
+            .plan(session, &table, self)
+            .await?;
+        Ok(AdoptionPlan {
+            obstacles,
+            steps,
+            table,
+        })
+    }
+
+    /// Takes the steps that are left. `progress` gets the title of each when it begins.
+    pub(crate) async fn apply(
+        &self,
+        mut session: Session,
+        progress: impl Fn(&str),
+    ) -> Result<(), DbError> {
+        lock::acquire_run_lock(&mut session, &CancellationToken::new()).await?;
+        // A killed process's statement then ends soon. Not every platform has this setting.
+        let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
+        let _ = session.fetch_value::<String>(&Role::Login, check).await;
+        loop {
+            let AdoptionPlan {
+                obstacles,
+                mut steps,
+                table,
+            } = self.plan(&mut session).await?;
+            if !obstacles.is_empty() {
+                let error = DbError::refused(obstacles.join("; "), "Then run `inboxd adopt` again");
+                return Err(error.context(format!("adopt {}", self.name)));
+            }
+            install_control_schema(&mut session, std::slice::from_ref(&table)).await?;
+            Store::open(&mut session)
+                .await?
+                .share_with(&[&table])
+                .await?;
+            match steps.len() {
+                0 => return Ok(()),
+                1 => {}
+                // The last step is planned again: partitions may be added while an index is built.
+                _ => drop(steps.pop()),
+            }
+            for step in &steps {
+                progress(&step.title);
+                take(&mut session, &table, step).await?;
+            }
+        }
+    }
+
+    /// Takes back what an adoption did before its last step. The valid indexes stay.
+    pub(crate) async fn abandon(&self, session: &mut Session) -> Result<(), DbError> {
+        // The server may still be executing a statement of the process that was interrupted.
+        lock::acquire_run_lock(session, &CancellationToken::new()).await?;
+        let table = catalog::table(session, &self.name).await?;
+        if table.is_managed() {
+            return Err(DbError::refused(
+                "the adoption is complete",
+                "`inboxd unmanage` hands the table back",
             ));
         }
-        postgres::migrate(&mut connection).await?;
-        if steps.len() > 1 {
-            // The exchange. Partitions that were added while an index was built need one, too.
-            steps.retain(|step| step.kind != StepKind::Exchange);
+        for step in Adoptable::read(session, &table)
+            .await?
+            .steps_back(&table, self)
+        {
+            take(session, &table, &step).await?;
         }
-        for step in &steps {
-            progress(step);
-            apply(&mut connection, policy, step, lock_timeout).await?;
-        }
-        table = examine(&mut connection, policy).await?;
-    }
-    connection.close().await.attempt(|| "disconnect".into())?;
-    run(options, std::slice::from_ref(policy)).await
-}
-
-async fn apply(
-    connection: &mut PgConnection,
-    policy: &Policy,
-    step: &AdoptionStep,
-    lock_timeout: Duration,
-) -> Result<(), DbError> {
-    // Building an index and reading the old rows take as long as they take.
-    sqlx::raw_sql("set statement_timeout = 0; set lock_timeout = 0")
-        .execute(&mut *connection)
-        .await
-        .attempt(|| "lift the time limits".into())?;
-    let mut attempt = 1;
-    loop {
-        match try_apply(connection, policy, step).await {
-            Err(error) if error.kind() == ErrorKind::Busy && step.kind != StepKind::Online => {
-                if attempt == LOCK_ATTEMPTS {
-                    return Err(postgres::name_blockers(connection, &policy.table, error).await);
-                }
-                tokio::time::sleep(lock_timeout * 2).await;
-                attempt += 1;
-            }
-            Err(error) if error.kind() == ErrorKind::Constraint => {
-                let hint = match error.sqlstate.as_deref() {
-                    Some("23505") => "This message was processed twice: delete one of its rows",
-                    _ => "A row has no message_id, or a time in the future: delete or change it",
-                };
-                return Err(DbError {
-                    hint: Some(format!("{hint}. Then run `inboxd adopt` again")),
-                    ..error
-                });
-            }
-            result => return result,
-        }
+        Ok(())
     }
 }
 
-async fn try_apply(
-    connection: &mut PgConnection,
-    policy: &Policy,
-    step: &AdoptionStep,
-) -> Result<(), DbError> {
-    let attempt = || step.title.clone();
-    let mut statements = step.statements.join(";\n");
-    if step.kind == StepKind::Online {
-        return sqlx::raw_sql(AssertSqlSafe(statements))
-            .execute(connection)
-            .await
-            .map(|_| ())
-            .attempt(attempt);
-    }
-    // Sent together, so that no round trip prolongs the lock. The transaction that is left for us to commit is empty.
-    statements.push_str(";\ncommit and chain");
-    let mut transaction = connection.begin().await.attempt(attempt)?;
-    if step.kind == StepKind::Exchange {
-        guard::forget(&mut transaction, &policy.table).await?;
-        guard::prepare(&mut transaction, &policy.table).await?;
-        let week = TimeDelta::days(DAYS_UNTIL_DEADLINE);
-        guard::search_until(&mut transaction, &policy.table, clock::now() + week).await?;
-        // A run may have seen the partitions that the old table takes along.
-        postgres::forget_partitions(&mut transaction, &policy.table).await?;
-    }
-    sqlx::raw_sql(AssertSqlSafe(statements))
-        .execute(&mut *transaction)
-        .await
-        .attempt(attempt)?;
-    transaction.commit().await.attempt(attempt)
+async fn take(session: &mut Session, table: &Table, step: &AdoptionStep) -> Result<(), DbError> {
+    let result = execute_with_retries(session, &step.script, table, LOCK_RETRIES).await;
+    result.map_err(|error| match error.kind {
+        ErrorKind::InvalidData => error.context(&step.title).with_hint(
+            "Delete or change the row that repeats a message, has no message_id, or has a time in \
+             the future. Then run `inboxd adopt` again",
+        ),
+        _ => error.context(&step.title),
+    })
 }
 
-/// How far the build of an index is, such as `building index: scanning table, 43 %`. `None` if none is being built.
-pub(crate) async fn index_progress(
-    connection: &mut PgConnection,
-) -> Result<Option<String>, DbError> {
-    let query = "
-        select concat_ws(
-            ', ', phase, 100 * greatest(blocks_done, tuples_done) / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
-            'session ' || nullif(current_locker_pid, 0)
-        )
-        from pg_stat_progress_create_index join pg_stat_activity using (pid) where application_name = 'inboxd'";
-    sqlx::query_scalar(query)
-        .fetch_optional(connection)
-        .await
-        .attempt(|| "look at the progress".into())
-}
-
-/// Takes back what an adoption did before its last step. The valid indexes stay.
-///
-/// # Errors
-/// If a statement fails, or if the adoption is complete.
-pub(crate) async fn abandon(
-    options: &PgConnectOptions,
-    policy: &Policy,
-    lock_timeout: Duration,
-) -> Result<(), DbError> {
-    let mut connection = postgres::connect(options).await?;
-    // The server may still be executing a statement of the process that was interrupted.
-    postgres::acquire_run_lock(&mut connection, &CancellationToken::new()).await?;
-    let table = examine(&mut connection, policy).await?;
-    if table.is_adopted() {
-        return Err(DbError::found(
-            format!("abandon the adoption of {}", policy.table),
-            "it is complete",
-            "`inboxd unmanage` hands the table back",
-        ));
-    }
-    for step in table.steps_back(policy, lock_timeout) {
-        apply(&mut connection, policy, &step, lock_timeout).await?;
-    }
-    Ok(())
+/// How far the build of an index is, such as `building index: scanning table, 43 %`.
+pub(crate) async fn index_progress(session: &mut Session) -> Result<Option<String>, DbError> {
+    let query = sql!(
+        "select concat_ws(', ', phase,
+           100 * greatest(blocks_done, tuples_done)
+             / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
+           'session ' || nullif(current_locker_pid, 0))
+         from pg_stat_progress_create_index join pg_stat_activity using (pid)
+         where application_name = 'inboxd'"
+    );
+    session.fetch_value(&Role::Login, query).await
 }

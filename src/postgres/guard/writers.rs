@@ -1,87 +1,80 @@
-//! The transactions that may still use an older guard. What follows a change of the guard waits for them.
+//! Waits for the transactions that may still use an older guard.
 
 use std::time::Duration;
 
-use sqlx::PgConnection;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    inbox::TableName,
-    postgres::error::{Attempt, DbError},
-};
+use super::Guard;
+use crate::postgres::{DbError, ErrorKind, Script, Session, sql, sql_file};
 
-/// How long a run waits for the transactions that may still use an older guard. The next run goes on waiting for the same ones.
+/// The next run goes on waiting for the same transactions, and not for newer ones.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Waits until every transaction has ended that may use an older function.
-///
-/// They are remembered, so that a later run does not wait for those that began after the change.
-pub(super) async fn wait_for_writers(
-    connection: &mut PgConnection,
-    inbox: &TableName,
-) -> Result<(), DbError> {
-    let attempt = || format!("change the guard of {inbox}");
-    let known: Option<Vec<String>> =
-        sqlx::query_scalar("select awaited from inboxd.inboxes where name = $1")
-            .bind(inbox.to_string())
-            .fetch_one(&mut *connection)
-            .await
-            .attempt(attempt)?;
-    let mut awaited = match known {
-        Some(awaited) => awaited,
-        None => {
-            let awaited = writers(connection, inbox, false).await?;
-            remember_awaited(connection, inbox, Some(&awaited)).await?;
-            awaited
+#[derive(Deserialize)]
+struct Writer {
+    id: String,
+    is_prepared: bool,
+}
+
+impl Guard {
+    pub(super) async fn wait_for_old_writers(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<(), DbError> {
+        if self.state.old_writers.is_none() {
+            let writers = self.writers(session).await?;
+            self.state.old_writers = Some(writers.into_iter().map(|writer| writer.id).collect());
+            session
+                .execute(&Script::transaction(self.role(), vec![self.comment()]))
+                .await?;
         }
-    };
-    let deadline = Instant::now() + PATIENCE;
-    // `prepare transaction` changes the number of a transaction, so a second pass finds the prepared ones.
-    for only_prepared in [false, true] {
-        if only_prepared {
-            awaited = writers(connection, inbox, true).await?;
-        }
-        while !awaited.is_empty() {
-            let present = writers(connection, inbox, false).await?;
-            awaited.retain(|writer| present.contains(writer));
+        let deadline = Instant::now() + PATIENCE;
+        self.wait_for(
+            session,
+            self.state.old_writers.clone().unwrap_or_default(),
+            deadline,
+        )
+        .await?;
+        // `prepare transaction` changes the id of a transaction.
+        let prepared = self
+            .writers(session)
+            .await?
+            .into_iter()
+            .filter(|writer| writer.is_prepared);
+        let prepared = prepared.map(|writer| writer.id).collect();
+        self.wait_for(session, prepared, deadline).await
+    }
+
+    async fn wait_for(
+        &self,
+        session: &mut Session,
+        ids: Vec<String>,
+        deadline: Instant,
+    ) -> Result<(), DbError> {
+        while !ids.is_empty()
+            && self
+                .writers(session)
+                .await?
+                .iter()
+                .any(|writer| ids.contains(&writer.id))
+        {
             if Instant::now() > deadline {
-                return Err(DbError {
-                    attempt: attempt(),
-                    message: "a transaction that inserted messages is still open".into(),
-                    detail: None,
-                    hint: Some("The next run tries again".into()),
-                    sqlstate: Some("55P03".into()),
-                });
+                let message = "a transaction that inserted messages is still open";
+                return Err(
+                    DbError::new(ErrorKind::Busy, message).with_hint("The next run tries again")
+                );
             }
             sleep(Duration::from_millis(50)).await;
         }
+        Ok(())
     }
-    Ok(())
-}
 
-async fn writers(
-    connection: &mut PgConnection,
-    inbox: &TableName,
-    only_prepared: bool,
-) -> Result<Vec<String>, DbError> {
-    sqlx::query_scalar(include_str!("../../../sql/writers.sql"))
-        .bind(inbox.to_string())
-        .bind(only_prepared)
-        .fetch_all(connection)
-        .await
-        .attempt(|| format!("look for transactions that write to {inbox}"))
-}
-
-pub(super) async fn remember_awaited(
-    connection: &mut PgConnection,
-    inbox: &TableName,
-    awaited: Option<&[String]>,
-) -> Result<(), DbError> {
-    sqlx::query("update inboxd.inboxes set awaited = $2 where name = $1")
-        .bind(inbox.to_string())
-        .bind(awaited)
-        .execute(connection)
-        .await
-        .attempt(|| format!("remember who uses the older guard of {inbox}"))?;
-    Ok(())
+    async fn writers(&self, session: &mut Session) -> Result<Vec<Writer>, DbError> {
+        let query = sql!(
+            sql_file!("catalog/writers"),
+            inbox = self.table.name.quoted()
+        );
+        session.fetch_all(&self.role(), query).await
+    }
 }

@@ -21,7 +21,7 @@ use subtle::ConstantTimeEq;
 use super::ApiError;
 use crate::{
     config::{Http, InvalidConfig},
-    maintenance::acts::Act,
+    postgres::store::events::Audit,
 };
 
 /// The tokens that give access.
@@ -39,31 +39,32 @@ struct Token {
 pub(super) struct Actor(pub(super) String);
 
 impl Actor {
-    /// An act of this actor.
-    pub(super) fn act<'a>(&'a self, reason: &'a str) -> Act<'a> {
-        Act {
-            actor: &self.0,
-            reason,
+    pub(super) fn audit(self, reason: &str) -> Audit {
+        Audit {
+            actor: self.0,
+            reason: reason.into(),
         }
     }
 }
 
 impl Access {
     /// Reads the configured tokens.
-    ///
-    /// # Errors
-    /// If one cannot be read.
     pub(crate) fn read(config: &Http) -> Result<Self, InvalidConfig> {
-        let readers = config.read_tokens.iter().map(|source| (source, false));
-        let admins = config.admin_tokens.iter().map(|source| (source, true));
-        let tokens = readers.chain(admins).map(|(source, may_change)| {
-            Ok(Token {
-                name: source.name.clone(),
-                secret: source.read()?,
-                may_change,
-            })
-        });
-        Ok(Self(tokens.collect::<Result<_, InvalidConfig>>()?))
+        let mut tokens = Vec::new();
+        for (key, sources, may_change) in [
+            ("read_tokens", &config.read_tokens, false),
+            ("admin_tokens", &config.admin_tokens, true),
+        ] {
+            for (index, source) in sources.iter().enumerate() {
+                let secret = source.read(&format!("http.{key}[{index}]"))?;
+                tokens.push(Token {
+                    name: source.name.clone(),
+                    secret,
+                    may_change,
+                });
+            }
+        }
+        Ok(Self(tokens))
     }
 
     fn decide(

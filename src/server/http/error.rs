@@ -12,7 +12,10 @@ use axum::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::postgres::{DbError, ErrorKind};
+use crate::{
+    maintenance::CommandError,
+    postgres::{DbError, ErrorKind},
+};
 
 /// An error, as `application/problem+json`.
 #[derive(Debug, Serialize, ToSchema)]
@@ -77,16 +80,30 @@ impl IntoResponse for ApiError {
 
 impl From<DbError> for ApiError {
     fn from(error: DbError) -> Self {
-        match error.kind() {
+        match error.kind {
             ErrorKind::Busy => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error.to_string())
             }
-            ErrorKind::Unreachable => Self::unavailable(error.to_string()),
+            ErrorKind::InvalidData => Self::invalid(error.to_string()),
+            ErrorKind::Unreachable | ErrorKind::NotInitialized => {
+                Self::unavailable(error.to_string())
+            }
             _ => Self::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "database",
                 error.to_string(),
             ),
+        }
+    }
+}
+
+impl From<CommandError> for ApiError {
+    fn from(error: CommandError) -> Self {
+        match error {
+            CommandError::NotFound(detail) => Self::not_found(detail),
+            CommandError::Invalid(detail) => Self::invalid(detail),
+            CommandError::InProgress => Self::conflict(error.to_string()),
+            CommandError::Database(error) => error.into(),
         }
     }
 }

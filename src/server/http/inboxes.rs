@@ -13,9 +13,10 @@ use super::{
     error::{Body, Path, Query},
 };
 use crate::{
-    health::snapshot::{Inbox, PartitionView, Snapshot},
-    inbox::Day,
-    maintenance::acts::{self, Done},
+    health::snapshot::{InboxView, PartitionView, Snapshot},
+    inbox::{Day, QualifiedName},
+    maintenance::{forget, hold},
+    postgres::messages::Message,
 };
 
 /// A list.
@@ -37,8 +38,8 @@ pub(super) async fn status(State(api): State<Api>) -> Result<Json<Arc<Snapshot>>
 }
 
 /// All inboxes.
-#[utoipa::path(get, path = "/v1/inboxes", responses((status = 200, body = Items<Inbox>)))]
-pub(super) async fn list(State(api): State<Api>) -> Result<Json<Items<Inbox>>, ApiError> {
+#[utoipa::path(get, path = "/v1/inboxes", responses((status = 200, body = Items<InboxView>)))]
+pub(super) async fn list(State(api): State<Api>) -> Result<Json<Items<InboxView>>, ApiError> {
     let items = api.snapshot().await?.inboxes.clone();
     Ok(Json(Items { items }))
 }
@@ -46,19 +47,18 @@ pub(super) async fn list(State(api): State<Api>) -> Result<Json<Items<Inbox>>, A
 /// One inbox.
 #[utoipa::path(
     get, path = "/v1/inboxes/{name}", params(("name" = String, Path)),
-    responses((status = 200, body = Inbox))
+    responses((status = 200, body = InboxView))
 )]
 pub(super) async fn read(
     State(api): State<Api>,
-    Path(name): Path<String>,
-) -> Result<Json<Inbox>, ApiError> {
-    let table = api.policy(&name)?.table.to_string();
+    Path(name): Path<QualifiedName>,
+) -> Result<Json<InboxView>, ApiError> {
     let snapshot = api.snapshot().await?;
-    let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == table);
+    let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == name);
     inbox
         .cloned()
         .map(Json)
-        .ok_or_else(|| ApiError::not_found(format!("Nothing is known of {table}")))
+        .ok_or_else(|| ApiError::not_found(format!("{name} is not an inbox")))
 }
 
 /// The partitions of an inbox, also the missing ones.
@@ -68,7 +68,7 @@ pub(super) async fn read(
 )]
 pub(super) async fn partitions(
     api: State<Api>,
-    name: Path<String>,
+    name: Path<QualifiedName>,
 ) -> Result<Json<Items<PartitionView>>, ApiError> {
     let Json(inbox) = read(api, name).await?;
     Ok(Json(Items {
@@ -78,52 +78,49 @@ pub(super) async fn partitions(
 
 /// Keeps a day's partition until the hold is released.
 #[utoipa::path(
-    put, path = "/v1/inboxes/{name}/partitions/{day}/hold", params(("name" = String, Path), ("day" = String, Path)),
+    put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
+    params(("name" = String, Path), ("day" = String, Path)),
     request_body = Reason, responses((status = 200, body = Reason))
 )]
-pub(super) async fn hold(
+pub(super) async fn hold_day(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
-    Path((name, day)): Path<(String, Day)>,
-    Body(reason): Body<Reason>,
+    Path((name, day)): Path<(QualifiedName, Day)>,
+    Body(body): Body<Reason>,
 ) -> Result<Json<Reason>, ApiError> {
-    let inbox = &api.policy(&name)?.table;
-    let act = actor.act(&reason.reason);
-    let done = acts::hold(&mut api.session().await?.connection, inbox, day, &act).await?;
-    finish(&api, done, || format!("{inbox} has no partition for {day}")).await?;
-    Ok(Json(reason))
+    let (mut slot, inbox) = api.inbox(&name).await?;
+    hold::hold(&mut slot.session, &inbox, day, &actor.audit(&body.reason)).await?;
+    api.snapshots.refresh().await;
+    Ok(Json(body))
 }
 
 /// Lets a day's partition be removed again.
 #[utoipa::path(
-    delete, path = "/v1/inboxes/{name}/partitions/{day}/hold", params(("name" = String, Path), ("day" = String, Path)),
-    responses((status = 204))
+    delete, path = "/v1/inboxes/{name}/partitions/{day}/hold",
+    params(("name" = String, Path), ("day" = String, Path)), responses((status = 204))
 )]
-pub(super) async fn release_hold(
+pub(super) async fn release_day(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
-    Path((name, day)): Path<(String, Day)>,
+    Path((name, day)): Path<(QualifiedName, Day)>,
 ) -> Result<StatusCode, ApiError> {
-    let inbox = &api.policy(&name)?.table;
-    let act = actor.act("");
-    let done = acts::release_hold(&mut api.session().await?.connection, inbox, day, &act).await?;
-    finish(&api, done, || format!("{inbox} has no hold on {day}")).await
+    let (mut slot, inbox) = api.inbox(&name).await?;
+    hold::release(&mut slot.session, &inbox, day, &actor.audit("")).await?;
+    api.snapshots.refresh().await;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// A message that was processed.
 #[utoipa::path(
-    get, path = "/v1/inboxes/{name}/messages/{id}", params(("name" = String, Path), ("id" = Uuid, Path)),
-    responses((status = 200, body = Object))
+    get, path = "/v1/inboxes/{name}/messages/{id}",
+    params(("name" = String, Path), ("id" = Uuid, Path)), responses((status = 200, body = Object))
 )]
 pub(super) async fn find_message(
     State(api): State<Api>,
-    Path((name, id)): Path<(String, Uuid)>,
-) -> Result<Json<acts::RememberedMessage>, ApiError> {
-    let inbox = &api.policy(&name)?.table;
-    let message = acts::find_message(&mut api.session().await?.connection, inbox, id).await?;
-    message
-        .map(Json)
-        .ok_or_else(|| ApiError::not_found(format!("{inbox} does not remember message {id}")))
+    Path((name, id)): Path<(QualifiedName, Uuid)>,
+) -> Result<Json<Message>, ApiError> {
+    let (mut slot, inbox) = api.inbox(&name).await?;
+    Ok(Json(forget::find(&mut slot.session, &inbox, id).await?))
 }
 
 /// Forgets a message, so that its next delivery is processed again.
@@ -135,32 +132,11 @@ pub(super) async fn find_message(
 pub(super) async fn forget_message(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
-    Path((name, id)): Path<(String, Uuid)>,
+    Path((name, id)): Path<(QualifiedName, Uuid)>,
     Query(Reason { reason }): Query<Reason>,
 ) -> Result<StatusCode, ApiError> {
-    let inbox = &api.policy(&name)?.table;
-    let act = actor.act(&reason);
-    let done = acts::forget_message(&mut api.session().await?.connection, inbox, id, &act).await?;
-    finish(&api, done, || {
-        format!("{inbox} does not remember message {id}")
-    })
-    .await
-}
-
-/// Answers an act. Whoever reads the state afterwards sees it.
-pub(super) async fn finish(
-    api: &Api,
-    done: Done,
-    missing: impl FnOnce() -> String,
-) -> Result<StatusCode, ApiError> {
-    match done {
-        Done::Yes => {
-            api.snapshots.refresh().await;
-            Ok(StatusCode::NO_CONTENT)
-        }
-        Done::NotFound => Err(ApiError::not_found(missing())),
-        Done::InProgress => Err(ApiError::conflict(
-            "A transaction is processing this message now",
-        )),
-    }
+    let (mut slot, inbox) = api.inbox(&name).await?;
+    forget::forget(&mut slot.session, &inbox, id, &actor.audit(&reason)).await?;
+    api.snapshots.refresh().await;
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -5,7 +5,6 @@ use axum::{
     extract::State,
     http::{HeaderName, StatusCode, header},
 };
-use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -13,19 +12,17 @@ use super::{
     Api, ApiError,
     access::Actor,
     error::{Body, Path, Query},
-    inboxes::finish,
 };
 use crate::{
-    clock,
-    health::snapshot::Run,
+    health::snapshot::RunView,
     maintenance::{
-        self, PlannedStep,
-        acts::{self, Done},
+        self,
+        preview::{PlannedStep, preview},
     },
-    postgres,
+    postgres::{Store, store::pause::Pause},
 };
 
-const RUNS_PER_PAGE: i64 = 50;
+const RUNS_PER_PAGE: u8 = 50;
 
 /// What runs will do.
 #[derive(Serialize, ToSchema)]
@@ -48,17 +45,19 @@ pub(super) async fn plan(
     State(api): State<Api>,
     Query(Horizon { days }): Query<Horizon>,
 ) -> Result<Json<Plan>, ApiError> {
-    let policies = &*api.policies;
-    let observed = maintenance::observe(&mut api.session().await?.connection, policies).await?;
-    Ok(Json(Plan {
-        steps: observed.forecast(policies, days),
-    }))
+    let (slot, observation) = api.observe().await?;
+    // A long forecast must not occupy a thread that maintenance needs. The slot limits their number.
+    let forecast = tokio::task::spawn_blocking(move || (preview(&observation, days, None), slot));
+    let (steps, _) = forecast
+        .await
+        .map_err(|error| ApiError::unavailable(error.to_string()))?;
+    Ok(Json(Plan { steps }))
 }
 
 /// A page of runs.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Runs {
-    items: Vec<Run>,
+    items: Vec<RunView>,
     /// The value of `before` for the next page; `None` on the last one.
     next_cursor: Option<i64>,
 }
@@ -76,12 +75,14 @@ pub(super) async fn runs(
     State(api): State<Api>,
     Query(Cursor { before }): Query<Cursor>,
 ) -> Result<Json<Runs>, ApiError> {
-    let runs =
-        postgres::read_runs(&mut api.session().await?.connection, before, RUNS_PER_PAGE).await?;
-    let is_full = runs.len() as i64 == RUNS_PER_PAGE;
+    let runs = Store::open(&mut api.connect().await?.session)
+        .await?
+        .runs(before, RUNS_PER_PAGE.into())
+        .await?;
+    let is_full = runs.len() == usize::from(RUNS_PER_PAGE);
     Ok(Json(Runs {
         next_cursor: runs.last().filter(|_| is_full).map(|run| run.id),
-        items: runs.into_iter().map(Run::from).collect(),
+        items: runs.into_iter().map(RunView::from).collect(),
     }))
 }
 
@@ -100,45 +101,39 @@ pub(super) async fn start_run(
 /// One run.
 #[utoipa::path(
     get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
-    responses((status = 200, body = Run))
+    responses((status = 200, body = RunView))
 )]
 pub(super) async fn read_run(
     State(api): State<Api>,
     Path(id): Path<i64>,
-) -> Result<Json<Run>, ApiError> {
-    let run = postgres::read_run(&mut api.session().await?.connection, Some(id)).await?;
+) -> Result<Json<RunView>, ApiError> {
+    let run = Store::open(&mut api.connect().await?.session)
+        .await?
+        .run(id)
+        .await?;
     run.map(|run| Json(run.into()))
         .ok_or_else(|| ApiError::not_found(format!("There is no run {id}")))
 }
 
-/// A pause of the maintenance.
-#[derive(Deserialize, Serialize, ToSchema)]
-pub(super) struct PauseOrder {
-    reason: String,
-    /// When it ends by itself.
-    until: DateTime<Utc>,
-}
-
 /// Pauses the maintenance of all inboxes. Inserts go on.
-#[utoipa::path(put, path = "/v1/pause", request_body = PauseOrder, responses((status = 200, body = PauseOrder)))]
+#[utoipa::path(
+    put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Pause))
+)]
 pub(super) async fn pause(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
-    Body(order): Body<PauseOrder>,
-) -> Result<Json<PauseOrder>, ApiError> {
-    let snapshot = api.snapshot().await?;
-    let end = snapshot.partitions_end();
-    if order.until <= clock::now() || end.is_some_and(|end| order.until >= end) {
-        let limit = end.map(|end| format!(", and before the partitions run out at {end}"));
-        return Err(ApiError::invalid(format!(
-            "until must be in the future{}",
-            limit.unwrap_or_default()
-        )));
-    }
-    let act = actor.act(&order.reason);
-    acts::pause(&mut api.session().await?.connection, order.until, &act).await?;
-    finish(&api, Done::Yes, String::new).await?;
-    Ok(Json(order))
+    Body(pause): Body<Pause>,
+) -> Result<Json<Pause>, ApiError> {
+    let (mut slot, observation) = api.observe().await?;
+    maintenance::pause::pause(
+        &mut slot.session,
+        &observation,
+        pause.until,
+        &actor.audit(&pause.reason),
+    )
+    .await?;
+    api.snapshots.refresh().await;
+    Ok(Json(pause))
 }
 
 /// Ends the pause.
@@ -147,7 +142,9 @@ pub(super) async fn resume(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
 ) -> Result<StatusCode, ApiError> {
-    let act = actor.act("");
-    let done = acts::resume(&mut api.session().await?.connection, &act).await?;
-    finish(&api, done, || "Maintenance is not paused".into()).await
+    if !maintenance::pause::resume(&mut api.connect().await?.session, &actor.audit("")).await? {
+        return Err(ApiError::not_found("Maintenance is not paused"));
+    }
+    api.snapshots.refresh().await;
+    Ok(StatusCode::NO_CONTENT)
 }

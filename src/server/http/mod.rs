@@ -1,4 +1,4 @@
-//! The HTTP interface. Reads are answered from the snapshot; acts go through `maintenance::acts`.
+//! The HTTP interface. Reads are answered from the snapshot, and commands go to `maintenance`.
 
 mod access;
 mod error;
@@ -11,7 +11,6 @@ mod probes;
 use std::{sync::Arc, time::Duration};
 
 use axum::{Json, Router, extract::DefaultBodyLimit, http::StatusCode, middleware, routing::get};
-use sqlx::{PgConnection, postgres::PgConnectOptions};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower_http::{catch_panic::CatchPanicLayer, timeout::TimeoutLayer};
 use utoipa::{OpenApi, openapi};
@@ -21,8 +20,13 @@ pub(crate) use access::Access;
 pub(super) use error::ApiError;
 pub(crate) use listener::listen;
 
-use super::{observer::Snapshots, scheduler::Worker};
-use crate::{health::snapshot::Snapshot, inbox::Policy, postgres};
+use super::{observer::Snapshots, scheduler::Worker, watchdog::Watchdog};
+use crate::{
+    health::Snapshot,
+    inbox::{Inbox, QualifiedName, Replica},
+    maintenance::{Observation, observe},
+    postgres::{Database, Session},
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 const MAX_BODY_BYTES: usize = 16 * 1024;
@@ -32,65 +36,63 @@ const MAX_SESSIONS: usize = 4;
 
 /// What the handlers share.
 #[derive(Clone)]
-pub(crate) struct Api {
-    /// The state that every read shows.
-    pub(crate) snapshots: Snapshots,
-    /// Starts runs.
-    pub(crate) worker: Worker,
-    /// The database.
-    pub(crate) options: PgConnectOptions,
-    /// The configured inboxes.
-    pub(crate) policies: Arc<[Policy]>,
+pub(super) struct Api {
+    snapshots: Snapshots,
+    worker: Worker,
+    watchdog: Watchdog,
+    database: Database,
+    replica: Arc<Replica>,
     sessions: Arc<Semaphore>,
 }
 
+/// One of [`MAX_SESSIONS`].
+struct Slot {
+    session: Session,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
 impl Api {
-    /// The state of the handlers.
-    pub(crate) fn new(
+    pub(super) fn new(
         snapshots: Snapshots,
         worker: Worker,
-        options: PgConnectOptions,
-        policies: &[Policy],
+        watchdog: Watchdog,
+        database: Database,
+        replica: Replica,
     ) -> Self {
         Self {
             snapshots,
             worker,
-            options,
-            policies: policies.into(),
+            watchdog,
+            database,
+            replica: replica.into(),
             sessions: Arc::new(Semaphore::new(MAX_SESSIONS)),
         }
     }
 
-    pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>, ApiError> {
+    async fn snapshot(&self) -> Result<Arc<Snapshot>, ApiError> {
         let snapshot = self.snapshots.clone().current().await;
         snapshot.ok_or_else(|| ApiError::unavailable("The service shuts down"))
     }
 
-    /// Opens a session. It is closed after the request, so that one that is cut leaves no transaction behind.
-    async fn session(&self) -> Result<Session, ApiError> {
-        let permit = self.sessions.clone().acquire_owned().await.ok();
-        let connection = postgres::connect(&self.options).await?;
-        Ok(Session {
-            connection,
-            _permit: permit,
+    async fn connect(&self) -> Result<Slot, ApiError> {
+        let _permit = self.sessions.clone().acquire_owned().await.ok();
+        Ok(Slot {
+            session: self.database.connect().await?,
+            _permit,
         })
     }
 
-    /// The policy of an inbox that is configured.
-    fn policy(&self, name: &str) -> Result<&Policy, ApiError> {
-        let table = name.parse().ok();
-        let policy = self
-            .policies
-            .iter()
-            .find(|policy| Some(&policy.table) == table.as_ref());
-        policy.ok_or_else(|| ApiError::not_found(format!("No inbox {name} is configured")))
+    /// Commands work on the present state, and not on the snapshot.
+    async fn observe(&self) -> Result<(Slot, Observation), ApiError> {
+        let mut slot = self.connect().await?;
+        let observation = observe(&mut slot.session, &self.replica).await?;
+        Ok((slot, observation))
     }
-}
 
-/// One of a few sessions.
-struct Session {
-    connection: PgConnection,
-    _permit: Option<OwnedSemaphorePermit>,
+    async fn inbox(&self, name: &QualifiedName) -> Result<(Slot, Inbox), ApiError> {
+        let (slot, observation) = self.observe().await?;
+        Ok((slot, observation.choose(Some(name))?))
+    }
 }
 
 #[derive(OpenApi)]
@@ -128,13 +130,13 @@ fn describe_errors(document: &mut openapi::OpenApi) {
 }
 
 /// The router. Probes, health and metrics answer without a token.
-pub(crate) fn router(api: Api, access: Access) -> Router {
+pub(super) fn router(api: Api, access: Access) -> Router {
     let (protected, mut document) = OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(inboxes::status))
         .routes(routes!(inboxes::list))
         .routes(routes!(inboxes::read))
         .routes(routes!(inboxes::partitions))
-        .routes(routes!(inboxes::hold, inboxes::release_hold))
+        .routes(routes!(inboxes::hold_day, inboxes::release_day))
         .routes(routes!(inboxes::find_message, inboxes::forget_message))
         .routes(routes!(maintenance::plan))
         .routes(routes!(maintenance::runs, maintenance::start_run))
@@ -150,8 +152,14 @@ pub(crate) fn router(api: Api, access: Access) -> Router {
     describe_errors(&mut document);
     let document = Json(document);
     Router::new()
-        .route("/livez", get(probes::alive))
-        .route("/readyz", get(probes::alive))
+        .route(
+            "/livez",
+            get(probes::alive).with_state(api.watchdog.clone()),
+        )
+        .route(
+            "/readyz",
+            get(probes::alive).with_state(api.watchdog.clone()),
+        )
         .route("/healthz", get(probes::health))
         .route("/metrics", get(probes::metrics))
         .route("/page.css", get(page::style))

@@ -7,7 +7,7 @@ use axum::{
 };
 
 use super::{Api, ApiError};
-use crate::{postgres, server::page};
+use crate::server::page;
 
 /// Nothing is loaded from elsewhere, and no other site can frame the page.
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -16,7 +16,7 @@ const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 
 type File = ([(HeaderName, &'static str); 1], &'static str);
 
 pub(super) async fn show(State(api): State<Api>) -> Result<impl IntoResponse, ApiError> {
-    let html = page::render(&*api.snapshot().await?, postgres::describe(&api.options))
+    let html = page::render(&*api.snapshot().await?, api.database.to_string())
         .map_err(|error| ApiError::unavailable(error.to_string()))?;
     Ok((
         [(header::CONTENT_SECURITY_POLICY, SECURITY_POLICY)],

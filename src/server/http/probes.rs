@@ -9,7 +9,10 @@ use axum::{
 use serde::Serialize;
 
 use super::{Api, ApiError};
-use crate::{health::verdict::Status, server::metrics};
+use crate::{
+    health::Status,
+    server::{metrics, watchdog::Watchdog},
+};
 
 #[derive(Serialize)]
 struct Health<'a> {
@@ -17,9 +20,14 @@ struct Health<'a> {
     problems: Vec<&'a str>,
 }
 
-/// This process answers. The page must stay reachable while the database is away.
-pub(super) async fn alive() -> &'static str {
-    "ok"
+/// Fails only if a restart would help. The page must stay reachable while the database is away.
+pub(super) async fn alive(State(watchdog): State<Watchdog>) -> Result<&'static str, ApiError> {
+    match watchdog.stuck_task() {
+        None => Ok("ok"),
+        Some(task) => Err(ApiError::unavailable(format!(
+            "The {task} is stuck: restart inboxd"
+        ))),
+    }
 }
 
 /// The verdict: 200 if messages are processed once, else 503.
@@ -48,4 +56,44 @@ pub(super) async fn metrics(State(api): State<Api>) -> Result<impl IntoResponse,
         "text/plain; version=0.0.4; charset=utf-8",
     )];
     Ok((content_type, metrics::render(&*api.snapshot().await?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::{
+        inbox::{Replica, ReplicaKind},
+        postgres::{ConnectionString, Database},
+        server::scheduler::Scheduler,
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn liveness_fails_for_a_stuck_scheduler_and_not_for_an_absent_database() {
+        let watchdog = Watchdog::new();
+        let database = Database::new(ConnectionString::parse("host=/nowhere", |_| None).unwrap());
+        let replica = Replica {
+            id: uuid::Uuid::nil(),
+            kind: ReplicaKind::Service,
+            layers: Vec::new(),
+            only: None,
+        };
+        let (scheduler, _worker) = Scheduler::new(&database, replica, watchdog.scheduler.clone());
+        let task = tokio::spawn(scheduler.run(Default::default(), CancellationToken::new()));
+        for expected in [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE] {
+            tokio::time::sleep(Duration::from_secs(300)).await;
+            watchdog.observer.beat();
+            assert_eq!(
+                alive(State(watchdog.clone()))
+                    .await
+                    .into_response()
+                    .status(),
+                expected
+            );
+            task.abort();
+        }
+    }
 }

@@ -8,8 +8,8 @@ use chrono::{DateTime, TimeDelta, Utc};
 use crate::{
     format::{bytes, date, rounded},
     health::{
-        snapshot::{Inbox, PartitionState, PartitionView, Snapshot},
-        verdict::{Problem, Status},
+        Problem, Status,
+        snapshot::{InboxView, PartitionState, PartitionView, Snapshot},
     },
 };
 
@@ -68,8 +68,8 @@ impl Page<'_> {
     }
 
     /// The inboxes with problems first.
-    fn inboxes(&self) -> Vec<&Inbox> {
-        let mut inboxes: Vec<&Inbox> = self.snapshot.inboxes.iter().collect();
+    fn inboxes(&self) -> Vec<&InboxView> {
+        let mut inboxes: Vec<&InboxView> = self.snapshot.inboxes.iter().collect();
         inboxes.sort_by_key(|inbox| Reverse(inbox.status));
         inboxes
     }
@@ -176,22 +176,18 @@ impl Page<'_> {
     }
 
     /// What is wrong with an inbox, in a few words.
-    fn note(&self, inbox: &Inbox) -> &str {
+    fn note(&self, inbox: &InboxView) -> &str {
         let has = |problem: &&Problem| problem.inboxes.contains(&inbox.name);
-        let title = self
-            .snapshot
+        self.snapshot
             .problems
             .iter()
             .find(has)
-            .map(|problem| problem.title.as_str());
-        title
-            .and_then(|title| title.split_once(": "))
-            .map_or("", |(_, note)| note)
+            .map_or("", |problem| &problem.summary)
     }
 }
 
 /// The partitions that are drawn, and how many older ones are not.
-fn strip(inbox: &Inbox) -> (usize, &[PartitionView]) {
+fn strip(inbox: &InboxView) -> (usize, &[PartitionView]) {
     let is_past = |partition: &&PartitionView| partition.state == PartitionState::Past;
     let hidden = inbox
         .partitions

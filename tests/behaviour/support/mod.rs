@@ -9,6 +9,7 @@
 mod clock;
 pub(crate) mod consumer;
 pub(crate) mod inbox;
+mod pgbouncer;
 mod postgres;
 mod program;
 mod proxy;
@@ -18,6 +19,7 @@ mod tests;
 use std::time::{Duration, Instant};
 
 pub(crate) use clock::Clock;
+pub(crate) use pgbouncer::Pgbouncer;
 pub(crate) use postgres::{Database, Server, database};
 pub(crate) use program::{Output, Program, Service, inboxd};
 pub(crate) use proxy::Proxy;

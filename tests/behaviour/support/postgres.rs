@@ -32,6 +32,48 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server with these settings in addition to the usual ones.
     pub(crate) fn start(settings: &[(&str, &str)]) -> Self {
+        let initdb = "-D data -U postgres -A trust -E UTF8 --locale=C --no-sync";
+        let server = Self::create("initdb", &initdb.split(' ').collect::<Vec<_>>());
+        let usual = [
+            ("listen_addresses", "127.0.0.1"),
+            ("max_connections", "200"),
+            ("fsync", "off"),
+        ];
+        for (name, value) in usual.iter().chain(settings) {
+            server.configure(name, value);
+        }
+        server.resume();
+        server
+    }
+
+    /// Starts a copy of this server that follows it by streaming replication.
+    pub(crate) fn standby(&self) -> Self {
+        let standby = Self::create(
+            "pg_basebackup",
+            &["-D", "data", "-N", "-c", "fast", "-d", &self.address()],
+        );
+        standby.clock.set(self.clock.now());
+        standby.follow(self);
+        standby
+    }
+
+    /// Starts this stopped server as a standby.
+    pub(crate) fn follow(&self, primary: &Self) {
+        std::fs::write(self.folder.join("data/standby.signal"), "").unwrap();
+        self.configure("primary_conninfo", &primary.address());
+        self.resume();
+    }
+
+    pub(crate) fn promote(&self) {
+        must_succeed(program("pg_ctl", &["-D", "data", "promote"], &self.folder));
+    }
+
+    fn address(&self) -> String {
+        format!("host=127.0.0.1 port={} user=postgres", self.port)
+    }
+
+    /// Creates a server whose data this program writes.
+    fn create(name: &str, arguments: &[&str]) -> Self {
         let folder = tempfile::Builder::new()
             .prefix("inboxd-test-")
             .tempdir()
@@ -65,30 +107,9 @@ impl Server {
             cleanup,
         };
 
-        let initdb = [
-            "-D",
-            "data",
-            "-U",
-            "postgres",
-            "-A",
-            "trust",
-            "-E",
-            "UTF8",
-            "--locale=C",
-            "--no-sync",
-        ];
-        must_succeed(program("initdb", &initdb, &server.folder));
-        let port = server.port.to_string();
-        let usual = [
-            ("port", port.as_str()),
-            ("listen_addresses", "127.0.0.1"),
-            ("max_connections", "200"),
-        ];
-        let quick = [("unix_socket_directories", ""), ("fsync", "off")];
-        for (name, value) in usual.iter().chain(&quick).chain(settings) {
-            server.configure(name, value);
-        }
-        server.resume();
+        must_succeed(program(name, arguments, &server.folder));
+        server.configure("port", &server.port.to_string());
+        server.configure("unix_socket_directories", server.folder.to_str().unwrap());
         server
     }
 
@@ -214,6 +235,10 @@ impl Database {
         }
     }
 
+    pub(crate) fn name(&self) -> &str {
+        self.options.get_database().unwrap()
+    }
+
     /// Opens a connection outside the pool.
     pub(crate) async fn connect(&self) -> PgConnection {
         self.options.connect().await.unwrap()
@@ -243,6 +268,22 @@ impl Database {
         } else {
             Err(String::from_utf8(output.stderr).unwrap())
         }
+    }
+
+    /// The output of `pg_dump`, which must succeed.
+    pub(crate) async fn dump(&self, flags: &[&str]) -> String {
+        let output = tokio::process::Command::new("pg_dump")
+            .args(flags)
+            .arg(&self.url)
+            .output()
+            .await
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// The first column of the one row that a query returns.

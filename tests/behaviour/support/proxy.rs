@@ -1,5 +1,8 @@
 //! A TCP proxy in front of a server on this machine, for connections that break.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -12,10 +15,16 @@ enum Mode {
     Cut,
 }
 
+struct Route {
+    target: u16,
+    swallowed: Option<&'static str>,
+}
+
 /// Listens on a port of its own until it is dropped.
 pub(crate) struct Proxy {
     pub(crate) port: u16,
     mode: watch::Sender<Mode>,
+    route: Arc<Mutex<Route>>,
     listening: AbortHandle,
 }
 
@@ -25,14 +34,20 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (mode, follow) = watch::channel(Mode::Forward);
+        let route = Arc::new(Mutex::new(Route {
+            target,
+            swallowed: None,
+        }));
+        let shared = route.clone();
         let listening = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(forward(client, target, follow.clone()));
+                tokio::spawn(forward(client, shared.clone(), follow.clone()));
             }
         });
         Self {
             port,
             mode,
+            route,
             listening: listening.abort_handle(),
         }
     }
@@ -40,6 +55,17 @@ impl Proxy {
     /// Withholds the server's answers. What clients send still arrives.
     pub(crate) fn mute(&self) {
         self.mode.send_replace(Mode::Mute);
+    }
+
+    /// The next connection that sends this text gets no more answers. The server never learns that
+    /// its client has gone. Other connections work.
+    pub(crate) fn swallow_answer_to(&self, request: &'static str) {
+        self.route.lock().unwrap().swallowed = Some(request);
+    }
+
+    /// Forwards new connections to another port, as a changed DNS record does.
+    pub(crate) fn redirect(&self, target: u16) {
+        self.route.lock().unwrap().target = target;
     }
 
     /// Closes every connection, and each new one until [`Proxy::restore`].
@@ -60,7 +86,8 @@ impl Drop for Proxy {
     }
 }
 
-async fn forward(client: TcpStream, target: u16, mut mode: watch::Receiver<Mode>) {
+async fn forward(client: TcpStream, route: Arc<Mutex<Route>>, mut mode: watch::Receiver<Mode>) {
+    let target = route.lock().unwrap().target;
     let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else {
         return;
     };
@@ -70,12 +97,28 @@ async fn forward(client: TcpStream, target: u16, mut mode: watch::Receiver<Mode>
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
     let current = mode.clone();
-    let requests = tokio::io::copy(&mut from_client, &mut to_server);
+    let is_silent = AtomicBool::new(false);
+    let requests = async {
+        let mut buffer = vec![0; 65_536];
+        while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
+            let is_sent =
+                |text: &mut &str| String::from_utf8_lossy(&buffer[..length]).contains(*text);
+            if route.lock().unwrap().swallowed.take_if(is_sent).is_some() {
+                is_silent.store(true, Ordering::SeqCst);
+            }
+            if to_server.write_all(&buffer[..length]).await.is_err() {
+                break;
+            }
+        }
+        if is_silent.load(Ordering::SeqCst) {
+            std::future::pending().await
+        }
+    };
     let answers = async {
         let mut buffer = vec![0; 65_536];
         while let Ok(length @ 1..) = from_server.read(&mut buffer).await {
             // An answer that arrives while the connection is being cut must not get through either.
-            let muted = *current.borrow() != Mode::Forward;
+            let muted = *current.borrow() != Mode::Forward || is_silent.load(Ordering::SeqCst);
             if !muted && to_client.write_all(&buffer[..length]).await.is_err() {
                 break;
             }

@@ -107,6 +107,21 @@ impl Scenario {
             .collect()
     }
 
+    /// Runs the first command or statement in the remedy of the first problem, as it is printed.
+    pub(crate) async fn follow_remedy(&self) {
+        let status = self
+            .inboxd_as("postgres", &["status", "--json"])
+            .run()
+            .await
+            .json();
+        let remedy = status["problems"][0]["remedy"].as_str().unwrap();
+        let command = remedy.split('`').nth(1).unwrap();
+        match command.strip_prefix("inboxd ") {
+            Some(arguments) => drop(self.ok(&arguments.split(' ').collect::<Vec<_>>()).await),
+            None => self.admin.execute(command).await,
+        }
+    }
+
     /// Lets days pass without a run.
     pub(crate) fn skip_days(&self, days: i64) {
         self.server.clock.step(TimeDelta::days(days));

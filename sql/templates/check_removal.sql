@@ -1,0 +1,18 @@
+-- check_removal: stops if a hold, a pause or another policy has come since the plan was made.
+do $body$ begin
+  -- A hold or a pause that begins now waits for this transaction.
+  lock table {partition} in share update exclusive mode;
+  perform pg_advisory_xact_lock_shared({pause_lock});
+  if obj_description({partition_name}::regclass, 'pg_class') is distinct from 'Managed by inboxd'
+  then
+    raise '% is on hold, or no longer managed by inboxd', {partition_name}::regclass;
+  elsif exists (select from inboxd.pause where until > clock_timestamp()) then
+    raise 'maintenance is paused';
+  elsif not exists (
+    select from pg_description
+    where objoid = {inbox_name}::regclass and strpos(description, {policy}) > 0
+  ) or exists (select from pg_inherits where inhrelid = {partition_name}::regclass) <> {is_attached}
+  then
+    raise '% has changed since the plan was made', {inbox_name}::regclass;
+  end if;
+end $body$

@@ -1,0 +1,10 @@
+-- replace_comment: changes the comment of a table or a column, unless it has changed meanwhile.
+do $body$ begin
+  lock table only {table} in share update exclusive mode;
+  if col_description({table_name}::regclass, coalesce((
+    select attnum from pg_attribute where attrelid = {table_name}::regclass and attname = {column}
+  ), 0)) is distinct from {old} then
+    raise object_in_use using message = format('%s has changed meanwhile', {table_name}::regclass);
+  end if;
+  comment on {object} is {new};
+end $body$

@@ -1,0 +1,24 @@
+-- revoke_all: takes back every privilege of other roles, such as those from default privileges.
+do $body$
+declare
+  granted record;
+begin
+  for granted in
+    select distinct kind, name, grantee
+    from (
+      select 'table', oid::regclass::text, relowner, relacl
+      from pg_class where oid = any (array[{relations}]::regclass[])
+      union all
+      select 'function', oid::regprocedure::text, proowner,
+        coalesce(proacl, acldefault('f', proowner))
+      from pg_proc where oid = any (array[{functions}]::regprocedure[])
+    ) as object (kind, name, owner, acl), aclexplode(acl)
+    where grantee <> owner
+  loop
+    execute format(
+      'revoke all on %s %s from %s cascade', granted.kind, granted.name,
+      case granted.grantee when 0 then 'public' else granted.grantee::regrole::text end
+    );
+  end loop;
+end
+$body$

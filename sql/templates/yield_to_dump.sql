@@ -1,0 +1,15 @@
+-- yield_to_dump: stops if a dump has locked a table. A parallel dump aborts when somebody queues
+-- for an exclusive lock there. A reader of a partition alone is treated like a dump.
+do $body$ begin
+  if exists (
+    select from pg_locks
+    join pg_stat_activity using (pid)
+    where relation in ({table}::regclass, {inbox}::regclass) and datname = current_database()
+      and pid <> pg_backend_pid() and application_name <> 'inboxd'
+    group by pid, application_name
+    having application_name = 'pg_dump'
+      or bool_and(relation <> {inbox}::regclass and mode = 'AccessShareLock')
+  ) then
+    raise lock_not_available using message = format('%s is being dumped', {table}::regclass);
+  end if;
+end $body$

@@ -1,0 +1,39 @@
+//! The exit codes. Those of `inboxd status` are the ones that monitoring plugins use.
+
+use std::process::ExitCode;
+
+use crate::{
+    health::{Snapshot, Status},
+    inbox::Day,
+};
+
+pub(super) const ERROR: u8 = 1;
+pub(super) const USAGE: u8 = 2;
+
+/// `inboxd status` has no verdict, because its arguments or settings are wrong.
+pub(super) const UNKNOWN: u8 = 3;
+
+/// What a shell reports for a program that Ctrl-C has ended.
+pub(super) const INTERRUPTED: u8 = 130;
+
+pub(super) fn of_status(status: Status) -> ExitCode {
+    ExitCode::from(match status {
+        Status::Healthy => 0,
+        Status::Warning => 1,
+        Status::Failing => 2,
+    })
+}
+
+/// A run succeeds if every inbox accepts messages today and tomorrow, even if a step failed.
+pub(super) fn of_run(snapshot: &Snapshot) -> ExitCode {
+    let now = snapshot.observed_at.unwrap_or_default();
+    let needed_seconds = (Day::containing(now).plus(1).end() - now).num_seconds();
+    let mut runways = snapshot
+        .inboxes
+        .iter()
+        .filter_map(|inbox| inbox.runway_seconds);
+    if snapshot.status == Status::Failing || runways.any(|runway| runway < needed_seconds) {
+        return ExitCode::from(ERROR);
+    }
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,51 @@
+//! Reads tokens, and keeps secrets out of errors. A `SecretString` cannot be printed.
+
+use std::path::PathBuf;
+
+use secrecy::SecretString;
+use serde::Deserialize;
+
+use super::InvalidConfig;
+
+const MIN_TOKEN_CHARACTERS: usize = 16;
+
+/// Where a token is stored. Only `inboxd serve` reads it.
+#[derive(Debug, Deserialize)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "the place of the token, as in { name = \"ops\", variable = \"OPS_TOKEN\" }"
+)]
+pub(crate) struct TokenSource {
+    /// The token's name in the audit log.
+    pub(crate) name: String,
+    file: Option<PathBuf>,
+    pub(super) variable: Option<String>,
+}
+
+impl TokenSource {
+    /// An error names the token by `key`, because any of its fields may be the token by mistake.
+    pub(crate) fn read(&self, key: &str) -> Result<SecretString, InvalidConfig> {
+        let text = match (&self.file, &self.variable) {
+            (Some(file), None) => std::fs::read_to_string(file)
+                .map_err(|error| format!("cannot read its file: {error}")),
+            (None, Some(variable)) => {
+                std::env::var(variable).map_err(|_| "its variable is not set".into())
+            }
+            _ => Err("set either file or variable".into()),
+        };
+        let token = text.and_then(|text| match text.trim() {
+            token if token.chars().count() >= MIN_TOKEN_CHARACTERS => Ok(token.into()),
+            _ => Err(format!("use at least {MIN_TOKEN_CHARACTERS} characters")),
+        });
+        token.map_err(|problem| InvalidConfig(vec![format!("{key}: {problem}")]))
+    }
+}
+
+/// Input for an error message, or `…` if it may be a connection string in the wrong place.
+pub(crate) fn redact(input: &str) -> &str {
+    if input.contains([':', '@', '=']) {
+        "…"
+    } else {
+        input
+    }
+}

@@ -1,0 +1,231 @@
+//! The problems that show as steps which are due: missing days, blocked removals, an old filter.
+
+use chrono::TimeDelta;
+
+use super::{Problem, ProblemKind, remedies};
+use crate::{
+    format::{count, date, rounded},
+    inbox::{Bound, Identifier, Inbox, Maintenance},
+    maintenance::Observation,
+    plan::{Action, Phase, Step, plan},
+    postgres::{
+        DbError, ErrorKind, ddl, sql,
+        store::runs::{RunRecord, StepRecord},
+    },
+};
+
+/// If a person does the maintenance once a month, nobody is warned in between.
+const BETWEEN_RUNS_BY_HAND: TimeDelta = TimeDelta::days(31);
+
+pub(super) struct DueSteps<'a> {
+    inbox: &'a Inbox,
+    observation: &'a Observation,
+    last_run: Option<&'a RunRecord>,
+    steps: Vec<Step>,
+}
+
+impl<'a> DueSteps<'a> {
+    pub(super) fn new(
+        inbox: &'a Inbox,
+        observation: &'a Observation,
+        last_run: Option<&'a RunRecord>,
+    ) -> Self {
+        Self {
+            inbox,
+            observation,
+            last_run,
+            steps: plan(inbox, observation.conditions_without_pause()),
+        }
+    }
+
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let problems = [
+            self.missing_partitions().or_else(|| self.removed_today()),
+            self.outdated_guard(),
+            self.failed_configuration(),
+            self.blocked_removal().or_else(|| self.reported_removal()),
+            self.old_filter(),
+        ];
+        problems.into_iter().flatten().collect()
+    }
+
+    fn missing_partitions(&self) -> Option<Problem> {
+        let now = self.observation.now;
+        let mut days: Vec<_> = self
+            .due(Phase::Provide)
+            .filter_map(|step| step.target()?.range.day())
+            .collect();
+        days.dedup();
+        let first = days.iter().min()?.start();
+        let kind = ProblemKind::MissingPartition;
+        let summary = match days.len() {
+            1 => format!("no partition for {}", date(first)),
+            count => format!(
+                "no partition for {count} days, the first is {}",
+                date(first)
+            ),
+        };
+        let problem = if !self.accepts_now() {
+            Problem::failing(kind, "no partition for today").detail("Inserts fail.")
+        } else if first > now {
+            Problem::warning(kind, summary).detail(format!(
+                "Inserts fail from then on, in {}.",
+                rounded(first - now)
+            ))
+        } else {
+            Problem::warning(kind, summary).detail("Messages of that day are not recognised.")
+        };
+        Some(self.with_sql(Phase::Provide, self.with_cause(Phase::Provide, problem)))
+    }
+
+    /// After clocks that were far ahead for longer than the removal delay.
+    fn removed_today(&self) -> Option<Problem> {
+        (!self.accepts_now()).then(|| {
+            Problem::failing(ProblemKind::MissingPartition, "no partition for today")
+                .detail("Inserts fail. This day was removed, and is not created again.")
+                .remedy(
+                    "Check the clocks. If they are right, restore the day or create it by hand.",
+                )
+        })
+    }
+
+    fn outdated_guard(&self) -> Option<Problem> {
+        let step = self.due(Phase::RepairGuard).next()?;
+        let problem = Problem::failing(ProblemKind::OutdatedGuard, &step.reason)
+            .detail("Inserts can fail, and messages can be processed twice.");
+        Some(self.with_cause(Phase::RepairGuard, problem))
+    }
+
+    fn failed_configuration(&self) -> Option<Problem> {
+        self.failures(Phase::Configure).first()?;
+        let problem = Problem::warning(
+            ProblemKind::Configuration,
+            "its policy or privileges cannot be changed",
+        );
+        Some(self.with_cause(Phase::Configure, problem))
+    }
+
+    fn blocked_removal(&self) -> Option<Problem> {
+        let errors = self.failures(Phase::Remove);
+        let remedy = match errors.first()?.kind {
+            ErrorKind::Busy => "Removal goes on by itself once that session ends.",
+            _ => "Remove the cause. The next run tries again.",
+        };
+        let summary = format!("{} cannot be removed", expired_days(errors.len()));
+        let problem = Problem::warning(ProblemKind::Removal, summary)
+            .detail("Messages are not affected.")
+            .remedy(remedy);
+        // The server's hint for a table that others depend on is `drop … cascade`.
+        Some(errors.into_iter().fold(problem, |problem, error| {
+            problem.caused_by(&DbError {
+                hint: None,
+                ..error.clone()
+            })
+        }))
+    }
+
+    fn reported_removal(&self) -> Option<Problem> {
+        let long_ago = self.observation.now - BETWEEN_RUNS_BY_HAND;
+        let is_overdue = |step: &Step| {
+            matches!(step.action, Action::Finalize(_))
+                || step
+                    .target()
+                    .is_some_and(|day| !self.inbox.policy().retains(day.range, long_ago))
+        };
+        if !self.is_by_hand() || !self.due(Phase::Remove).any(is_overdue) {
+            return None;
+        }
+        let mut days: Vec<_> = self.due(Phase::Remove).map(Step::target).collect();
+        days.dedup();
+        let summary = format!("{} can be removed", expired_days(days.len()));
+        let problem =
+            Problem::warning(ProblemKind::Removal, summary).detail("They only take space.");
+        Some(self.with_sql(Phase::Remove, problem))
+    }
+
+    fn old_filter(&self) -> Option<Problem> {
+        let long_ago = Bound::At(self.observation.now - BETWEEN_RUNS_BY_HAND);
+        let is_overdue = self.is_by_hand() && self.inbox.guard.as_ref()?.filter.until < long_ago;
+        (is_overdue || !self.failures(Phase::Close).is_empty()).then(|| {
+            let problem =
+                Problem::warning(ProblemKind::Filter, "the duplicate filter is out of date")
+                    .detail("Duplicates are still detected, but inserts search more partitions.");
+            self.with_cause(Phase::Close, problem)
+        })
+    }
+
+    /// Adds why runs have not taken the steps of a phase, and the remedy for that.
+    fn with_cause(&self, phase: Phase, problem: Problem) -> Problem {
+        if let Some(pause) = &self.observation.pause {
+            return problem
+                .detail(format!("Maintenance is paused: {}", pause.reason))
+                .remedy("Run `inboxd resume`.");
+        }
+        let run_error = self.last_run.and_then(|run| run.error.as_ref());
+        let Some(error) = self.failures(phase).first().copied().or(run_error) else {
+            return problem.remedy("Run `inboxd run`.");
+        };
+        let table = &self.inbox.table;
+        let (owner, schema) = (&table.owner.name, Identifier(table.name.schema.clone()));
+        problem
+            .caused_by(error)
+            .remedy(if !table.owner.is_available {
+                format!("Run inboxd as {owner}, or as a member of that role.")
+            } else if !table.owner_may_create {
+                remedies::run([sql!(
+                    "grant create on schema {schema} to {owner}",
+                    schema,
+                    owner
+                )])
+            } else {
+                "Remove the cause. The next run tries again.".into()
+            })
+    }
+
+    /// Adds the statements of a phase if a person applies them. A removal needs the stored policy.
+    fn with_sql(&self, phase: Phase, mut problem: Problem) -> Problem {
+        let policy = self
+            .due(Phase::Configure)
+            .filter(|_| phase == Phase::Remove);
+        let steps = policy.chain(self.due(phase)).filter(|_| self.is_by_hand());
+        let scripts = steps.filter_map(|step| ddl::script_by_hand(&step.action, self.inbox));
+        let sql: String = scripts.map(|script| script.to_string()).collect();
+        if sql.is_empty() {
+            return problem;
+        }
+        problem.sql = Some(sql);
+        problem.remedy("Run this SQL with `psql -v ON_ERROR_STOP=1`, or run `inboxd run`.")
+    }
+
+    fn accepts_now(&self) -> bool {
+        let now = self.observation.now;
+        self.inbox.table.default_partition().is_some() || self.inbox.runway_end(now) != Some(now)
+    }
+
+    fn is_by_hand(&self) -> bool {
+        self.inbox.policy().maintenance == Maintenance::Report
+    }
+
+    fn due(&self, phase: Phase) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(move |step| step.phase == phase)
+    }
+
+    /// The errors of the last run's steps that are still due.
+    fn failures(&self, phase: Phase) -> Vec<&'a DbError> {
+        let is_due =
+            |record: &&StepRecord| self.due(phase).any(|step| step.belongs_with(&record.step));
+        let records = self.last_run.into_iter().flat_map(|run| &run.steps);
+        records
+            .filter(is_due)
+            .filter_map(StepRecord::error)
+            .collect()
+    }
+}
+
+fn expired_days(number: usize) -> String {
+    if number == 1 {
+        "an expired day".into()
+    } else {
+        count(number, "expired day")
+    }
+}

@@ -1,0 +1,86 @@
+//! The warnings about a retention that is unknown, was shortened, or differs between replicas.
+
+use chrono::{DateTime, Utc};
+
+use super::{Problem, ProblemKind, remedies::flag};
+use crate::{
+    format,
+    inbox::{Inbox, Partition, Policy},
+    plan::removal_at,
+};
+
+pub(super) fn problems(inbox: &Inbox, now: DateTime<Utc>) -> Vec<Problem> {
+    [unknown(inbox), shortened(inbox, now), disputed(inbox)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn unknown(inbox: &Inbox) -> Option<Problem> {
+    inbox.policy().retention.is_none().then(|| {
+        Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
+            .detail("No policy is stored with the table, so no day is removed.")
+            .remedy(format!(
+                "Store yours, as in `inboxd init {} --retention 30d`.",
+                flag(inbox.name())
+            ))
+    })
+}
+
+/// It lasts for the removal delay, and for as long as the days that it costs can still be saved.
+fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
+    let (policy, change) = (inbox.policy(), inbox.stored.shortened?);
+    let former = Policy {
+        retention: Some(change.from),
+        ..policy.clone()
+    };
+    let costs =
+        |day: &&Partition| former.retains(day.range, now) && !policy.retains(day.range, change.at);
+    let removal = |day: &Partition| Some((day.range.day()?, removal_at(day, inbox, now)?));
+    let days: Vec<_> = inbox.attached().filter(costs).filter_map(removal).collect();
+    let detail = match days.first().zip(days.last()) {
+        Some(((first, at), (last, _))) => {
+            format!(
+                "The messages of {first} to {last} are removed from {} on.",
+                format::time(*at)
+            )
+        }
+        None if now < change.at + policy.removal_delay => "No day is old enough yet.".into(),
+        None => return None,
+    };
+    let summary = format!(
+        "the retention was shortened from {} to {}, which costs {}",
+        format::duration(change.from),
+        format::duration(policy.retention?),
+        format::count(days.len(), "day"),
+    );
+    let undo = format!(
+        "inboxd run {} --retention {}",
+        flag(inbox.name()),
+        format::duration(change.from).replace(' ', "")
+    );
+    let problem = Problem::warning(ProblemKind::ShortenedRetention, summary).detail(detail);
+    Some(problem.remedy(format!(
+        "If that was a mistake, correct the setting and run `{undo}`."
+    )))
+}
+
+fn disputed(inbox: &Inbox) -> Option<Problem> {
+    let stored = inbox.policy().retention?;
+    let running = inbox.leases.iter().filter(|lease| lease.is_connected);
+    let other = running
+        .filter_map(|lease| lease.settings.retention)
+        .filter(|other| *other != stored)
+        .max()?;
+    let problem = Problem::warning(
+        ProblemKind::ReplicasDisagree,
+        "a running replica has another retention",
+    )
+    .detail(format!(
+        "It has {}, and the stored retention is {}. The longer one applies.",
+        format::duration(other),
+        format::duration(stored),
+    ))
+    .remedy("Give all replicas the same retention, or none, and restart them.");
+    Some(problem)
+}

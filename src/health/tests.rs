@@ -1,0 +1,196 @@
+//! The verdict on states that are made up. `tests/behaviour/verdict.rs` makes them for real.
+
+use std::time::Duration;
+
+use chrono::TimeDelta;
+
+use super::{
+    verdict::{Evidence, judge},
+    *,
+};
+use crate::{
+    inbox::{Day, Defect, Identifier, Inbox, Partition, Policy, Stage},
+    plan::plan,
+    postgres::{
+        DbError, ErrorKind,
+        store::runs::{RunRecord, StepOutcome, StepRecord},
+    },
+};
+
+fn day(offset: i64) -> Day {
+    "2026-12-22".parse::<Day>().unwrap().plus(offset)
+}
+
+/// Healthy inboxes at noon, each after a change.
+fn inboxes(count: usize, change: impl Fn(&mut Inbox)) -> Evidence {
+    let mut evidence = Evidence::default();
+    evidence.observation.now = day(0).start() + TimeDelta::hours(12);
+    for number in 1..=count {
+        let policy = Policy {
+            removal_delay: Duration::ZERO,
+            ..Policy::default()
+        };
+        let mut inbox = Inbox::example(&format!("inbox{number}"), policy, (0..=7).map(day));
+        change(&mut inbox);
+        evidence.observation.inboxes.push(inbox);
+    }
+    evidence
+}
+
+fn add_day(inbox: &mut Inbox, offset: i64, stage: Stage) {
+    let name = inbox.name().with_suffix(&day(offset).underscored());
+    inbox.partitions.insert(
+        0,
+        Partition {
+            stage,
+            ..Partition::new(name, day(offset).into())
+        },
+    );
+}
+
+/// The last run tried what is due now, and the server refused it.
+fn refused(mut evidence: Evidence) -> Evidence {
+    let observation = &evidence.observation;
+    let mut steps: Vec<_> = observation
+        .inboxes
+        .iter()
+        .flat_map(|inbox| plan(inbox, observation.conditions()))
+        .collect();
+    steps.dedup_by(|step, earlier| step.belongs_with(earlier));
+    let outcome = StepOutcome::Failed(DbError::new(ErrorKind::Refused, "permission denied"));
+    let steps = steps
+        .into_iter()
+        .map(|step| StepRecord {
+            step,
+            outcome: outcome.clone(),
+        })
+        .collect();
+    evidence.last_run = Some(RunRecord {
+        id: 1,
+        started_at: observation.now,
+        finished_at: None,
+        steps,
+        error: None,
+    });
+    evidence
+}
+
+#[track_caller]
+fn only_problem(evidence: &Evidence) -> Problem {
+    let [problem] = judge(evidence).try_into().unwrap();
+    let remedy = problem.remedy.clone().unwrap_or_default();
+    assert!(
+        !["drop", "truncate", "cascade"]
+            .iter()
+            .any(|word| remedy.contains(word)),
+        "{remedy}"
+    );
+    problem
+}
+
+#[test]
+fn twenty_inboxes_with_one_cause_are_one_problem() {
+    let problem = only_problem(&refused(inboxes(20, |inbox| {
+        drop(inbox.partitions.remove(3))
+    })));
+    assert_eq!(problem.title, "20 inboxes: no partition for Fri 25 Dec");
+    assert_eq!(problem.detail.matches("permission denied").count(), 1);
+}
+
+#[test]
+fn failed_inserts_are_one_problem_for_each_sqlstate_unless_they_break_a_rule_of_the_user() {
+    let mut evidence = inboxes(4, |_| {});
+    let errors = [
+        (ErrorKind::Refused, "53100"),
+        (ErrorKind::Refused, "53100"),
+        (ErrorKind::Refused, "53200"),
+        (ErrorKind::InvalidData, "23514"),
+    ];
+    for (inbox, (kind, sqlstate)) in evidence.observation.inboxes.iter().zip(errors) {
+        let error = DbError {
+            sqlstate: Some(sqlstate.into()),
+            ..DbError::new(kind, "no")
+        };
+        evidence.failed_inserts.insert(inbox.name().clone(), error);
+    }
+    let titles: Vec<_> = judge(&evidence)
+        .into_iter()
+        .map(|problem| problem.title)
+        .collect();
+    assert_eq!(titles, ["2 inboxes: inserts fail", "inbox3: inserts fail"]);
+}
+
+#[test]
+fn a_missing_partition_is_failing_only_when_inserts_need_it() {
+    for (index, severity) in [(0, Status::Failing), (1, Status::Warning)] {
+        let problem = only_problem(&inboxes(1, |inbox| drop(inbox.partitions.remove(index))));
+        assert_eq!(
+            (problem.kind, problem.severity),
+            (ProblemKind::MissingPartition, severity)
+        );
+    }
+}
+
+#[test]
+fn the_remedy_follows_from_the_catalog_and_not_from_the_error() {
+    for may_create in [true, false] {
+        let evidence = refused(inboxes(1, |inbox| {
+            inbox.partitions.pop();
+            inbox.table.owner_may_create = may_create;
+        }));
+        assert_eq!(
+            only_problem(&evidence)
+                .remedy
+                .unwrap()
+                .contains("grant create"),
+            !may_create
+        );
+    }
+}
+
+#[test]
+fn a_failure_that_is_no_longer_due_is_forgotten() {
+    let last_run = refused(inboxes(1, |inbox| add_day(inbox, -20, Stage::Attached))).last_run;
+    assert_eq!(
+        judge(&Evidence {
+            last_run,
+            ..inboxes(1, |_| {})
+        }),
+        []
+    );
+}
+
+#[test]
+fn what_can_lose_or_double_messages_is_failing_and_named() {
+    for (name, defect) in [
+        ("today", Defect::MissingKey(vec!["today".parse().unwrap()])),
+        ("init", Defect::MissingGuard),
+        (
+            "topic_key",
+            Defect::OtherUniqueIndexes(vec!["topic_key".parse().unwrap()]),
+        ),
+        (
+            "mine",
+            Defect::InsertTriggers(vec![Identifier("mine".into())]),
+        ),
+    ] {
+        let problem = only_problem(&inboxes(1, |inbox| inbox.defects.push(defect.clone())));
+        assert!(problem.severity == Status::Failing && problem.remedy.unwrap().contains(name));
+    }
+    let lost = only_problem(&inboxes(1, |inbox| add_day(inbox, -2, Stage::Gone)));
+    assert!(
+        lost.severity == Status::Failing && lost.remedy.unwrap().contains("acknowledge 2026-12-20")
+    );
+}
+
+#[test]
+fn many_days_that_cannot_be_removed_are_one_problem() {
+    let evidence = refused(inboxes(1, |inbox| {
+        add_day(inbox, -20, Stage::Attached);
+        add_day(inbox, -21, Stage::Attached);
+    }));
+    assert_eq!(
+        only_problem(&evidence).title,
+        "inbox1: 2 expired days cannot be removed"
+    );
+}

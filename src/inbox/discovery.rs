@@ -1,0 +1,144 @@
+//! Finds the inboxes of a database, and the policy of each.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+use uuid::Uuid;
+
+use super::{
+    Defect, GuardState, Inbox, Lease, Partition, Policy, QualifiedName, Relation, Replica,
+    SeenPartition, Stage, StoredPolicy, Table, defects,
+};
+
+/// The tables that are or should be inboxes.
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Catalog {
+    pub(crate) tables: Vec<Table>,
+    /// The marked tables that are not partitions.
+    pub(crate) detached: Vec<Relation>,
+}
+
+/// What the control schema has about the inboxes.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    /// A copy of each policy, as the last run saw it.
+    pub(crate) inboxes: Vec<StoredPolicy>,
+    pub(crate) partitions: HashMap<Uuid, Vec<SeenPartition>>,
+    pub(crate) leases: Vec<Lease>,
+}
+
+/// A table that should be an inbox and is left alone.
+#[derive(Debug, Clone)]
+pub(crate) struct Misfit {
+    pub(crate) name: QualifiedName,
+    pub(crate) defect: Defect,
+}
+
+/// Decides which tables are inboxes, by these rules.
+///
+/// 1. A table is an inbox if `init` or `adopt` has marked it, whatever the settings name.
+/// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
+///    must be trusted with the control schema.
+/// 3. A name that the settings or the control schema have, and that is no inbox, is a misfit.
+pub(crate) fn discover(
+    mut catalog: Catalog,
+    mut memory: Memory,
+    replica: &Replica,
+    now: DateTime<Utc>,
+) -> (Vec<Inbox>, Vec<Misfit>) {
+    let mut expected = replica.named_tables();
+    let (mut inboxes, mut misfits) = (Vec::<Inbox>::new(), Vec::new());
+    // A copy of an inbox has the same id, so the original comes first.
+    catalog.tables.sort_by_cached_key(|table| {
+        table
+            .stored_policy()
+            .map_or(2, |stored| u8::from(stored.table != table.name))
+    });
+    for table in catalog.tables {
+        let is_known = expected.contains(&table.name)
+            || memory.inboxes.iter().any(|known| known.table == table.name);
+        if !(is_known || table.is_managed() && table.owner_may_use_control_schema) {
+            continue;
+        }
+        let mut stored = policy_of(&table, &memory);
+        if inboxes.iter().any(|other| other.stored.id == stored.id) {
+            stored.id = Uuid::new_v4();
+        }
+        expected.retain(|name| *name != table.name);
+        memory.inboxes.retain(|known| known.id != stored.id);
+        let name = table.name.clone();
+        match assemble(table, stored, &catalog.detached, &mut memory, replica, now) {
+            Ok(inbox) => inboxes.push(inbox),
+            Err(defect) => misfits.push(Misfit { name, defect }),
+        }
+    }
+    expected.extend(memory.inboxes.into_iter().map(|known| known.table));
+    for name in expected {
+        let is_listed = inboxes.iter().any(|inbox| inbox.table.name == name)
+            || misfits.iter().any(|misfit| misfit.name == name);
+        misfits.extend((!is_listed).then_some(Misfit {
+            name,
+            defect: Defect::NoTable,
+        }));
+    }
+    inboxes.retain(|inbox| replica.includes(inbox.name()));
+    misfits.retain(|misfit| replica.includes(&misfit.name));
+    inboxes.sort_by(|a, b| a.name().cmp(b.name()));
+    (inboxes, misfits)
+}
+
+/// The policy with the table, or else its copy in the control schema, or else the unknown one.
+fn policy_of(table: &Table, memory: &Memory) -> StoredPolicy {
+    let name = table.name.clone();
+    let copy = memory.inboxes.iter().find(|known| known.table == name);
+    match table.stored_policy().or(copy.cloned()) {
+        Some(stored) => StoredPolicy {
+            table: name,
+            ..stored
+        },
+        None => StoredPolicy::new(Uuid::new_v4(), name, Policy::unknown()),
+    }
+}
+
+fn assemble(
+    table: Table,
+    mut stored: StoredPolicy,
+    detached: &[Relation],
+    memory: &mut Memory,
+    replica: &Replica,
+    now: DateTime<Utc>,
+) -> Result<Inbox, Defect> {
+    let settings = replica.settings(&table.name);
+    let partition_by = settings
+        .partition_by
+        .or(table.partition_by())
+        .unwrap_or_default();
+    let defects = defects(&table, partition_by, now);
+    let misfit = defects.iter().find(|defect| defect.is_misfit()).cloned();
+    if let Some(defect) = misfit.or((!table.is_managed()).then_some(Defect::NotManaged)) {
+        return Err(defect);
+    }
+    let leases: Vec<Lease> = memory
+        .leases
+        .extract_if(.., |lease| lease.inbox == stored.id)
+        .collect();
+    if !leases
+        .iter()
+        .any(|lease| lease.replica == replica.id && lease.is_stored)
+    {
+        stored.change(&settings, now);
+    }
+    let seen = memory.partitions.remove(&stored.id).unwrap_or_default();
+    let mut partitions = Partition::list(&table, detached, seen);
+    partitions.retain(|day| day.stage != Stage::Gone || stored.policy.retains(day.range, now));
+    Ok(Inbox {
+        guard: GuardState::of(&table),
+        table,
+        partition_by,
+        stored,
+        partitions,
+        leases,
+        defects,
+    })
+}

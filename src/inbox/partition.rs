@@ -1,0 +1,162 @@
+//! The life of a partition, from what the catalog has now and what earlier runs have seen.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+
+use super::{PartitionMarker, QualifiedName, Range, Relation, Table};
+
+#[derive(Debug, Clone)]
+pub(crate) struct Partition {
+    pub(crate) name: QualifiedName,
+    pub(crate) range: Range,
+    pub(crate) stage: Stage,
+    /// `None` if the partition is not ours. Such a partition is never removed.
+    pub(crate) marker: Option<PartitionMarker>,
+    /// `None` unless the last run found it expired.
+    pub(crate) expiry: Option<Expiry>,
+    pub(crate) oid: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Attached,
+    /// Its concurrent detach has begun and has not been finalized.
+    Detaching(DetachedBy),
+    Detached(DetachedBy),
+    /// Somebody dropped the table, or detached it and removed the marker.
+    Gone,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DetachedBy {
+    Run,
+    /// The person may want the table, so it is not dropped.
+    Person,
+}
+
+/// How long every run has found a partition expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Expiry {
+    /// The time that counts towards the removal delay.
+    #[serde(with = "humantime_serde")]
+    pub(crate) lasted: Duration,
+    pub(crate) last_seen: DateTime<Utc>,
+}
+
+/// A row of `inboxd.partitions`.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct SeenPartition {
+    pub(crate) name: QualifiedName,
+    pub(crate) table_oid: u32,
+    pub(crate) range: Range,
+    pub(crate) expiry: Option<Expiry>,
+    pub(crate) is_removing: bool,
+}
+
+impl Partition {
+    /// A partition that a run has just created.
+    pub(crate) fn new(name: QualifiedName, range: Range) -> Self {
+        let marker = Some(PartitionMarker::default());
+        Self {
+            name,
+            range,
+            stage: Stage::Attached,
+            marker,
+            expiry: None,
+            oid: 0,
+        }
+    }
+
+    /// All partitions of a table, in their order. `detached` are the marked tables of the database.
+    pub(super) fn list(
+        table: &Table,
+        detached: &[Relation],
+        mut seen: Vec<SeenPartition>,
+    ) -> Vec<Self> {
+        let mut partitions = Vec::new();
+        for relation in &table.partitions {
+            let Some(range) = relation.range() else {
+                continue;
+            };
+            // A restore keeps the name, and a rename keeps the oid.
+            let is_same = |seen: &mut SeenPartition| {
+                seen.name == relation.name || (seen.table_oid, seen.range) == (relation.oid, range)
+            };
+            let seen = seen.extract_if(.., is_same).last();
+            let stage = if relation.is_detach_pending {
+                Stage::Detaching(
+                    seen.as_ref()
+                        .map_or(DetachedBy::Person, SeenPartition::detached_by),
+                )
+            } else {
+                Stage::Attached
+            };
+            partitions.push(Self::found(
+                relation,
+                range,
+                stage,
+                seen.and_then(|seen| seen.expiry),
+            ));
+        }
+        for seen in seen {
+            let found = detached
+                .iter()
+                .find(|relation| relation.name == seen.name && relation.owner == table.owner.name)
+                .map(|found| {
+                    Self::found(
+                        found,
+                        seen.range,
+                        Stage::Detached(seen.detached_by()),
+                        seen.expiry,
+                    )
+                })
+                .filter(|partition| partition.marker.is_some());
+            let gone = Self {
+                stage: Stage::Gone,
+                marker: None,
+                ..Self::new(seen.name, seen.range)
+            };
+            partitions.extend(found.or((!seen.is_removing).then_some(gone)));
+        }
+        partitions.sort_by_key(|partition| partition.range);
+        partitions
+    }
+
+    fn found(relation: &Relation, range: Range, stage: Stage, expiry: Option<Expiry>) -> Self {
+        let marker = relation.comment.as_deref().and_then(PartitionMarker::parse);
+        Self {
+            name: relation.name.clone(),
+            range,
+            stage,
+            marker,
+            expiry,
+            oid: relation.oid,
+        }
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.marker
+            .as_ref()
+            .is_some_and(|marker| !marker.holds.is_empty())
+    }
+
+    /// Whether a run has begun to remove it.
+    pub(crate) fn is_removing(&self) -> bool {
+        matches!(
+            self.stage,
+            Stage::Detaching(DetachedBy::Run) | Stage::Detached(DetachedBy::Run)
+        )
+    }
+}
+
+impl SeenPartition {
+    fn detached_by(&self) -> DetachedBy {
+        if self.is_removing {
+            DetachedBy::Run
+        } else {
+            DetachedBy::Person
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The identity and the policy of an inbox, as they are stored with its table.
+//!
+//! They are the last line of the comment on the column by which the table is partitioned.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Bound, Policy, QualifiedName, Settings, marker};
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct StoredPolicy {
+    /// The key of the inbox in the control schema.
+    pub(crate) id: Uuid,
+    /// The name at the last run. `create table … (like inbox including all)` copies the comment.
+    pub(crate) table: QualifiedName,
+    pub(crate) policy: Policy,
+    pub(crate) shortened: Option<Shortened>,
+    /// The end of the latest removed day of a UUIDv7 inbox. No earlier day is created again.
+    pub(crate) removed_until: Bound,
+}
+
+/// The last time that the retention became shorter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Shortened {
+    #[serde(with = "humantime_serde")]
+    pub(crate) from: Duration,
+    pub(crate) at: DateTime<Utc>,
+}
+
+impl StoredPolicy {
+    pub(crate) fn new(id: Uuid, table: QualifiedName, policy: Policy) -> Self {
+        Self {
+            id,
+            table,
+            policy,
+            shortened: None,
+            removed_until: Bound::Min,
+        }
+    }
+
+    /// Whether the values are in range. Somebody may have edited them.
+    pub(crate) fn is_valid(&self) -> bool {
+        let former = Policy {
+            retention: self.shortened.map(|was| was.from),
+            ..Policy::default()
+        };
+        self.policy.out_of_range().is_empty() && former.out_of_range().is_empty()
+    }
+
+    /// Applies explicit settings, and notes a shorter retention for the verdict.
+    pub(crate) fn change(&mut self, settings: &Settings, now: DateTime<Utc>) {
+        let changed = self.policy.with(settings);
+        if let (Some(old), Some(new)) = (self.policy.retention, changed.retention)
+            && old != new
+        {
+            // A correction within the delay is compared with the retention before the mistake.
+            let recent = self
+                .shortened
+                .filter(|last| now < last.at + self.policy.removal_delay);
+            let from = recent.map_or(old, |last| last.from);
+            self.shortened = (new < from).then_some(Shortened { from, at: now });
+        }
+        self.policy = changed;
+    }
+
+    /// The comment that stores this, and keeps the user's part of the present one.
+    pub(crate) fn to_comment(&self, present: Option<&str>) -> String {
+        let ours = marker::encode(self);
+        [marker::users_lines(present), vec![&ours]]
+            .concat()
+            .join("\n")
+    }
+}

@@ -1,0 +1,222 @@
+//! Names of tables and roles. [`quote`] is the only way for a name into a statement.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+
+/// PostgreSQL cuts longer names without an error.
+const MAX_NAME_BYTES: usize = 63;
+
+/// Leaves room for the longest suffix of a partition.
+const MAX_TABLE_BYTES: usize = MAX_NAME_BYTES - "_YYYY_MM_DD_pkey".len();
+
+/// The name of a role, a schema or a column, as the catalog stores it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(crate) struct Identifier(pub(crate) String);
+
+/// The name of a table, a sequence or a function, with its schema.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct QualifiedName {
+    pub(crate) schema: String,
+    pub(crate) name: String,
+}
+
+/// A text that cannot be the name of an inbox table.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("not a valid name for an inbox: {0}")]
+pub struct InvalidTable(&'static str);
+
+impl QualifiedName {
+    /// `public.inbox`
+    pub(crate) fn default_inbox() -> Self {
+        Self {
+            schema: "public".into(),
+            name: "inbox".into(),
+        }
+    }
+
+    /// Parses a name that a user has chosen for an inbox.
+    pub(crate) fn parse_inbox(text: &str) -> Result<Self, InvalidTable> {
+        let parsed: Self = text.parse()?;
+        let Self { schema, name } = &parsed;
+        Err(InvalidTable(if name.len() > MAX_TABLE_BYTES {
+            "it is longer than 47 bytes, which leaves no room for the names of its partitions"
+        } else if schema.len() > MAX_NAME_BYTES {
+            "the schema's name is longer than 63 bytes"
+        } else if schema.starts_with("pg_") || ["information_schema", "inboxd"].contains(&&**schema)
+        {
+            "this schema is reserved"
+        } else {
+            return Ok(parsed);
+        }))
+    }
+
+    /// `public.inbox_guard` for the suffix `guard`. A long name is cut before the suffix.
+    pub(crate) fn with_suffix(&self, suffix: &str) -> Self {
+        let end = self
+            .name
+            .floor_char_boundary(MAX_NAME_BYTES - 1 - suffix.len());
+        self.sibling(format!("{}_{suffix}", &self.name[..end]))
+    }
+
+    /// Another name in the same schema.
+    pub(crate) fn sibling(&self, name: impl Into<String>) -> Self {
+        Self {
+            schema: self.schema.clone(),
+            name: name.into(),
+        }
+    }
+
+    /// The name for a statement.
+    pub(crate) fn quoted(&self) -> String {
+        format!("{}.{}", quote(&self.schema), quote(&self.name))
+    }
+
+    /// The name for people, without the schema `public`.
+    pub(crate) fn short(&self) -> String {
+        if self.schema == "public" {
+            readable(&self.name)
+        } else {
+            self.to_string()
+        }
+    }
+}
+
+/// Quotes a name. It always does, because the keywords differ between versions of PostgreSQL.
+pub(crate) fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// A name for people, with quotes only if the parser below needs them.
+fn readable(name: &str) -> String {
+    let is_plain = read_name(name).is_ok_and(|(read, _)| read == name);
+    if is_plain {
+        name.to_owned()
+    } else {
+        quote(name)
+    }
+}
+
+impl fmt::Display for Identifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&readable(&self.0))
+    }
+}
+
+impl fmt::Display for QualifiedName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", readable(&self.schema), readable(&self.name))
+    }
+}
+
+/// Reads a name as SQL does. The schema is `public` if it is left out.
+impl FromStr for QualifiedName {
+    type Err = InvalidTable;
+
+    fn from_str(text: &str) -> Result<Self, InvalidTable> {
+        let (first, rest) = read_name(text)?;
+        let (schema, (name, rest)) = match rest.strip_prefix('.') {
+            Some(rest) => (first, read_name(rest)?),
+            None => ("public".to_owned(), (first, rest)),
+        };
+        Err(InvalidTable(if rest.starts_with('.') {
+            "it has more than one dot; write schema.table"
+        } else if !rest.is_empty() {
+            "there is text behind a closing quote"
+        } else if schema.is_empty() || name.is_empty() {
+            "a name is empty"
+        } else if text.contains('\0') {
+            "it contains a NUL byte"
+        } else {
+            return Ok(Self { schema, name });
+        }))
+    }
+}
+
+impl Serialize for QualifiedName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for QualifiedName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(Error::custom)
+    }
+}
+
+/// Reads one name from the front, and returns it with the rest of the text.
+fn read_name(text: &str) -> Result<(String, &str), InvalidTable> {
+    let Some(mut rest) = text.strip_prefix('"') else {
+        let (name, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
+        let is_plain = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
+        if !name.chars().all(is_plain) || name.starts_with(|c: char| c.is_ascii_digit() || c == '$')
+        {
+            return Err(InvalidTable(
+                r#"such characters need double quotes, as in "my-schema"."Inbox""#,
+            ));
+        }
+        return Ok((name.to_ascii_lowercase(), rest));
+    };
+    let mut name = String::new();
+    while let Some((before, after)) = rest.split_once('"') {
+        name.push_str(before);
+        let Some(after_second_quote) = after.strip_prefix('"') else {
+            return Ok((name, after));
+        };
+        name.push('"');
+        rest = after_second_quote;
+    }
+    Err(InvalidTable("a quote is not closed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn names_are_read_as_postgresql_reads_them() {
+        for (text, schema, table) in [
+            ("inbox", "public", "inbox"),
+            ("Sales.Inbox", "sales", "inbox"),
+            (r#""my-schema"."In""box""#, "my-schema", "In\"box"),
+            (r#""a.b".c"#, "a.b", "c"),
+        ] {
+            let name = QualifiedName::parse_inbox(text).unwrap();
+            assert_eq!((&*name.schema, &*name.name), (schema, table), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_bad_name_is_refused_with_the_reason() {
+        for (text, reason) in [
+            ("", "empty"),
+            ("a.", "empty"),
+            ("a.b.c", "more than one dot"),
+            ("my-inbox", "double quotes"),
+            ("1st", "double quotes"),
+            (r#""open"#, "not closed"),
+            (r#""a"b"#, "behind a closing quote"),
+            ("inboxd.x", "reserved"),
+            ("pg_catalog.x", "reserved"),
+            (&"x".repeat(48), "longer than 47"),
+        ] {
+            let error = QualifiedName::parse_inbox(text).unwrap_err().to_string();
+            assert!(error.contains(reason), "{text}: {error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn every_form_of_a_name_reads_back(schema in "[^\0]{1,10}", name in "[^\0]{1,10}") {
+            let name = QualifiedName { schema, name };
+            for text in [name.to_string(), name.short(), name.quoted()] {
+                prop_assert_eq!(text.parse(), Ok(name.clone()));
+            }
+        }
+    }
+}

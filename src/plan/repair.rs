@@ -1,0 +1,89 @@
+//! The steps that follow a change by a person: new settings, a rename, a grant, a detach, a hold.
+
+use super::{Action, Conditions, Phase, Step, expire::is_due};
+use crate::inbox::{Inbox, Partition, Stage};
+
+pub(super) fn store_policy(inbox: &Inbox) -> Option<Step> {
+    let reason = match inbox.table.stored_policy() {
+        Some(old) if old == inbox.stored => return None,
+        Some(old) if old.table != inbox.stored.table => {
+            format!("it was renamed from {}", old.table)
+        }
+        Some(old) if old.policy != inbox.stored.policy => changes(&old.policy, inbox.policy()),
+        Some(_) => "removed days are never created again".into(),
+        None => "the table had none".into(),
+    };
+    Some(Step::new(
+        inbox,
+        Phase::Configure,
+        Action::StorePolicy,
+        reason,
+    ))
+}
+
+/// `retention changes from "30days" to "7days"`
+fn changes<T: serde::Serialize>(old: &T, new: &T) -> String {
+    let (old, new) = (serde_json::json!(old), serde_json::json!(new));
+    let changed = new
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, new)| old[key] != **new);
+    let texts = changed.map(|(key, new)| format!("{key} changes from {} to {new}", old[key]));
+    texts.collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn follow_rename(inbox: &Inbox) -> Option<Step> {
+    let reason = "the guard has the table's old name";
+    (inbox.guard.as_ref()?.table != *inbox.name())
+        .then(|| Step::new(inbox, Phase::RepairGuard, Action::UpdateGuard, reason))
+}
+
+pub(super) fn follow_privileges(inbox: &Inbox) -> Option<Step> {
+    let is_wrong = !inbox.table.wrong_privileges().is_empty()
+        || inbox
+            .table
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.others_may_execute);
+    let reason = "its objects are read by its readers, and written by its owner alone";
+    is_wrong.then(|| Step::new(inbox, Phase::Configure, Action::SetPrivileges, reason))
+}
+
+/// Attaches the partitions that were detached although they should stay.
+pub(super) fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for partition in &inbox.partitions {
+        let Some(reason) = reason_to_attach(partition, inbox, conditions) else {
+            continue;
+        };
+        let step = |action| Step::new(inbox, Phase::Provide, action, reason);
+        if matches!(partition.stage, Stage::Detaching(_)) {
+            steps.push(step(Action::Finalize(partition.into())));
+        }
+        steps.push(step(Action::Attach(partition.into())));
+    }
+    steps
+}
+
+pub(super) fn reason_to_attach(
+    partition: &Partition,
+    inbox: &Inbox,
+    conditions: Conditions,
+) -> Option<&'static str> {
+    let Conditions { now, is_paused, .. } = conditions;
+    if matches!(partition.stage, Stage::Attached | Stage::Gone) || partition.marker.is_none() {
+        None
+    } else if is_paused {
+        partition
+            .is_removing()
+            .then_some("maintenance was paused during its removal")
+    } else if partition.is_held() {
+        Some("it is on hold")
+    } else if inbox.policy().retains(partition.range, now) {
+        Some("it was detached but is still needed")
+    } else {
+        (partition.is_removing() && !is_due(partition, inbox, now))
+            .then_some("its removal is no longer due")
+    }
+}

@@ -1,0 +1,144 @@
+//! The steps of a plan. Logs, HTTP and the CLI show the same values.
+
+use std::fmt;
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+
+use crate::inbox::{Bound, Inbox, Partition, QualifiedName, Range};
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Step {
+    pub(crate) inbox: QualifiedName,
+    #[serde(flatten)]
+    pub(crate) action: Action,
+    pub(crate) phase: Phase,
+    pub(crate) reason: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub(crate) enum Action {
+    StorePolicy,
+    /// Write the inbox's new name into the guard.
+    UpdateGuard,
+    SetPrivileges,
+    Create(Target),
+    Attach(Target),
+    /// Search past days and accept their rows again.
+    Reopen {
+        from: Bound,
+    },
+    Detach(Target),
+    /// Complete a concurrent detach that was interrupted.
+    Finalize(Target),
+    Drop(Target),
+    /// Leave the detached table to its owner.
+    Keep(Target),
+    /// Refuse rows of past days, and add those days to the filter.
+    Filter {
+        until: DateTime<Utc>,
+    },
+}
+
+/// The partition that an action changes.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Target {
+    pub(crate) partition: QualifiedName,
+    pub(crate) range: Range,
+}
+
+/// The purpose of a step. A run completes each phase for all inboxes, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    Configure,
+    Provide,
+    RepairGuard,
+    Remove,
+    Close,
+}
+
+impl Action {
+    /// The bound from which the guard must search again before this action is taken.
+    pub(crate) fn reopens(&self, inbox: &Inbox) -> Option<Bound> {
+        match self {
+            Self::Reopen { from } => Some(*from),
+            Self::Create(Target { range, .. }) | Self::Attach(Target { range, .. }) => inbox
+                .guard
+                .as_ref()?
+                .filter
+                .covers(*range)
+                .then_some(range.from),
+            _ => None,
+        }
+    }
+}
+
+impl Step {
+    pub(super) fn new(
+        inbox: &Inbox,
+        phase: Phase,
+        action: Action,
+        reason: impl Into<String>,
+    ) -> Self {
+        Self {
+            inbox: inbox.name().clone(),
+            action,
+            phase,
+            reason: reason.into(),
+        }
+    }
+
+    /// `None` if the step is about the whole inbox.
+    pub(crate) fn target(&self) -> Option<&Target> {
+        match &self.action {
+            Action::Create(target)
+            | Action::Attach(target)
+            | Action::Detach(target)
+            | Action::Finalize(target)
+            | Action::Drop(target)
+            | Action::Keep(target) => Some(target),
+            _ => None,
+        }
+    }
+
+    /// Whether both steps are part of one change, such as the detach and the drop of a partition.
+    pub(crate) fn belongs_with(&self, other: &Self) -> bool {
+        (&self.inbox, self.phase, self.target()) == (&other.inbox, other.phase, other.target())
+    }
+}
+
+/// `drop public.inbox_2026_12_21`
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verb = match self.action {
+            Action::StorePolicy => "store the policy of",
+            Action::UpdateGuard => "update the guard of",
+            Action::SetPrivileges => "set privileges for",
+            Action::Create(_) => "create",
+            Action::Attach(_) => "attach",
+            Action::Reopen { .. } => "reopen",
+            Action::Detach(_) => "detach",
+            Action::Finalize(_) => "finalize the detach of",
+            Action::Drop(_) => "drop",
+            Action::Keep(_) => "keep",
+            Action::Filter { .. } => "close and filter",
+        };
+        write!(
+            f,
+            "{verb} {}",
+            self.target()
+                .map_or(&self.inbox, |target| &target.partition)
+        )
+    }
+}
+
+impl From<&Partition> for Target {
+    fn from(partition: &Partition) -> Self {
+        Self {
+            partition: partition.name.clone(),
+            range: partition.range,
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Connection strings that psql takes, those that are refused, and passwords in the wrong place.
+
+use proptest::prelude::*;
+
+use super::*;
+
+fn parse(text: &str) -> Result<ConnectionString, String> {
+    ConnectionString::parse(text, |name| (name == "PGPORT").then(|| "7".into()))
+}
+
+#[test]
+fn hosts_and_database_are_read_as_libpq_reads_them() {
+    for (text, expected) in [
+        ("postgres://a@h/db", "db at h:7"),
+        (
+            "postgresql://h1:1,h2,[::1]:3/db",
+            "db at h1:1, h2:5432, ::1:3",
+        ),
+        ("postgres://a@/db?host=/run/pg", "db at /run/pg:7"),
+        ("postgres://a@%2Frun:1", "a at /run:1"),
+        (
+            "postgres://h:1/db?host=a,b&port=2&dbname=c+d",
+            "c+d at a:2, b:2",
+        ),
+        (
+            r"host = a,b port=1,2 dbname='it\'s mine' keepalives=1",
+            "it's mine at a:1, b:2",
+        ),
+    ] {
+        assert_eq!(
+            parse(text).unwrap().to_string(),
+            format!("database {expected}"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn what_is_not_supported_is_refused_by_name() {
+    for parameter in [
+        "sslpassword=x",
+        "service=x",
+        "schema=public",
+        "channel_binding=require",
+        "target_session_attrs=standby",
+        "sslmode=on",
+        "sslrootcert=system&sslmode=require",
+        "port=x",
+    ] {
+        let error = parse(&format!("postgres://a:b@h/db?{parameter}")).unwrap_err();
+        assert!(
+            error.contains(parameter.split('=').next().unwrap()),
+            "{parameter}: {error}"
+        );
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(5_000))]
+
+    #[test]
+    fn no_part_of_a_password_is_shown_however_it_is_written(
+        password in "(4711|secret|[/@?&=:,#% '\\\\\\[é]){1,6}",
+        form in prop::sample::select(vec![
+            "postgres://app:{}@host/db",
+            "postgres://app:{}@host:1/db?sslmode=disable",
+            "postgres://app@host/db?password={}",
+            "postgres://app@host/db?sslpassword={}",
+            "postgres://app@host/db&password={}",
+            "postgres:/app:{}@host/db?sslmode=disable",
+            "host=db password={} user=app",
+            "host=db;password={}",
+        ]),
+    ) {
+        let shown = format!("{:?}", parse(&form.replace("{}", &password)));
+        prop_assert!(!shown.contains("4711") && !shown.contains("secret"), "{shown}");
+    }
+}

@@ -1,0 +1,44 @@
+//! Accepts a pooler such as pgbouncer in session mode, and refuses one in transaction mode.
+//!
+//! There our settings and locks would stay behind on connections that applications use next.
+
+use std::time::Duration;
+
+use sqlx::{ConnectOptions, PgConnection, Row, postgres::PgConnectOptions};
+use tokio::time::timeout;
+
+use super::{DbError, ErrorKind};
+
+/// A pool in session mode may have no second backend to give.
+const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A pooler passes the time zone on with `set`, and not when the backend starts.
+const BACKEND: &str = "set local statement_timeout = 0; set local search_path = pg_catalog;
+    select pg_backend_pid(), source = 'client' from pg_settings where name = 'TimeZone'";
+
+pub(super) async fn require_own_backend(
+    connection: &mut PgConnection,
+    options: &PgConnectOptions,
+) -> Result<(), DbError> {
+    let (first, is_direct) = backend(connection).await?;
+    if is_direct {
+        return Ok(());
+    }
+    // In transaction mode, either a second client gets our backend, or we get another one next.
+    let second_client = async { backend(&mut options.connect().await?).await };
+    let other = timeout(SECOND_CLIENT_TIMEOUT, second_client).await;
+    let is_shared = matches!(other, Ok(Ok((pid, _))) if pid == first);
+    if is_shared || backend(connection).await?.0 != first {
+        let error = DbError::new(
+            ErrorKind::Refused,
+            "a pooler in transaction mode is not supported",
+        );
+        return Err(error.with_hint("Connect directly, or through a pooler in session mode"));
+    }
+    Ok(())
+}
+
+async fn backend(connection: &mut PgConnection) -> sqlx::Result<(i32, bool)> {
+    let row = sqlx::raw_sql(BACKEND).fetch_one(connection).await?;
+    Ok((row.try_get(0)?, row.try_get(1)?))
+}

@@ -1,0 +1,92 @@
+//! Statements with their role, their timeouts and their transactions. A run executes a script, and
+//! `inboxd plan --sql` prints the same one.
+
+use std::{fmt, time::Duration};
+
+use super::{Role, Sql, sql};
+
+/// For a lock that blocks no insert. It is longer than most business transactions.
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For a lock that other sessions queue behind. With the work itself, they wait up to 100 ms.
+pub(super) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
+
+pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone)]
+pub(crate) struct Script {
+    pub(crate) role: Role,
+    pub(crate) lock_timeout: Duration,
+    pub(crate) statement_timeout: Duration,
+    pub(crate) parts: Vec<Part>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Part {
+    Transaction(Vec<Sql>),
+    /// A statement that refuses to run in a transaction, such as a concurrent detach.
+    Standalone(Sql),
+}
+
+impl Script {
+    pub(crate) fn new(role: Role, parts: Vec<Part>) -> Self {
+        Self {
+            role,
+            lock_timeout: LOCK_TIMEOUT,
+            statement_timeout: STATEMENT_TIMEOUT,
+            parts,
+        }
+    }
+
+    pub(crate) fn transaction(role: Role, statements: Vec<Sql>) -> Self {
+        Self::new(role, vec![Part::Transaction(statements)])
+    }
+
+    /// The statements that set the timeouts and the role. `scope` is `local` or `session`.
+    pub(super) fn settings(&self, scope: &'static str) -> Vec<Sql> {
+        let scope = sql!(scope);
+        vec![
+            sql!(
+                "set {scope} lock_timeout = {ms}",
+                scope,
+                ms = self.lock_timeout
+            ),
+            sql!(
+                "set {scope} statement_timeout = {ms}",
+                scope,
+                ms = self.statement_timeout
+            ),
+            sql!("set {scope} role to {role}", scope, role = self.role),
+        ]
+    }
+
+    /// The statements as a person runs them in `psql`.
+    pub(crate) fn statements(&self) -> Vec<Sql> {
+        let mut statements = vec![sql!("set search_path = pg_catalog, pg_temp")];
+        statements.extend(self.settings("session"));
+        for part in &self.parts {
+            match part {
+                Part::Transaction(inner) => {
+                    statements.extend([&[sql!("begin")], &inner[..], &[sql!("commit")]].concat());
+                }
+                Part::Standalone(statement) => statements.push(statement.clone()),
+            }
+        }
+        statements.push(sql!("reset role; reset all"));
+        statements
+    }
+}
+
+impl fmt::Display for Script {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.statements()
+            .iter()
+            .try_for_each(|statement| writeln!(f, "{statement};"))
+    }
+}
+
+impl serde::Serialize for Script {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.statements())
+    }
+}

@@ -1,0 +1,95 @@
+//! `inboxd.partitions`: the partitions that runs have seen, and how long each has been expired.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+use uuid::Uuid;
+
+use super::Store;
+use crate::{
+    inbox::{Inbox, Partition, QualifiedName, SeenPartition, Stage},
+    plan::expiry,
+    postgres::{DbError, Sql, sql},
+};
+
+#[derive(Deserialize)]
+struct Row {
+    inbox: Uuid,
+    #[serde(flatten)]
+    partition: SeenPartition,
+}
+
+impl Store<'_> {
+    pub(crate) async fn partitions(
+        &mut self,
+    ) -> Result<HashMap<Uuid, Vec<SeenPartition>>, DbError> {
+        let query = sql!(
+            "select inbox, name, table_oid, range, expiry, is_removing from inboxd.partitions"
+        );
+        let mut by_inbox = HashMap::<_, Vec<_>>::new();
+        for Row { inbox, partition } in self.read(query).await? {
+            by_inbox.entry(inbox).or_default().push(partition);
+        }
+        Ok(by_inbox)
+    }
+}
+
+/// Saves what a run sees now. The row of a lost day stays as it is.
+pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+    let seen = |partition: &Partition| SeenPartition {
+        name: partition.name.clone(),
+        table_oid: partition.oid,
+        range: partition.range,
+        expiry: expiry(partition, inbox.policy(), now),
+        is_removing: partition.is_removing(),
+    };
+    let rows: Vec<_> = inbox
+        .partitions
+        .iter()
+        .filter(|day| day.stage != Stage::Gone)
+        .map(seen)
+        .collect();
+    sql!(
+        "delete from inboxd.partitions where inbox = {id} and name <> all (array[{names}]::text[]);
+         insert into inboxd.partitions as old (inbox, name, table_oid, range, expiry, is_removing)
+         select {id}, name, table_oid, range, expiry, is_removing
+         from json_populate_recordset(null::inboxd.partitions, {rows})
+         on conflict (inbox, name) do update set (table_oid, range, expiry, is_removing) =
+           (excluded.table_oid, excluded.range, excluded.expiry, excluded.is_removing)
+         where old is distinct from excluded",
+        id = inbox.stored.id,
+        names = Vec::from_iter(inbox.partitions.iter().map(|day| day.name.to_string())),
+        rows = Sql::json(&rows),
+    )
+}
+
+/// From now on the detached table may be dropped, also by a later run.
+pub(crate) fn begin_removal(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+    sql!(
+        "update inboxd.partitions set is_removing = true\nwhere {row}",
+        row = row(inbox, partition)
+    )
+}
+
+pub(crate) fn restart_removal_delay(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+    sql!(
+        "update inboxd.partitions set expiry = null where {row}",
+        row = row(inbox, partition)
+    )
+}
+
+pub(crate) fn delete(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+    sql!(
+        "delete from inboxd.partitions where {row}",
+        row = row(inbox, partition)
+    )
+}
+
+fn row(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+    sql!(
+        "inbox = {id} and name = {name}",
+        id = inbox.stored.id,
+        name = partition.to_string()
+    )
+}

@@ -1,0 +1,110 @@
+//! `inboxd.runs`: the history of the runs of the last 90 days.
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+
+use super::Store;
+use crate::{
+    plan::Step,
+    postgres::{DbError, Sql, sql},
+};
+
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct RunRecord {
+    pub(crate) id: i64,
+    pub(crate) started_at: DateTime<Utc>,
+    /// `None` while it works, and if its process was killed.
+    pub(crate) finished_at: Option<DateTime<Utc>>,
+    pub(crate) steps: Vec<StepRecord>,
+    /// What ended it early.
+    pub(crate) error: Option<DbError>,
+}
+
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct StepRecord {
+    #[serde(flatten)]
+    pub(crate) step: Step,
+    pub(crate) outcome: StepOutcome,
+}
+
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum StepOutcome {
+    Done,
+    /// The next run tries it again.
+    Failed(DbError),
+}
+
+impl StepRecord {
+    pub(crate) fn error(&self) -> Option<&DbError> {
+        match &self.outcome {
+            StepOutcome::Done => None,
+            StepOutcome::Failed(error) => Some(error),
+        }
+    }
+}
+
+impl Store<'_> {
+    pub(crate) async fn begin_run(&mut self) -> Result<i64, DbError> {
+        self.write(vec![sql!(
+            "delete from inboxd.runs where started_at < now() - interval '90 days'"
+        )])
+        .await?;
+        self.session
+            .fetch_value(
+                &self.role,
+                sql!("insert into inboxd.runs default values returning id"),
+            )
+            .await
+    }
+
+    pub(crate) async fn finish_run(
+        &mut self,
+        id: i64,
+        steps: &[StepRecord],
+        error: Option<&DbError>,
+    ) -> Result<RunRecord, DbError> {
+        let update = sql!(
+            "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps}, error = {error}
+             where id = {id} returning id, started_at, finished_at, steps, error",
+            id,
+            steps = Sql::json(&steps),
+            error = error.map(Sql::json),
+        );
+        self.session.fetch_one(&self.role, update).await
+    }
+
+    pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>, DbError> {
+        Ok(self.runs_where(sql!("id = {id}", id), 1).await?.pop())
+    }
+
+    pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>, DbError> {
+        Ok(self
+            .runs_where(sql!("finished_at is not null"), 1)
+            .await?
+            .pop())
+    }
+
+    /// The latest runs before an id, newest first, without those that had nothing to do.
+    pub(crate) async fn runs(
+        &mut self,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<RunRecord>, DbError> {
+        let condition = sql!(
+            "id < {before} and (steps <> '[]' or error is not null or finished_at is null)",
+            before = before.unwrap_or(i64::MAX),
+        );
+        self.runs_where(condition, limit).await
+    }
+
+    async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>, DbError> {
+        self.read(sql!(
+            "select id, started_at, finished_at, steps, error from inboxd.runs
+             where {condition} order by id desc limit {limit}",
+            condition,
+            limit,
+        ))
+        .await
+    }
+}

@@ -1,0 +1,170 @@
+//! Statements as text, built from a constant template and values that quote themselves.
+//!
+//! A text always becomes a literal, and only a name's own type becomes an identifier.
+
+use std::{collections::BTreeSet, fmt, time::Duration};
+
+use chrono::{DateTime, Utc};
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::{
+    inbox::{Bound, Identifier, QualifiedName},
+    name::quote,
+};
+
+/// The dollar quote of all templates. It is made longer if a value contains it.
+const DOLLAR_QUOTE: &str = "$body$";
+
+/// A statement, or a part of one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Sql(String);
+
+/// Fills in a template: `sql!("drop table {table}", table)`, or with `table = expression`.
+macro_rules! sql {
+    (@value $name:ident) => { $name };
+    (@value $name:ident $value:expr) => { $value };
+    ($template:expr $(, $name:ident $(= $value:expr)?)* $(,)?) => {
+        $crate::postgres::Sql::render($template, &[$((
+            stringify!($name),
+            $crate::postgres::ToSql::to_sql(&$crate::postgres::sql!(@value $name $($value)?)),
+        )),*])
+    };
+}
+
+/// The text of a file in the folder `sql`.
+macro_rules! sql_file {
+    ($path:literal) => {
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/sql/", $path, ".sql"))
+    };
+}
+
+pub(crate) use {sql, sql_file};
+
+impl Sql {
+    /// Replaces each `{name}` in one pass, so that a value is never taken for a placeholder.
+    pub(crate) fn render(template: &'static str, values: &[(&str, Self)]) -> Self {
+        let mut dollar_quote = DOLLAR_QUOTE.to_owned();
+        while values
+            .iter()
+            .any(|(_, value)| value.0.contains(&dollar_quote))
+        {
+            dollar_quote.insert(1, '_');
+        }
+        let template = template.trim_end().replace(DOLLAR_QUOTE, &dollar_quote);
+        let mut parts = template.split('{');
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let placeholder = part.split_once('}').and_then(|(name, rest)| {
+                let (_, value) = values.iter().find(|(known, _)| *known == name)?;
+                Some([value.0.as_str(), rest])
+            });
+            text.extend(placeholder.unwrap_or(["{", part]));
+        }
+        Self(text)
+    }
+
+    pub(crate) fn join(
+        parts: impl IntoIterator<Item = impl ToSql>,
+        separator: &'static str,
+    ) -> Self {
+        let parts: Vec<String> = parts.into_iter().map(|part| part.to_sql().0).collect();
+        Self(parts.join(separator))
+    }
+
+    /// A literal with a value as JSON.
+    pub(crate) fn json(value: &impl Serialize) -> Self {
+        serde_json::json!(value).to_string().to_sql()
+    }
+
+    /// A definition that the server itself has written, such as that of an index.
+    pub(crate) fn from_catalog(definition: &str) -> Self {
+        Self(definition.to_owned())
+    }
+}
+
+impl fmt::Display for Sql {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// A value that can be part of a statement.
+pub(crate) trait ToSql {
+    fn to_sql(&self) -> Sql;
+}
+
+impl ToSql for str {
+    /// The result does not depend on `standard_conforming_strings`. The server refuses a NUL.
+    fn to_sql(&self) -> Sql {
+        let escaped = self
+            .replace('\\', r"\\")
+            .replace('\0', r"\000")
+            .replace('\'', "''");
+        Sql(format!(
+            "{}'{escaped}'",
+            if escaped.contains('\\') { "E" } else { "" }
+        ))
+    }
+}
+
+macro_rules! to_sql {
+    ($($($type:ty),+ => |$value:ident| $sql:expr;)+) => {$($(
+        impl ToSql for $type {
+            fn to_sql(&self) -> Sql {
+                let $value = self;
+                $sql
+            }
+        }
+    )+)+};
+}
+
+to_sql! {
+    Sql => |sql| sql.clone();
+    Identifier => |name| Sql(quote(&name.0));
+    QualifiedName => |name| Sql(name.quoted());
+    bool, i32, i64, u32 => |number| Sql(number.to_string());
+    // In milliseconds, the unit of the server's timeouts.
+    Duration => |duration| Sql(duration.as_millis().to_string());
+    String, Uuid => |text| text.to_string().as_str().to_sql();
+    DateTime<Utc> => |instant| instant.to_rfc3339().to_sql();
+    Bound => |bound| String::from(*bound).to_sql();
+}
+
+impl<T: ToSql + ?Sized> ToSql for &T {
+    fn to_sql(&self) -> Sql {
+        (**self).to_sql()
+    }
+}
+
+impl<T: ToSql> ToSql for Option<T> {
+    fn to_sql(&self) -> Sql {
+        self.as_ref().map_or_else(|| sql!("null"), T::to_sql)
+    }
+}
+
+impl<T: ToSql> ToSql for Vec<T> {
+    fn to_sql(&self) -> Sql {
+        Sql::join(self, ", ")
+    }
+}
+
+impl<T: ToSql> ToSql for BTreeSet<T> {
+    fn to_sql(&self) -> Sql {
+        Sql::join(self, ", ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_ends_no_quote_and_is_no_placeholder() {
+        let (name, text) = (Identifier(r#"a"{text}$body$"#.into()), r"b'\{name}");
+        assert_eq!(
+            sql!("do $body$ {name} {text} '{}' $body$", name, text).to_string(),
+            r#"do $_body$ "a""{text}$body$" E'b''\\{name}' '{}' $_body$"#
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! A hold or a pause keeps a day, whenever it comes and whatever becomes of names.
+
+use crate::support::scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, commit};
+
+const HOLD: &[&str] = &["hold", FIRST_DAY];
+const PAUSE: &[&str] = &["pause", "--for", "1h"];
+
+#[tokio::test]
+async fn a_released_day_is_removed_after_a_whole_removal_delay() {
+    let scenario = Scenario::first_day_due().await;
+    scenario.ok(HOLD).await;
+    scenario.ok(&["release", FIRST_DAY]).await;
+    assert_eq!(scenario.run().await.done("drop"), [""; 0]);
+    scenario.live_days(2).await;
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+async fn a_paused_run_changes_nothing() {
+    let scenario = Scenario::first_day_due().await;
+    scenario.ok(PAUSE).await;
+    assert_eq!(scenario.run().await.steps(), [""; 0]);
+    scenario.ok(&["resume"]).await;
+    assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
+}
+
+#[tokio::test]
+async fn a_hold_or_a_pause_during_the_detach_keeps_the_day_attached() {
+    for command in [HOLD, PAUSE] {
+        let scenario = Scenario::first_day_due().await;
+        let reader = scenario
+            .open_transaction("select count(*) from inbox")
+            .await;
+        let mut run = scenario.inboxd(&["run"]).start();
+        scenario
+            .wait_for("select from pg_inherits where inhdetachpending")
+            .await;
+        run.signal("STOP");
+        scenario.ok(command).await;
+        commit(reader).await;
+        run.signal("CONT");
+        run.ended().await;
+        assert!(scenario.is_attached(FIRST_PARTITION).await, "{}", run.log());
+        assert_eq!(scenario.deliver(1).await, Ok(0));
+    }
+}
+
+#[tokio::test]
+async fn a_printed_script_stops_at_what_has_changed_since() {
+    for (command, error) in [
+        (HOLD, "is on hold"),
+        (PAUSE, "is paused"),
+        (&["run", "--retention", "30d"], "has changed"),
+    ] {
+        let scenario = Scenario::first_day_due().await;
+        let script = scenario.ok(&["plan", "--sql", "--ahead", "1"]).await.stdout;
+        scenario.ok(command).await;
+        assert!(
+            scenario
+                .admin
+                .psql(&script)
+                .await
+                .unwrap_err()
+                .contains(error)
+        );
+        assert!(scenario.is_attached(FIRST_PARTITION).await);
+
+        scenario
+            .admin
+            .psql(&format!("\\unset ON_ERROR_STOP\n{script}"))
+            .await
+            .unwrap();
+        assert!(
+            scenario.exists(FIRST_PARTITION).await,
+            "even if psql goes on after errors"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_hold_travels_with_its_table() {
+    let scenario = Scenario::first_day_due().await;
+    scenario.ok(HOLD).await;
+    for change in [
+        "alter table inbox_2027_03_01 rename to evidence",
+        "drop schema inboxd cascade",
+        "alter table inbox rename to orders",
+        "create schema shop; alter table orders set schema shop",
+    ] {
+        scenario.app.execute(change).await;
+        scenario.live_days(3).await;
+        assert!(scenario.is_attached("evidence").await, "{change}");
+        assert_eq!(scenario.problems().await, [""; 0], "{change}");
+    }
+    scenario
+        .inboxd(&["unmanage"])
+        .run()
+        .await
+        .fails(1, "evidence is on hold");
+}
+
+#[tokio::test]
+async fn an_adopted_table_stays_while_any_of_its_days_is_held() {
+    let scenario = Scenario::empty().await;
+    let table =
+        "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)";
+    scenario.app.execute(table).await;
+    scenario.ok(&["adopt"]).await;
+    for day in ["2027-02-10", "2027-02-11"] {
+        scenario.ok(&["hold", day]).await;
+    }
+    scenario.skip_days(20);
+    for (day, is_kept) in [("2027-02-10", true), ("2027-02-11", false)] {
+        scenario.ok(&["release", day]).await;
+        scenario.live_days(3).await;
+        assert_eq!(scenario.exists("inbox_adopted").await, is_kept);
+    }
+}
