@@ -13,16 +13,16 @@ groups:
       - alert: InboxdRunwayShort
         expr: inboxd_runway_seconds < 2 * 86400
         for: 15m
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
-          summary: "Inserts into {{ $labels.inbox }} fail in {{ $value | humanizeDuration }}, because no partition is ready."
+          summary: "The partitions of {{ $labels.inbox }} end in {{ $value | humanizeDuration }}. Then its last day grows, or inserts of UUIDv7 ids fail."
 
       - alert: InboxdDown
         expr: absent(inboxd_build_info)
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "inboxd is not running. Inserts go on until the partitions run out, by default in about a week."
+          summary: "inboxd is not running. Inserts go on, but no day is created or removed."
 
       # Covers runs that fail, that do not start, and days that cannot be removed.
       - alert: InboxdWarning

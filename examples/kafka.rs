@@ -1,4 +1,5 @@
-//! Writes each message of the Kafka topic `orders` to the table `orders` once. The id is the header `event-id`.
+//! Writes each message of the Kafka topic `orders` to the table `orders` once. The id is the header
+//! `event-id`.
 //!
 //! ```sh
 //! DATABASE_URL=postgres://… cargo run --example kafka --features kafka

@@ -1,4 +1,5 @@
-//! Writes each message of the JetStream stream `orders` to the table `orders` once. The id is the header `Nats-Msg-Id`.
+//! Writes each message of the JetStream stream `orders` to the table `orders` once. The id is the
+//! header `Nats-Msg-Id`.
 //!
 //! ```sh
 //! DATABASE_URL=postgres://… cargo run --example nats --features nats

@@ -1,4 +1,5 @@
-//! Writes each message of the RabbitMQ queue `orders` to the table `orders` once. The id is the property `message-id`.
+//! Writes each message of the RabbitMQ queue `orders` to the table `orders` once. The id is the
+//! property `message-id`.
 //!
 //! ```sh
 //! DATABASE_URL=postgres://… cargo run --example rabbitmq --features rabbitmq

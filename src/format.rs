@@ -52,3 +52,11 @@ pub(crate) fn list(items: &[impl Display]) -> String {
         more => format!("{} and {more} more", shown.join(", ")),
     }
 }
+
+/// `(a, b)`
+pub(crate) fn tuple(items: &[impl Display]) -> String {
+    format!(
+        "({})",
+        Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
+    )
+}

@@ -1,12 +1,15 @@
-//! Message brokers deliver *at least* once. With inboxd, PostgreSQL does the work of each message *exactly* once.
+//! Message brokers deliver *at least* once. With inboxd, PostgreSQL does the work of each message
+//! *exactly* once.
 //!
-//! A consumer records the id of each message in an `inbox` table, in the transaction that does the work. The table refuses an id
-//! that it has seen before, so the work of a message that is delivered again is skipped. `inboxd serve` keeps that table small: it
-//! creates a partition for each day and drops the expired ones.
+//! A consumer records the id of each message in an `inbox` table, in the transaction that does the
+//! work. The table refuses an id that it has seen before, so the work of a message that is
+//! delivered again is skipped. `inboxd serve` keeps that table small: it creates a partition for
+//! each day and drops the expired ones.
 //!
 //! # Process a message
 //!
-//! Create the table with `inboxd init`. In tests, an ordinary table with `primary key (message_id)` will do.
+//! Create the table with `inboxd init`. In tests, an ordinary table with `primary key (message_id)`
+//! will do.
 //!
 //! ```no_run
 //! use inboxd::consumer::{BoxError, Disposition, Inbox, Message, MessageId};

@@ -32,9 +32,9 @@ tests:
       - alertname: InboxdRunwayShort
         eval_time: 16m
         exp_alerts:
-          - exp_labels: { severity: critical, inbox: public.inbox }
+          - exp_labels: { severity: warning, inbox: public.inbox }
             exp_annotations:
-              summary: "Inserts into public.inbox fail in 1d 1h 0m 0s, because no partition is ready."
+              summary: "The partitions of public.inbox end in 1d 1h 0m 0s. Then its last day grows, or inserts of UUIDv7 ids fail."
       - { alertname: InboxdWarning, eval_time: 30m }
       - alertname: InboxdWarning
         eval_time: 61m
@@ -52,4 +52,4 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: "inboxd is not running. Inserts go on until the partitions run out, by default in about a week."
+              summary: "inboxd is not running. Inserts go on, but no day is created or removed."

@@ -5,6 +5,7 @@ select
   is_read_only,
   json_build_object(
     'name', session_user,
+    'default_role', current_user,
     'is_superuser', exists (
       select from pg_roles where rolsuper and pg_has_role(session_user, oid, 'member')
     ),

@@ -67,17 +67,6 @@ granted as not materialized (
   from pg_class, aclexplode(relacl)
   where grantee <> relowner
 ),
-unique_index as not materialized (
-  select
-    indrelid,
-    indexrelid::regclass as name,
-    indisunique and indisvalid and indnkeyatts = 1 and indkey[0] = attnum and indpred is null
-      as is_key,
-    attnum = any (indkey) as contains_key
-  from pg_index
-  join pg_attribute on attrelid = indrelid and attname = 'message_id'
-  where indisunique or indisexclusion
-),
 relations as materialized (
   select parent, purpose, json_agg(facts) as list
   from member
@@ -95,10 +84,22 @@ relations as materialized (
       format('%s:%s', inhrelid, pg_inherits.xmin) as attachment,
       coalesce(inhdetachpending, false) as is_detach_pending,
       relkind = 'p' as is_partitioned,
-      relkind = 'p' or exists (select from unique_index where indrelid = member.oid and is_key)
-        as has_key,
-      array(select name from unique_index where indrelid = member.oid and not contains_key)
-        as other_unique_indexes,
+      relreplident as replica_identity,
+      (select count(*) from pg_index where indrelid = member.oid) as index_count,
+      array(
+        select json_build_object(
+          'name', format('%s.%I', index.relnamespace::regnamespace, index.relname),
+          'columns', array(
+            select attname from pg_attribute
+            where attrelid = indrelid and attnum = any ((indkey::smallint[])[:indnkeyatts - 1])
+          ),
+          'is_plain', indisunique and indisvalid and indimmediate
+            and indpred is null and indexprs is null
+        )
+        from pg_index join pg_class index on index.oid = indexrelid
+        where indrelid = member.oid and (indisunique or indisexclusion)
+        order by indexrelid
+      ) as unique_indexes,
       exists (
         select from pg_trigger
         where tgrelid = member.oid and tgname = 'inboxd_guard' and tgenabled in ('O', 'A')
@@ -119,12 +120,17 @@ relations as materialized (
 ),
 facts as (
   select
+    oid::bigint,
     oid::regclass as name,
     json_build_object(
       'name', pg_get_userbyid(relowner),
       'is_available', pg_has_role(session_user, relowner, {set_role_privilege})
     ) as owner,
-    has_schema_privilege(relowner, relnamespace, 'create') as owner_may_create,
+    has_schema_privilege(
+      relowner, coalesce((select pronamespace from pg_proc where oid = guard), relnamespace),
+      'create'
+    ) as owner_may_create,
+    has_database_privilege(relowner, current_database(), 'create') as owner_may_create_schemas,
     exists (
       select from pg_class
       where relname = 'inboxes' and relnamespace = to_regnamespace('inboxd')
@@ -135,11 +141,14 @@ facts as (
     col_description(oid, range_column) as policy_comment,
     array(
       select json_build_object(
-        'name', attname, 'type_name', format_type(atttypid, null), 'is_not_null', attnotnull,
-        'has_default', atthasdef, 'is_identity', attidentity <> ''
+        'name', attname, 'is_not_null', attnotnull, 'has_default', atthasdef,
+        'base_type', format('%s.%I', base.typnamespace::regnamespace, base.typname),
+        'is_enum', base.typtype = 'e'
       )
       from pg_attribute
-      where attrelid = oid and attnum > 0 and not attisdropped
+      join pg_type declared on declared.oid = atttypid
+      join pg_type base on base.oid = coalesce(nullif(declared.typbasetype, 0), atttypid)
+      where attrelid = parent.oid and attnum > 0 and not attisdropped
       order by attnum
     ) as columns,
     array(select facts from granted where oid = parent.oid) as grants,
@@ -164,30 +173,39 @@ facts as (
       where tgrelid = parent.oid and not tgisinternal and tgname <> 'inboxd_guard'
         and tgtype & 7 = 7  -- 1: for each row, 2: before, 4: insert
     ) as insert_triggers,
-    (
-      select substring(pg_get_expr(conbin, conrelid) from '< ''([^'']*)''')::timestamptz
-      from pg_constraint where conrelid = parent.oid and conname = 'inboxd_adopt'
-    ) as adoption_deadline,
+    array(
+      select attname
+      from pg_trigger, unnest(tgattr::smallint[]) with ordinality as key (number, position),
+        pg_attribute
+      where tgrelid = parent.oid and tgname = 'inboxd_key' and tgenabled in ('O', 'A')
+        and attrelid = tgrelid and attnum = number
+      order by position
+    ) as key_trigger_columns,
     (
       select json_build_object(
         'is_enabled', tgenabled in ('O', 'A'),
-        'function', format('%s.%I', pronamespace::regnamespace, proname),
+        'names', format('%s.%I', pronamespace::regnamespace, left(proname, -length('_guard'))),
+        'latest_day', (
+          select case when has_sequence_privilege(oid, 'select')
+            and oid not in (select oid from locked) then pg_sequence_last_value(oid) end
+          from pg_class
+          where relname = (left(proname, -length('guard')) || 'latest')::name
+            and relnamespace = pronamespace and relkind = 'S'
+        ),
         'owner', pg_get_userbyid(proowner),
         'comment', obj_description(guard, 'pg_proc'),
         'others_may_execute', proacl is null
           or exists (select from aclexplode(proacl) where grantee <> proowner),
-        'calls', pg_stat_get_function_calls(guard),
+        'calls', coalesce(
+          pg_stat_get_function_calls(guard),
+          case when current_setting('track_functions') <> 'none' then 0 end
+        ),
         'relations', coalesce(of_guard.list, '[]')
       )
       from pg_trigger join pg_proc on pg_proc.oid = tgfoid
-      where tgrelid = parent.oid and tgname = 'inboxd_guard' and proname ~ '_guard$'
+      where tgrelid = parent.oid and tgname = 'inboxd_guard' and proname ~ '._guard$'
     ) as guard,
-    coalesce(partitions.list, '[]') as partitions,
-    array(
-      select oid::regclass from pg_class join pg_inherits on inhrelid = oid
-      where relname > (parent.relname || '_2')::name and relname < (parent.relname || '_3')::name
-        and relnamespace = parent.relnamespace and relkind = 'r' and inhparent <> parent.oid
-    ) as taken_names
+    coalesce(partitions.list, '[]') as partitions
   from parent
   left join relations partitions on partitions.parent = oid and partitions.purpose = 'partition'
   left join relations of_guard on of_guard.parent = oid and of_guard.purpose = 'guard'

@@ -1,9 +1,17 @@
--- writers: the transactions that have written to an inbox or are about to. It takes no lock.
-select distinct virtualtransaction as id, pid is null as is_prepared
+-- writers: the other transactions that have a lock on an inbox. It takes no lock itself.
+select
+  virtualtransaction as id,
+  pid is null as is_prepared,
+  mode = 'RowExclusiveLock' as is_writer,
+  -- Whether it may be reading the list of partitions, or use an old one for an insert.
+  pid is not null and (
+    mode = 'RowExclusiveLock'
+    or relation = {inbox} and (state like 'idle%' or application_name = 'pg_dump') is not true
+  ) as is_active
 from pg_locks
-where locktype = 'relation' and mode = 'RowExclusiveLock' and granted
+left join pg_stat_activity using (pid)
+where locktype = 'relation' and granted and pid is distinct from pg_backend_pid()
   and database = (select oid from pg_database where datname = current_database())
   and (
-    relation = {inbox}::regclass
-    or relation in (select inhrelid from pg_inherits where inhparent = {inbox}::regclass)
+    relation = {inbox} or relation in (select inhrelid from pg_inherits where inhparent = {inbox})
   )

@@ -1,110 +1,169 @@
--- guard: makes a plain insert exact across days. A run replaces the function when a constant
--- changes, which blocks nobody.
---
--- It runs with its owner's rights, so it calls no function outside pg_catalog: any role that may
--- create objects in the inbox's schema could add an overload. The fast path names the schema of
+-- guard: makes a plain insert exact across days. docs/how-it-works.md has the proof. A run replaces
+-- both functions when a constant changes, which blocks nobody.
+
+-- The default of inbox_day. The planner inlines it.
+create or replace function {day_function}() returns date
+language sql stable parallel safe
+return least(greatest((statement_timestamp() at time zone 'UTC')::date, {first_open}), {last_day});
+
+-- The trigger's function runs with its owner's rights. The fast path names the schema of
 -- everything, because `set search_path` would take a tenth of an insert's time.
 create or replace function {guard}() returns trigger
 language plpgsql security definer as $body$
 #variable_conflict use_variable
 declare
-  hash      bigint := pg_catalog.uuid_hash_extended(new.message_id, {seed});
-  my_bucket bigint := hash operator(pg_catalog.>>) 32 operator(pg_catalog.&) {last_bucket};
-  known     pg_catalog.bytea;
+  hash  bigint := {hash};
+  known pg_catalog.bytea;  -- null without a filter that the snapshot sees, or for a full bucket
 begin
-  -- 1. One transaction at a time for each message. The queries below see what the previous one
-  --    has committed.
-  if pg_catalog.current_setting('transaction_isolation') operator(pg_catalog.=) 'read committed'
-     and pg_catalog.pg_advisory_xact_lock(hash) is not null  -- `perform` would take longer
-  then
-    -- 2. The fast path. The filter knows the closed days, and the partition's own key knows the
-    --    open day. Usually no other day has messages.
-    select fingerprints into known from {filter} where bucket operator(pg_catalog.=) my_bucket;
-    if position(substring(pg_catalog.int8send(hash) from 5) in known) operator(pg_catalog.=) 0
-       and new.processed_at operator(pg_catalog.>=) {first_open}
-       and new.processed_at operator(pg_catalog.<) {fast_until}
-       and pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {fast_day}
-    then
-      return new;
-    end if;
+  -- 1. One transaction at a time for each key. A key with a null has no hash, and is always new.
+  if pg_catalog.pg_advisory_xact_lock(hash) is null then
+    return new;
   end if;
 
-  if new.message_id is null then
-    return new;  -- the column refuses it
+  -- 2. The fast path. The filter knows the closed days, the partition's own key knows today, and
+  --    no transaction has inserted into a later day.
+  select fingerprints into known from {filter} as filter
+  where bucket operator(pg_catalog.=)
+    (hash operator(pg_catalog.>>) 32 operator(pg_catalog.&) {last_bucket});
+  if position(substring(pg_catalog.int8send(hash) from 5) in known) operator(pg_catalog.=) 0
+     and new.inbox_day operator(pg_catalog.=) {fast_day}
+     and pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {fast_day_number}
+  then
+    return new;
+  end if;
+
+  -- The move and the trial inserts below fire the guard again.
+  if pg_catalog.pg_trigger_depth() operator(pg_catalog.>) 1 and
+     pg_catalog.current_setting('inboxd.guarded', true) operator(pg_catalog.=) hash::pg_catalog.text
+  then
+    return new;
   end if;
 
   declare
-    in_every_day    constant pg_catalog.uuid := 'ffffffff-ffff-ffff-ffff-ffffffffffff';
-    sequence_locks  constant integer := 7204;  -- any number that other applications do not use
-    callers_path    constant pg_catalog.text := pg_catalog.current_setting('search_path');
-    callers_seqscan constant pg_catalog.text := pg_catalog.current_setting('enable_seqscan');
-    day             bigint;
-    latest_end      timestamp with time zone;
-    seen            boolean;
-    locked_rows     bigint;
+    -- The caller's settings are restored at the end, or by the rollback after an error.
+    settings pg_catalog.text[] := array[
+      pg_catalog.current_setting('search_path'),
+      pg_catalog.current_setting('row_security'),
+      pg_catalog.current_setting('enable_seqscan'),
+      pg_catalog.current_setting('inboxd.guarded', true),
+      pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true),
+      pg_catalog.set_config('row_security', 'off', true),
+      pg_catalog.set_config('enable_seqscan', 'off', true),  -- plans are made while days are empty
+      pg_catalog.set_config('inboxd.guarded', hash::pg_catalog.text, true)
+    ];
+    may_be_closed boolean;
+    is_moved      boolean := false;
+    latest_day    pg_catalog.date;
+    day           pg_catalog.date;
+    leaf          pg_catalog.oid;
+    address       pg_catalog.tid;
+    trial         pg_catalog.text;
+    violated      pg_catalog.text;
   begin
-    -- A plan that was made while a day was empty would go on reading that day from end to end.
-    perform pg_catalog.set_config('enable_seqscan', 'off', true),
-            pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-
-    if current_setting('transaction_isolation') <> 'read committed' then
-      raise exception 'messages cannot be deduplicated in a % transaction',
-        current_setting('transaction_isolation')
-        using errcode = 'IX001',
-          hint = 'Begin the transaction with: begin isolation level read committed';
-    elsif new.processed_at < {first_open} then
-      raise exception 'processed_at is %, and days before % are closed',
-        new.processed_at, {first_open}
-        using errcode = 'IX002', hint = 'Leave processed_at out of the insert.';
-    elsif new.message_id = '00000000-0000-0000-0000-000000000000' then  -- it is in every filter
-      raise exception 'the nil UUID cannot identify a message'
-        using errcode = 'check_violation', constraint = 'inboxd_guard',
-          hint = 'Give each message an id of its own.';
+    if new.inbox_day not between {closed_before} and {last_known_day} then
+      raise 'inbox_day is %, and that day is not open', new.inbox_day
+        using errcode = 'IX002', hint = 'Leave inbox_day out of the statement.';
     end if;
 
-    -- 3. Search for the message, up to the latest day that any transaction has inserted into.
-    day := floor(date_part('epoch', new.processed_at) / 86400);
-    if coalesce(pg_sequence_last_value({latest}) < day, true) then
+    -- 3. Record the latest day that any transaction has inserted into.
+    if coalesce(pg_sequence_last_value({latest}) < new.inbox_day - date 'epoch', true) then
       -- Undoing this block releases the lock before the commit. The sequence keeps its value.
       begin
-        perform pg_advisory_xact_lock(sequence_locks, {latest}::regclass::oid::integer);
-        if coalesce(pg_sequence_last_value({latest}) < day, true) then
-          perform setval({latest}, day);
-        end if;
+        perform pg_advisory_xact_lock({sequence_locks}, {latest}::regclass::oid::integer);
+        perform setval({latest},
+          greatest(pg_sequence_last_value({latest}), new.inbox_day - date 'epoch'));
         raise sqlstate 'IX000';
       exception when sqlstate 'IX000' then
       end;
     end if;
-    latest_end := to_timestamp((pg_sequence_last_value({latest}) + 1) * 86400.0);
-    if position(substring(int8send(hash) from 5) in known) = 0 then
-      seen := exists (
-        select from {inbox}
-        where message_id = new.message_id
-          and processed_at >= {filter_until} and processed_at < latest_end
-      );
-    else
-      seen := exists (
-        select from {inbox} where message_id = new.message_id and processed_at < latest_end
-      );
-    end if;
+    -- The limit keeps a damaged sequence from overflowing the date.
+    latest_day := case when known is null then 'infinity'
+      else date 'epoch' + least(pg_sequence_last_value({latest}), 1e6)::integer end;
+    may_be_closed := coalesce(position(substring(int8send(hash) from 5) in known) > 0, true);
 
-    -- 4. A duplicate takes the id of a row that every day has, and conflicts with it. The lock
-    --    keeps that row from being deleted until this transaction ends.
-    if seen and new.message_id <> in_every_day then
-      execute format('select from %s where message_id = $1 for key share', tg_relid::regclass)
-        using in_every_day;
-      get diagnostics locked_rows = row_count;
-      if locked_rows = 0 then
-        execute format(
-          'insert into %s (message_id, topic, processed_at) values ($1, $2, $3) '
-          'on conflict do nothing', tg_relid::regclass
-        ) using in_every_day, 'inboxd', new.processed_at;
+    -- 4. A duplicate's row moves to the new row's day, where the insert conflicts with it. The
+    --    constant bounds keep a new message from locking the closed days. An adopted table may
+    --    have a key twice, so only the latest row moves.
+    for attempt in 1 .. 10 loop
+      select stored.inbox_day, stored.tableoid, stored.ctid into day, leaf, address
+      from {inbox} as stored
+      where {same_key} and stored.inbox_day between {filter_until} and latest_day
+      order by stored.inbox_day = new.inbox_day desc, stored.inbox_day desc limit 1;
+
+      if day is null and may_be_closed then
+        -- Most duplicates are yesterday's.
+        update {inbox} as stored set inbox_day = new.inbox_day
+        where {same_key} and stored.inbox_day = {yesterday};
+        is_moved := found;
+        exit when is_moved;
+
+        select stored.inbox_day, stored.tableoid, stored.ctid into day, leaf, address
+        from {inbox} as stored
+        where {same_key} and stored.inbox_day < {filter_until}
+        order by stored.inbox_day desc limit 1;
       end if;
-      new.message_id := in_every_day;
+      exit when day is null or day = new.inbox_day;
+
+      update {inbox} as stored set inbox_day = new.inbox_day
+      where {same_key} and stored.inbox_day = day
+        and (not {has_keyless_day} or stored.tableoid = leaf and stored.ctid = address);
+      is_moved := found;
+      exit when is_moved;
+      -- Another transaction has changed or deleted the row meanwhile.
+      if attempt = 10 then
+        raise serialization_failure using message = 'the row of a duplicate could not be moved';
+      end if;
+    end loop;
+
+    -- 5. An older snapshot may not see the row, or see it in a day that it has left. So insert it
+    --    into each other day and undo that. PostgreSQL raises 40001 if an invisible row is there.
+    if not is_moved
+       and current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+    then
+      -- An adopted table with partitions has no key to try. Its rows are older than the inbox.
+      if known is null and not exists (select from pg_class where oid = {name}::regclass) then
+        raise serialization_failure using message = 'the snapshot is older than the inbox';
+      end if;
+      foreach day in array array[{days}]::date[] loop
+        continue when day = new.inbox_day or day > latest_day
+          or day < {filter_until} and known is not null;
+        -- Columns may come and go between two runs.
+        select format(' (inbox_day, %s) overriding system value values ($2, %s) on conflict ',
+          string_agg(quote_ident(attname), ', '), string_agg(format('($1).%I', attname), ', '))
+        into trial
+        from pg_attribute
+        where attrelid = {name}::regclass and attnum > 0 and not attisdropped and attgenerated = ''
+          and attname <> 'inbox_day';
+        begin
+          execute 'insert into ' || {name} || trial || 'do nothing returning tableoid'
+            into leaf using new, day;
+          if leaf is null then
+            -- Another unique index has answered first. Only a partition takes a conflict target.
+            select stored.tableoid into strict leaf from {inbox} as stored
+            where stored.inbox_day = day limit 1;
+            execute 'insert into ' || leaf::regclass || trial || {conflict_target} || ' do nothing'
+              using new, day;
+          end if;
+          raise sqlstate 'IX000';
+        exception
+          -- These come after the check of the key.
+          when sqlstate 'IX000' or unique_violation or foreign_key_violation then
+          -- Without a constraint, this means that the day is not attached.
+          when check_violation then
+            get stacked diagnostics violated = constraint_name;
+            if violated <> '' then
+              raise;
+            end if;
+        end;
+      end loop;
     end if;
 
-    perform set_config('enable_seqscan', callers_seqscan, true),
-            set_config('search_path', callers_path, true);
+    settings := array[
+      set_config('search_path', settings[1], true),
+      set_config('row_security', settings[2], true),
+      set_config('enable_seqscan', settings[3], true),
+      set_config('inboxd.guarded', settings[4], true)
+    ];
     return new;
   end;
 end

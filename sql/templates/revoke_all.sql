@@ -7,11 +7,14 @@ begin
     select distinct kind, name, grantee
     from (
       select 'table', oid::regclass::text, relowner, relacl
-      from pg_class where oid = any (array[{relations}]::regclass[])
+      from pg_class where oid = any ({relations}::regclass[])
       union all
       select 'function', oid::regprocedure::text, proowner,
         coalesce(proacl, acldefault('f', proowner))
-      from pg_proc where oid = any (array[{functions}]::regprocedure[])
+      from pg_proc where oid = to_regprocedure({function})
+      union all
+      select 'schema', quote_ident(nspname), nspowner, nspacl
+      from pg_namespace where nspname = {schema}
     ) as object (kind, name, owner, acl), aclexplode(acl)
     where grantee <> owner
   loop

@@ -3,11 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand};
-use uuid::Uuid;
 
 use crate::{
     config::Flags,
-    inbox::{Day, QualifiedName},
+    inbox::{Day, Identifier, QualifiedName},
     plan::MAX_FORECAST_DAYS,
 };
 
@@ -48,13 +47,14 @@ pub(super) enum Command {
     /// Create the inboxes, ready for inserts. Repeating it is harmless.
     #[command(after_help = "Examples:
   inboxd init
-  inboxd init --inbox billing.inbox --retention 30d")]
-    Init(Flags),
+  inboxd init --inbox billing_inbox --retention 30d")]
+    Init(Init),
     /// Keep the partitions on schedule, and serve the page, the HTTP API and metrics.
     Serve(Serve),
     /// Create missing partitions and remove expired ones, once.
     ///
-    /// The exit code is 1 if the verdict is failing, or if a partition for today or tomorrow is missing.
+    /// The exit code is 1 if the verdict is failing, if a setting was not stored, or if a partition
+    /// for today or tomorrow is missing.
     Run(Flags),
     /// Show what a run would do with these settings. Changes nothing.
     #[command(after_help = "Examples:
@@ -63,15 +63,19 @@ pub(super) enum Command {
     Plan(Plan),
     /// Show the inboxes and their problems.
     ///
-    /// The exit code is 0 if they are healthy, 1 for a warning, 2 if inserts fail or messages can be lost, and 3 if the arguments or settings are wrong.
+    /// The exit code is 0 if they are healthy, 1 for a warning, 2 if inserts fail or messages can
+    /// be lost, and 3 if the arguments or settings are wrong.
     Status,
-    /// Keep the messages of a day, even if they have expired.
+    /// Keep the partition of a day, even if it has expired.
+    ///
+    /// A message that is delivered again moves to today, and so leaves the held day.
     #[command(after_help = "Example:
   inboxd hold 2026-12-21 --reason \"audit of the December orders\"")]
     Hold(OnDay),
     /// End the hold on a day.
     Release(OnDay),
-    /// Accept that the messages of a day are lost. Those that are delivered again are processed again.
+    /// Accept that the messages of a day are lost. Those that are delivered again are processed
+    /// again.
     Acknowledge(OnDay),
     /// Pause maintenance. Inserts go on.
     #[command(after_help = "Example:
@@ -79,38 +83,63 @@ pub(super) enum Command {
     Pause(Pause),
     /// End the pause.
     Resume,
-    /// Show whether a message was processed, or forget it.
+    /// Show whether a message was processed, or forget it. Searches all inboxes unless one is
+    /// named.
     ///
     /// The exit code is 1 if the message is unknown.
     #[command(after_help = "Examples:
-  inboxd message 0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10
-  inboxd message 0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10 --forget --reason \"replay from the dead-letter queue\"")]
+  inboxd message evt_1042
+  inboxd message billing evt_1042    a key of two columns
+  inboxd message evt_1042 --forget --reason \"replay from the dead-letter queue\"")]
     Message(Message),
     /// Turn a table that is in use into an inbox. Consumers keep inserting.
     ///
-    /// Can be interrupted and run again. Consumers must not name a column in `on conflict`.
+    /// Shows what will change, and asks first. Can be interrupted and run again.
     #[command(after_help = "Examples:
-  inboxd adopt --dry-run    show every statement, and what inserts notice of it
-  inboxd adopt
-  inboxd adopt --abandon    undo an interrupted adoption")]
+  inboxd adopt --inbox processed_events --dry-run
+  inboxd adopt --inbox processed_events --retention 30d
+  inboxd adopt --inbox processed_events --undo")]
     Adopt(Adopt),
-    /// Stop managing an inbox. Duplicates are still detected, and one last partition takes all future rows.
+    /// Stop managing an inbox. Duplicates are still detected, and its last day takes all later
+    /// rows.
     Unmanage(Choice),
 }
 
 #[derive(Args)]
-pub(super) struct Adopt {
-    /// Show the steps. Changes nothing.
-    #[arg(long, conflicts_with = "abandon")]
+pub(super) struct Init {
+    /// Print the SQL. Changes nothing.
+    #[arg(long)]
     pub(super) dry_run: bool,
 
-    /// Undo an interrupted adoption.
+    #[command(flatten)]
+    flags: Flags,
+}
+
+#[derive(Args)]
+pub(super) struct Adopt {
+    /// The columns that identify a message, separated by commas. Needed if two keys could be meant.
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', value_parser = column)]
+    pub(super) key: Vec<Identifier>,
+
+    /// Do not ask.
+    #[arg(long, short)]
+    pub(super) yes: bool,
+
+    /// Show the decision and the steps. Changes nothing.
+    #[arg(long, conflicts_with = "undo")]
+    pub(super) dry_run: bool,
+
+    /// With --dry-run: also print the statements.
+    #[arg(long, requires = "dry_run")]
+    pub(super) sql: bool,
+
+    /// Give the table back as it was. Possible until the end of the day after the adoption (UTC).
     #[arg(long)]
-    pub(super) abandon: bool,
+    pub(super) undo: bool,
 
     /// The longest that inserts wait at a time. If the lock is never free, use more than your
     /// longest transaction takes.
-    #[arg(long, default_value = "50ms", value_name = "DURATION", value_parser = lock_timeout)]
+    #[arg(long, default_value = "80ms", value_name = "DURATION", value_parser = lock_timeout)]
     pub(super) lock_timeout: Duration,
 
     #[command(flatten)]
@@ -176,9 +205,9 @@ pub(super) struct Pause {
 
 #[derive(Args)]
 pub(super) struct Message {
-    /// The message's id.
-    #[arg(value_name = "UUID")]
-    pub(super) id: Uuid,
+    /// A value for each column of the key, in their order.
+    #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
+    pub(super) key: Vec<String>,
 
     /// Forget it, so that its next delivery is processed again.
     #[arg(long, requires = "reason")]
@@ -195,7 +224,7 @@ pub(super) struct Message {
 impl Command {
     pub(super) fn flags(&self) -> Flags {
         match self {
-            Self::Init(flags)
+            Self::Init(Init { flags, .. })
             | Self::Run(flags)
             | Self::Serve(Serve { flags, .. })
             | Self::Plan(Plan { flags, .. })
@@ -203,6 +232,17 @@ impl Command {
             _ => Flags::default(),
         }
     }
+}
+
+/// A column as the catalog spells it, with or without quotes.
+fn column(text: &str) -> Result<Identifier, std::convert::Infallible> {
+    let text = text.trim();
+    let quoted = text
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
+    Ok(Identifier(
+        quoted.map_or(text.into(), |name| name.replace("\"\"", "\"")),
+    ))
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {

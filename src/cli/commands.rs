@@ -1,6 +1,6 @@
 //! The commands: each calls `maintenance` or `health`, and prints the result.
 
-use std::{process::ExitCode, time::Duration};
+use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use chrono::{DateTime, TimeDelta, Utc};
@@ -16,10 +16,10 @@ use super::{
 use crate::{
     config::{Config, Environment},
     format,
-    health::{Snapshot, check::check_once},
+    health::check::check_once,
     inbox::{Day, Inbox, QualifiedName, Replica, ReplicaKind},
     maintenance::{
-        CommandError, acknowledge::acknowledge, adopt, forget, hold, init::init, observe, pause,
+        CommandError, acknowledge::acknowledge, hold, init, message, observe, pause,
         preview::preview, run::run, unmanage::unmanage,
     },
     postgres::{Database, Session, store::events::Audit},
@@ -27,10 +27,10 @@ use crate::{
 };
 
 /// What all commands need.
-struct Context<'a> {
-    database: Database,
-    replica: Replica,
-    json: bool,
+pub(super) struct Context<'a> {
+    pub(super) database: Database,
+    pub(super) replica: Replica,
+    pub(super) json: bool,
     stop: &'a CancellationToken,
 }
 
@@ -67,13 +67,16 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
         stop,
     };
     match command {
-        Command::Init(_) => return context.init().await,
-        Command::Run(_) => return Ok(exit_code::of_run(&context.run().await?)),
+        Command::Init(options) => return context.init(options.dry_run).await,
+        Command::Run(_) => return context.run().await,
         Command::Status => return context.status().await,
-        Command::Adopt(options) => return context.adopt(options).await,
+        Command::Adopt(options) => return super::adopt::adopt(context, options).await,
         Command::Serve(_) => server::serve(config, context.database, context.replica, stop).await?,
         Command::Plan(options) => context.plan(options).await?,
-        Command::Hold(day) => context.on_day(day, hold::hold, "is kept").await?,
+        Command::Hold(day) => {
+            let result = "is kept. A message that is delivered again may move from it to today";
+            context.on_day(day, hold::hold, result).await?;
+        }
         Command::Release(day) => context.on_day(day, hold::release, "may expire").await?,
         Command::Acknowledge(day) => {
             context
@@ -101,12 +104,15 @@ async fn serve_embedded(
             kind: ReplicaKind::Operator,
             ..replica.clone()
         };
-        init(&database, &operator, stop).await?;
+        init::init(database.connect().await?, &operator, stop).await?;
         run(&database, &operator, stop).await?;
-        let snapshot = check_once(&database, &operator).await;
+        let inbox = replica
+            .named_tables()
+            .pop()
+            .unwrap_or_else(QualifiedName::default_inbox);
         eprintln!(
             "{}",
-            output::first_look(&postgres, &snapshot, config.http.listen)
+            output::first_look(&postgres, &inbox, config.http.listen)
         );
         server::serve(config, database, replica, stop).await
     };
@@ -116,17 +122,22 @@ async fn serve_embedded(
 }
 
 impl Context<'_> {
-    async fn init(&self) -> Result<ExitCode> {
-        init(&self.database, &self.replica, self.stop).await?;
-        let snapshot = self.run().await?;
-        let code = exit_code::of_run(&snapshot);
-        if !self.json && code == ExitCode::SUCCESS {
-            print(false, &(), output::first_insert(&snapshot))?;
+    async fn init(&self, dry_run: bool) -> Result<ExitCode> {
+        let mut session = self.database.connect().await?;
+        if dry_run {
+            let setups = init::plan(&mut session, &self.replica).await?;
+            print(self.json, &setups, output::setups(&setups))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        let created = init::init(session, &self.replica, self.stop).await?;
+        let code = self.run().await?;
+        if let Some(inbox) = created.first().filter(|_| !self.json) {
+            print(false, &(), output::first_insert(inbox))?;
         }
         Ok(code)
     }
 
-    async fn run(&self) -> Result<Snapshot> {
+    pub(super) async fn run(&self) -> Result<ExitCode> {
         let record = run(&self.database, &self.replica, self.stop).await?;
         let snapshot = check_once(&self.database, &self.replica).await;
         let text = output::run(&record) + &output::status(&snapshot);
@@ -135,7 +146,7 @@ impl Context<'_> {
             &json!({ "run": record, "status": snapshot }),
             text,
         )?;
-        Ok(snapshot)
+        Ok(exit_code::of_run(&record, &snapshot))
     }
 
     async fn status(&self) -> Result<ExitCode> {
@@ -214,50 +225,27 @@ impl Context<'_> {
     }
 
     async fn message(&self, options: &arguments::Message) -> Result<()> {
-        let (mut session, inbox) = self.choose(&options.choice).await?;
-        let id = options.id;
-        let Some(reason) = &options.reason else {
-            let message = forget::find(&mut session, &inbox, id).await?;
-            return print(self.json, &message, output::message(&message));
-        };
-        forget::forget(&mut session, &inbox, id, &audit(reason)).await?;
-        let text = format!("Message {id} is forgotten: its next delivery is processed again.");
-        print(self.json, &json!({ "forgotten": id }), text)
-    }
-
-    async fn adopt(mut self, options: &arguments::Adopt) -> Result<ExitCode> {
-        let name = match &self.replica.named_tables()[..] {
-            [] => QualifiedName::default_inbox(),
-            [name] => name.clone(),
-            _ => anyhow::bail!("the settings name several tables: add --inbox"),
-        };
-        self.replica.only = Some(name.clone());
-        let adoption = adopt::Adoption {
-            settings: self.replica.settings(&name),
-            name,
-            lock_timeout: options.lock_timeout,
-        };
         let mut session = self.database.connect().await?;
-        if options.abandon {
-            adoption.abandon(&mut session).await?;
-            let text = format!(
-                "The adoption of {} is abandoned. Its new indexes stay.",
-                adoption.name
+        let observation = observe(&mut session, &self.replica).await?;
+        let search = message::Search {
+            key: options.key.clone(),
+            inbox: options.choice.inbox.clone(),
+        };
+        let Some(reason) = &options.reason else {
+            let messages = message::find(&mut session, observation, &search).await?;
+            return print(
+                self.json,
+                &messages,
+                String::from_iter(messages.iter().map(output::message)),
             );
-            print(self.json, &json!({ "inbox": adoption.name }), text)?;
-        } else if options.dry_run {
-            let plan = adoption.plan(&mut session).await?;
-            print(self.json, &plan, output::adoption(&plan))?;
-        } else {
-            let progress = tokio::spawn(show_index_progress(self.database.connect().await?));
-            let result = adoption
-                .apply(session, |title| eprintln!("inboxd: {title}"))
-                .await;
-            progress.abort();
-            result?;
-            return Ok(exit_code::of_run(&self.run().await?));
-        }
-        Ok(ExitCode::SUCCESS)
+        };
+        let inbox = message::forget(&mut session, observation, &search, &audit(reason)).await?;
+        let text = format!("{inbox} has forgotten the message: its next delivery is processed.");
+        print(
+            self.json,
+            &json!({ "inbox": inbox, "forgotten": search.key }),
+            text,
+        )
     }
 
     async fn unmanage(&self, choice: &Choice) -> Result<()> {
@@ -280,15 +268,6 @@ impl Context<'_> {
             .await?
             .choose(choice.inbox.as_ref())?;
         Ok((session, inbox))
-    }
-}
-
-async fn show_index_progress(mut session: Session) {
-    loop {
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        if let Ok(Some(progress)) = adopt::index_progress(&mut session).await {
-            eprintln!("inboxd:   {progress}");
-        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! A private PostgreSQL for a first look. It listens on a socket that only its owner can reach, and keeps its data.
+//! A private PostgreSQL for a first look. It listens on a socket that only its owner can reach, and
+//! keeps its data.
 
 use std::{
     fs::{self, File},
@@ -81,7 +82,8 @@ impl Embedded {
         if !server.folder.join("data").exists() {
             server.create_data().await?;
         }
-        // A process that was killed leaves its server behind. Nobody else uses that one, because of the lock.
+        // A process that was killed leaves its server behind. Nobody else uses that one, because of
+        // the lock.
         if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
             let settings = format!(
                 "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
@@ -97,7 +99,8 @@ impl Embedded {
         Ok(server)
     }
 
-    /// Creates the data under another name first: an interrupted initdb leaves nothing that looks complete.
+    /// Creates the data under another name first: an interrupted initdb leaves nothing that looks
+    /// complete.
     async fn create_data(&self) -> Result<()> {
         let unfinished = self.folder.join("unfinished");
         if unfinished.exists() {
@@ -170,7 +173,8 @@ impl Embedded {
     }
 }
 
-/// The folder of `initdb` and `pg_ctl`: `PG_BINDIR`, else from `PATH`, else the newest of the usual places.
+/// The folder of `initdb` and `pg_ctl`: `PG_BINDIR`, else from `PATH`, else the newest of the usual
+/// places.
 fn find_programs() -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os("PG_BINDIR").filter(|folder| !folder.is_empty()) {
         let folder = PathBuf::from(folder);
@@ -188,7 +192,8 @@ fn find_programs() -> Result<PathBuf> {
     let newest = || installed.flatten().flatten().max();
     let initdb = which("initdb").ok().or_else(newest);
     initdb.and_then(|initdb| Some(initdb.parent()?.to_owned())).context(
-        "the server programs of PostgreSQL are missing: install them, for example with `apt-get install postgresql`, \
+        "the server programs of PostgreSQL are missing: install them, for example with `apt-get \
+         install postgresql`, \
          or set PG_BINDIR to the folder of initdb",
     )
 }

@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use crate::{
     health::{Snapshot, Status},
     inbox::Day,
+    plan::Action,
+    postgres::store::runs::RunRecord,
 };
 
 pub(super) const ERROR: u8 = 1;
@@ -24,15 +26,19 @@ pub(super) fn of_status(status: Status) -> ExitCode {
     })
 }
 
-/// A run succeeds if every inbox accepts messages today and tomorrow, even if a step failed.
-pub(super) fn of_run(snapshot: &Snapshot) -> ExitCode {
+/// A run succeeds if its settings are stored, and every inbox has a day for today and tomorrow.
+pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> ExitCode {
+    let mut failed = run.steps.iter().filter(|record| record.error().is_some());
     let now = snapshot.observed_at.unwrap_or_default();
     let needed_seconds = (Day::containing(now).plus(1).end() - now).num_seconds();
     let mut runways = snapshot
         .inboxes
         .iter()
         .filter_map(|inbox| inbox.runway_seconds);
-    if snapshot.status == Status::Failing || runways.any(|runway| runway < needed_seconds) {
+    if failed.any(|record| record.step.action == Action::StorePolicy)
+        || snapshot.status == Status::Failing
+        || runways.any(|runway| runway < needed_seconds)
+    {
         return ExitCode::from(ERROR);
     }
     ExitCode::SUCCESS

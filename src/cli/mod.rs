@@ -2,6 +2,7 @@
 //!
 //! Results go to standard output, the log and errors to standard error.
 
+mod adopt;
 mod arguments;
 mod commands;
 mod embedded;

@@ -3,28 +3,28 @@
 use std::{fmt::Write, net::SocketAddr};
 
 use chrono::{DateTime, TimeDelta, Utc};
-use uuid::Builder;
 
 use super::embedded::Embedded;
 use crate::{
+    clock,
     format::{date, list, rounded, time},
     health::{Problem, Snapshot, Status, snapshot::InboxView},
     inbox::{Day, QualifiedName},
-    maintenance::{adopt::AdoptionPlan, preview::PlannedStep},
+    maintenance::{default_table::example_insert, init::Setup, preview::PlannedStep},
     postgres::{messages::Message, store::runs::RunRecord},
 };
 
 /// The end of `inboxd init`.
-pub(super) fn first_insert(snapshot: &Snapshot) -> String {
+pub(super) fn first_insert(inbox: &QualifiedName) -> String {
     format!(
         "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {}\n\n\
          Keep the inbox ready with `inboxd serve`.",
-        example_insert(snapshot)
+        example_insert(inbox, Day::containing(clock::now()))
     )
 }
 
 /// The start of `inboxd serve --embedded`.
-pub(super) fn first_look(postgres: &Embedded, snapshot: &Snapshot, listen: SocketAddr) -> String {
+pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: SocketAddr) -> String {
     format!(
         "\nA private PostgreSQL runs in {}. It stops with this program and keeps its data.\n\n\
          Open it in a second terminal:\n\n  {}\n\n\
@@ -32,47 +32,18 @@ pub(super) fn first_look(postgres: &Embedded, snapshot: &Snapshot, listen: Socke
          See the state of the inbox at http://{listen}\n",
         postgres.folder.display(),
         postgres.psql(),
-        example_insert(snapshot),
+        example_insert(inbox, Day::containing(clock::now())),
     )
 }
 
-fn example_insert(snapshot: &Snapshot) -> String {
-    // An inbox that is partitioned by message_id takes only UUIDv7 ids of its time.
-    let milliseconds = snapshot
-        .observed_at
-        .unwrap_or_default()
-        .timestamp_millis()
-        .unsigned_abs();
-    let id = Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
-    let other = snapshot
-        .inboxes
-        .first()
-        .filter(|inbox| inbox.name != QualifiedName::default_inbox());
-    let table = other.map_or("inbox".into(), |inbox| inbox.name.quoted());
-    format!(
-        "insert into {table} (message_id, topic) values ('{id}', 'orders') on conflict do nothing;"
-    )
-}
-
-/// What is in the way of an adoption, or its steps as SQL with comments.
-pub(super) fn adoption(plan: &AdoptionPlan) -> String {
-    let mut text: String = plan
-        .obstacles
-        .iter()
-        .map(|obstacle| comment(&format!("First: {obstacle}")))
-        .collect();
-    for step in &plan.steps {
-        let heading = comment(&format!(
-            "{}\nEffect on inserts: {}",
-            step.title, step.effect
-        ));
-        let _ = writeln!(text, "{heading}{}", step.script);
+/// `inboxd init --dry-run`
+pub(super) fn setups(setups: &[Setup]) -> String {
+    let mut text = comment("After this, `inboxd run` creates the schema inboxd and the next days.");
+    for setup in setups {
+        text += &comment(&format!("\n{}", setup.inbox.name()));
+        text.extend(setup.scripts.iter().map(ToString::to_string));
     }
-    if text.is_empty() {
-        "The table is already an inbox.".into()
-    } else {
-        text
-    }
+    text
 }
 
 /// An SQL comment. A name in it may have line breaks.
@@ -125,7 +96,7 @@ fn inbox(inbox: &InboxView, now: DateTime<Utc>) -> String {
         Status::Failing => "is failing",
     };
     let partitions = match inbox.runway_seconds {
-        Some(0) => "no partition for today".into(),
+        Some(0) => "run out of days".into(),
         Some(seconds) => {
             let runway = TimeDelta::seconds(seconds);
             let last_day = date(now + runway - TimeDelta::seconds(1));
@@ -158,7 +129,7 @@ pub(super) fn plan(steps: &[PlannedStep]) -> String {
 }
 
 pub(super) fn sql(steps: &[PlannedStep]) -> String {
-    let mut text = comment("Stop at the first error: psql -v ON_ERROR_STOP=1");
+    let mut text = String::from("\\set ON_ERROR_STOP on\n");
     for PlannedStep { step, sql, .. } in steps {
         text += "\n";
         text += &comment(&format!("{step}: {}", step.reason));
@@ -170,15 +141,15 @@ pub(super) fn sql(steps: &[PlannedStep]) -> String {
     text
 }
 
-pub(super) fn message(
-    Message {
-        processed_at,
-        topic,
-        partition,
-    }: &Message,
-) -> String {
+pub(super) fn message(message: &Message) -> String {
+    let fields = message
+        .row
+        .iter()
+        .map(|(column, value)| format!("  {column}: {value}\n"));
     format!(
-        "Processed on {}, topic {topic}, in {partition}.",
-        time(*processed_at)
+        "{} has the message, in {}.\n{}",
+        message.inbox,
+        message.partition,
+        String::from_iter(fields)
     )
 }

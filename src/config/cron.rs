@@ -26,7 +26,8 @@ impl Cron {
         self.cron.find_next_occurrence(&instant, false).ok()
     }
 
-    /// The longest time between two runs. A pause of a day or more contains a midnight, so a year's midnights find it.
+    /// The longest time between two runs. A pause of a day or more contains a midnight, so a year's
+    /// midnights find it.
     pub(crate) fn longest_pause(&self) -> Duration {
         let first = Day::containing(DateTime::UNIX_EPOCH).plus(20_454); // 2026-01-01
         let pause_at = |midnight: DateTime<Utc>| {

@@ -46,9 +46,17 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "MODE")]
     maintenance: Option<String>,
 
-    /// For a new inbox: `processed_at`, or `message_id` if every id is a UUIDv7.
+    /// For a new inbox: `inbox_day`, or `message_id` if every id is a UUIDv7.
     #[arg(long, value_name = "COLUMN")]
     partition_by: Option<String>,
+
+    /// For a new inbox: the schema of its partitions, instead of inboxd_partitions.
+    #[arg(long, value_name = "SCHEMA")]
+    partition_schema: Option<String>,
+
+    /// Keep an expired day while one of its rows matches, such as "done_at is null".
+    #[arg(long, value_name = "CONDITION")]
+    keep_while: Option<String>,
 }
 
 impl Flags {

@@ -19,10 +19,9 @@ impl Error {
     pub fn disposition(&self) -> Disposition {
         match self.kind() {
             ErrorKind::OutsideRetention => Disposition::Reject,
-            ErrorKind::NoPartition
-            | ErrorKind::Isolation
-            | ErrorKind::Unavailable
-            | ErrorKind::Unusable => Disposition::Pause,
+            ErrorKind::NoPartition | ErrorKind::Unavailable | ErrorKind::Unusable => {
+                Disposition::Pause
+            }
             ErrorKind::InProgress
             | ErrorKind::TooManyMessages
             | ErrorKind::Conflict

@@ -7,8 +7,8 @@ use sqlx::postgres::PgDatabaseError;
 /// Any error, as handlers return it.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// Why a message was not processed. Its work and its record in the inbox are rolled back, unless the kind is
-/// [`ErrorKind::CommitUnknown`].
+/// Why a message was not processed. Its work and its record in the inbox are rolled back, unless
+/// the kind is [`ErrorKind::CommitUnknown`].
 #[derive(Debug)]
 pub struct Error {
     kind: ErrorKind,
@@ -25,9 +25,8 @@ pub enum ErrorKind {
     NoPartition,
     /// The id's own time is outside the days of an inbox that is partitioned by `message_id`.
     OutsideRetention,
-    /// The transaction is REPEATABLE READ or SERIALIZABLE.
-    Isolation,
-    /// A batch exceeds [`Inbox::MAX_BATCH`](super::Inbox::MAX_BATCH), or the server's lock table is full.
+    /// A batch exceeds [`Inbox::MAX_BATCH`](super::Inbox::MAX_BATCH), or the server's lock table is
+    /// full.
     TooManyMessages,
     /// A deadlock or a serialization failure, also after several attempts.
     Conflict,
@@ -35,11 +34,13 @@ pub enum ErrorKind {
     Handler,
     /// The server rolled back instead of committing.
     RolledBack,
-    /// The connection was lost during COMMIT. The next delivery's insert shows whether the work was done.
+    /// The connection was lost during COMMIT. The next delivery's insert shows whether the work was
+    /// done.
     CommitUnknown,
     /// The database cannot be reached, does not accept writes, or is overloaded.
     Unavailable,
-    /// The inbox cannot take any message until somebody corrects it: a table or a privilege is missing.
+    /// The inbox cannot take any message until somebody corrects it: a table or a privilege is
+    /// missing.
     Unusable,
     /// The server refused the message for another reason, such as a constraint of your own.
     Database,
@@ -61,7 +62,8 @@ impl Error {
         self
     }
 
-    /// An error of a handler. The causes that the library handles itself are looked for in its chain of sources.
+    /// An error of a handler. The causes that the library handles itself are looked for in its
+    /// chain of sources.
     pub(super) fn from_handler(error: BoxError) -> Self {
         let mut chain =
             std::iter::successors(Some(&*error as &(dyn StdError + 'static)), |&error| {
@@ -114,15 +116,15 @@ fn kind_of(error: &sqlx::Error) -> ErrorKind {
         "53200" => ErrorKind::TooManyMessages,
         "23514" if error.constraint().is_none() => ErrorKind::NoPartition,
         "25P02" => ErrorKind::RolledBack,
-        "IX001" => ErrorKind::Isolation,
-        // The server's clock stepped back onto a closed day, a column must not be null, or a schema is missing.
+        // The day is closed, a column must not be null, or a schema is missing.
         "IX002" | "23502" | "3F000" => ErrorKind::Unusable,
         // A standby, and sessions that the server ends after a timeout.
         "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
         code => match code.get(..2) {
             // A missing table, column, function or privilege.
             Some("42") => ErrorKind::Unusable,
-            // Lost connections, a lack of resources, the intervention of an operator, and errors of the system.
+            // Lost connections, a lack of resources, the intervention of an operator, and errors of
+            // the system.
             Some("08" | "53" | "57" | "58") => ErrorKind::Unavailable,
             _ => ErrorKind::Database,
         },
@@ -134,32 +136,35 @@ impl ErrorKind {
     fn description(self) -> &'static str {
         match self {
             Self::InProgress => {
-                "another transaction is processing this message; do not acknowledge it, so that it is delivered again"
+                "another transaction is processing this message; do not acknowledge it, so that \
+                 it is delivered again"
             }
             Self::NoPartition => {
                 "the inbox has no partition for this message; check `inboxd status`"
             }
             Self::OutsideRetention => {
-                "the message id is not a UUIDv7 of a day that the inbox keeps; the message may have been processed before"
-            }
-            Self::Isolation => {
-                "the transaction is REPEATABLE READ or SERIALIZABLE; an inbox needs READ COMMITTED"
+                "the message id is not a UUIDv7 of a day that the inbox keeps; the message may \
+                 have been processed before"
             }
             Self::TooManyMessages => {
-                "too many messages at once; use smaller batches, or raise max_locks_per_transaction on the server"
+                "too many messages at once; use smaller batches, or raise \
+                 max_locks_per_transaction on the server"
             }
             Self::Conflict => "the transaction conflicted with others in every attempt",
             Self::Handler => "the handler failed",
             Self::RolledBack => {
-                "the server rolled back instead of committing; a handler must return the SQL errors that it meets, and must \
+                "the server rolled back instead of committing; a handler must return the SQL \
+                 errors that it meets, and must \
                  not end or keep its transaction"
             }
             Self::CommitUnknown => {
-                "the connection was lost during COMMIT; do not acknowledge it; the next delivery shows the result"
+                "the connection was lost during COMMIT; do not acknowledge it; the next \
+                 delivery shows the result"
             }
             Self::Unavailable => "the database is not available",
             Self::Unusable => {
-                "the inbox cannot take messages; check its table, its columns and the role's privileges"
+                "the inbox cannot take messages; check its table, its columns and the role's \
+                 privileges"
             }
             Self::Database => "the database refused the message",
         }
@@ -171,7 +176,6 @@ impl ErrorKind {
             Self::InProgress => "in_progress",
             Self::NoPartition => "no_partition",
             Self::OutsideRetention => "outside_retention",
-            Self::Isolation => "isolation",
             Self::TooManyMessages => "too_many_messages",
             Self::Conflict => "conflict",
             Self::Handler => "handler",
@@ -189,7 +193,8 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.kind.description())?;
         for error in std::iter::successors(self.source(), |&error| error.source()) {
-            // The text of a sqlx::Error contains that of its sources, but not everything that the server reported.
+            // The text of a sqlx::Error contains that of its sources, but not everything that the
+            // server reported.
             let sqlx_error = error.downcast_ref::<sqlx::Error>();
             let server_error = sqlx_error.and_then(sqlx::Error::as_database_error);
             match server_error.and_then(|error| error.try_downcast_ref::<PgDatabaseError>()) {

@@ -1,7 +1,8 @@
-//! An inbox from a consumer's view: a table's name, its limits, and the insert that claims messages.
+//! An inbox from a consumer's view: a table's name, its limits, and the insert that claims
+//! messages.
 //!
-//! Only the insert decides whether a message is new. It is never repeated alone, because a repetition would find the row of
-//! the first attempt and report a duplicate.
+//! Only the insert decides whether a message is new. It is never repeated alone, because a
+//! repetition would find the row of the first attempt and report a duplicate.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,10 +56,12 @@ pub(super) struct Statements {
 }
 
 impl Inbox {
-    /// The most messages in one batch. Each holds a lock until its transaction ends, and the server's lock table is shared.
+    /// The most messages in one batch. Each holds a lock until its transaction ends, and the
+    /// server's lock table is shared.
     pub const MAX_BATCH: usize = 1_000;
 
-    /// An inbox table, written as in SQL: `inbox`, or `sales."Order Inbox"`.
+    /// An inbox table, written as in SQL: `inbox`, or `sales."Order Inbox"`. It needs the key
+    /// `message_id uuid` and the column `topic`, as the table of `inboxd init` has.
     ///
     /// # Errors
     /// If this cannot be the name of an inbox.
@@ -71,7 +74,8 @@ impl Inbox {
             ),
             // In the order of ids, so that two batches never wait for each other.
             claim_batch: format!(
-                "insert into {table} (message_id, topic) select * from unnest($1::uuid[], $2::text[]) order by 1 \
+                "insert into {table} (message_id, topic) select * from unnest($1::uuid[], \
+                 $2::text[]) order by 1 \
                  on conflict do nothing returning message_id"
             ),
             table: name.to_string(),
@@ -84,34 +88,40 @@ impl Inbox {
         })
     }
 
-    /// Bounds the wait for a message that another transaction is processing. The default is 5 seconds.
+    /// Bounds the wait for a message that another transaction is processing. The default is 5
+    /// seconds.
     ///
-    /// [`Inbox::process`] sets it as `lock_timeout` of its transactions, so it holds for the handler's statements as well.
+    /// [`Inbox::process`] sets it as `lock_timeout` of its transactions, so it holds for the
+    /// handler's statements as well.
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = timeout;
         self
     }
 
-    /// Keeps no prepared statements, which a pooler in transaction mode may mix up between clients, as pgbouncer before 1.21
-    /// does. Use `persistent(false)` for the queries of your handlers as well.
+    /// Keeps no prepared statements, which a pooler in transaction mode may mix up between clients,
+    /// as pgbouncer before 1.21 does. Use `persistent(false)` for the queries of your handlers as
+    /// well.
     #[must_use]
     pub fn without_prepared_statements(mut self) -> Self {
         self.persistent = false;
         self
     }
 
-    /// States that the inbox is partitioned by `message_id` and keeps this many days. A message without a partition is then
-    /// [`ErrorKind::OutsideRetention`] if its own time explains that, instead of [`ErrorKind::NoPartition`].
+    /// States that the inbox is partitioned by `message_id` and keeps this many days. A message
+    /// without a partition is then [`ErrorKind::OutsideRetention`] if its own time explains that,
+    /// instead of [`ErrorKind::NoPartition`].
     #[must_use]
     pub fn partitioned_by_message_id(mut self, retention_days: u32) -> Self {
         self.retention = Some(TimeDelta::days(retention_days.into()));
         self
     }
 
-    /// Records a message in a transaction of your own, which [`commit`](super::commit()) should end.
+    /// Records a message in a transaction of your own, which [`commit`](super::commit()) should
+    /// end.
     ///
-    /// Set `lock_timeout` in it, or the call waits for as long as another transaction takes to process the message.
+    /// Set `lock_timeout` in it, or the call waits for as long as another transaction takes to
+    /// process the message.
     ///
     /// # Errors
     /// If the message was not recorded. The transaction can only be rolled back then.
@@ -148,7 +158,8 @@ impl Inbox {
         })
     }
 
-    /// Records several messages in one round trip and answers in their order. The role needs the privilege `select`.
+    /// Records several messages in one round trip and answers in their order. The role needs the
+    /// privilege `select`.
     ///
     /// # Errors
     /// If no message was recorded. The transaction can only be rolled back then.
@@ -184,7 +195,8 @@ impl Inbox {
         Ok(messages.iter().map(claim).collect())
     }
 
-    /// Tells a missing partition from a message that belongs to a day which the inbox no longer or not yet has.
+    /// Tells a missing partition from a message that belongs to a day which the inbox no longer or
+    /// not yet has.
     fn explain(&self, error: Error, messages: &[&Message]) -> Error {
         let Some(retention) = self
             .retention

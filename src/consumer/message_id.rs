@@ -91,9 +91,11 @@ impl MessageId {
         Ok(Self(Uuid::new_v5(&Self::NAMESPACE, name.as_bytes())))
     }
 
-    /// Derives a UUIDv7 from an event's creation time and its unique name, for inboxes that are partitioned by `message_id`.
+    /// Derives a UUIDv7 from an event's creation time and its unique name, for inboxes that are
+    /// partitioned by `message_id`.
     ///
-    /// Use the time at which the event was created. The time of a delivery differs between deliveries of one message.
+    /// Use the time at which the event was created. The time of a delivery differs between
+    /// deliveries of one message.
     ///
     /// # Errors
     /// If the name is empty, or if the time is before 1970.
@@ -104,7 +106,8 @@ impl MessageId {
         Ok(name.with_time(millis))
     }
 
-    /// The id under which one of several consumers records the message, if they share an inbox. Its creation time stays.
+    /// The id under which one of several consumers records the message, if they share an inbox. Its
+    /// creation time stays.
     #[must_use]
     pub fn for_consumer(&self, consumer: &str) -> Self {
         let derived = Self(Uuid::new_v5(&self.0, consumer.as_bytes()));
@@ -145,7 +148,8 @@ impl fmt::Display for MessageId {
     }
 }
 
-/// Reads a UUID. Other text is refused, because a mistyped id must not become the id of another message.
+/// Reads a UUID. Other text is refused, because a mistyped id must not become the id of another
+/// message.
 impl FromStr for MessageId {
     type Err = InvalidId;
 

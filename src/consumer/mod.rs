@@ -1,7 +1,8 @@
 //! Exactly-once processing for consumers of a message broker.
 //!
-//! A consumer records each message in the transaction of its work. The inbox table refuses a message that was recorded
-//! before, so the work of a message that is delivered several times is committed once. Acknowledge a message only after that.
+//! A consumer records each message in the transaction of its work. The inbox table refuses a
+//! message that was recorded before, so the work of a message that is delivered several times is
+//! committed once. Acknowledge a message only after that.
 //!
 //! | to | use |
 //! | --- | --- |

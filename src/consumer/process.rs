@@ -1,4 +1,5 @@
-//! Messages from BEGIN to COMMIT: the inbox's record of a message and its work are committed together or not at all.
+//! Messages from BEGIN to COMMIT: the inbox's record of a message and its work are committed
+//! together or not at all.
 
 use std::time::{Duration, Instant};
 
@@ -23,14 +24,17 @@ pub enum Outcome<T> {
 }
 
 impl Inbox {
-    /// Processes a message exactly once: begins a transaction, records the message, runs the handler in the same transaction
-    /// and commits. If the message was processed before, the handler does not run.
+    /// Processes a message exactly once: begins a transaction, records the message, runs the
+    /// handler in the same transaction and commits. If the message was processed before, the
+    /// handler does not run.
     ///
-    /// After a deadlock or a serialization failure the whole transaction runs again, up to five times. If the handler fails
-    /// or panics, or if the returned future is dropped, everything is rolled back.
+    /// After a deadlock or a serialization failure the whole transaction runs again, up to five
+    /// times. If the handler fails or panics, or if the returned future is dropped, everything is
+    /// rolled back.
     ///
     /// # Errors
-    /// If the message was not processed, or if that is not known. Do not acknowledge it; see [`Error::disposition`].
+    /// If the message was not processed, or if that is not known. Do not acknowledge it; see
+    /// [`Error::disposition`].
     ///
     /// # Examples
     /// The handler can borrow, and the whole can be spawned:
@@ -67,12 +71,12 @@ impl Inbox {
             .await
     }
 
-    /// Processes several messages in one transaction. The handler runs once, with the new ones in their order, and not at all
-    /// if every message is a duplicate.
+    /// Processes several messages in one transaction. The handler runs once, with the new ones in
+    /// their order, and not at all if every message is a duplicate.
     ///
     /// # Errors
-    /// If no message was processed, or if that is not known. If the handler cannot tell which message is at fault, process
-    /// them one at a time.
+    /// If no message was processed, or if that is not known. If the handler cannot tell which
+    /// message is at fault, process them one at a time.
     ///
     /// # Examples
     /// ```no_run
@@ -104,7 +108,8 @@ impl Inbox {
         let result = loop {
             match self.process_once(pool, messages, &handler).await {
                 Err(error) if error.kind() == ErrorKind::Conflict && attempt < MAX_ATTEMPTS => {
-                    tracing::debug!(inbox = self.statements.table, attempt, %error, "the transaction runs again");
+                    tracing::debug!(inbox = self.statements.table, attempt, %error,
+                        "the transaction runs again");
                     let limit = Duration::from_millis(10) * attempt;
                     tokio::time::sleep(super::backoff::jitter(limit)).await;
                     attempt += 1;

@@ -1,4 +1,5 @@
-//! Begins and commits transactions safely. sqlx alone can leak an open transaction, and can report a rollback as a commit.
+//! Begins and commits transactions safely. sqlx alone can leak an open transaction, and can report
+//! a rollback as a commit.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -10,7 +11,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::{Error, ErrorKind, Inbox};
 
-/// The transaction in which a handler works. Use it as a connection: `query.execute(&mut *transaction)`.
+/// The transaction in which a handler works. Use it as a connection: `query.execute(&mut
+/// *transaction)`.
 ///
 /// It is committed after the handler returned `Ok`, and rolled back in every other case.
 #[derive(Debug)]
@@ -41,8 +43,8 @@ pub(super) async fn begin(
         "begin isolation level read committed; set local lock_timeout = '{milliseconds}ms'"
     );
     let pool = pool.clone();
-    // In a task of its own, because it must not be cancelled: sqlx would return the connection to the pool with an open
-    // transaction that it does not know of.
+    // In a task of its own, because it must not be cancelled: sqlx would return the connection to
+    // the pool with an open transaction that it does not know of.
     let begun = tokio::spawn(async move { pool.begin_with(AssertSqlSafe(statement)).await });
     match begun.await {
         Ok(transaction) => Ok(transaction?),
@@ -70,14 +72,16 @@ pub(super) async fn lend<T, F: Future<Output = Result<T, Error>>>(
 
 /// Commits, and makes sure of it in the same round trip.
 ///
-/// If a statement failed and its error was ignored, the server answers COMMIT with ROLLBACK, and sqlx's own `commit` reports
-/// success. Use this for a transaction from a pool that contains a [`Inbox::claim`], and not for a savepoint.
+/// If a statement failed and its error was ignored, the server answers COMMIT with ROLLBACK, and
+/// sqlx's own `commit` reports success. Use this for a transaction from a pool that contains a
+/// [`Inbox::claim`], and not for a savepoint.
 ///
 /// # Errors
 /// If the work is not committed, or if that is not known. Do not acknowledge the message.
 pub async fn commit(mut transaction: Transaction<'_, Postgres>) -> Result<(), Error> {
-    // The first statement fails in an aborted transaction, and the second outside of one. The chained transaction is for
-    // sqlx, which does not notice the COMMIT and sends a ROLLBACK when the connection returns to its pool.
+    // The first statement fails in an aborted transaction, and the second outside of one. The
+    // chained transaction is for sqlx, which does not notice the COMMIT and sends a ROLLBACK when
+    // the connection returns to its pool.
     let committing = sqlx::raw_sql("select; commit and chain").execute(&mut *transaction);
     committing.await.map(drop).map_err(Error::from_commit)
 }

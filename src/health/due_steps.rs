@@ -5,17 +5,19 @@ use chrono::TimeDelta;
 use super::{Problem, ProblemKind, remedies};
 use crate::{
     format::{count, date, rounded},
-    inbox::{Bound, Identifier, Inbox, Maintenance},
-    maintenance::Observation,
+    inbox::{Identifier, Inbox, Maintenance},
+    maintenance::{Observation, preview::script_by_hand},
     plan::{Action, Phase, Step, plan},
     postgres::{
-        DbError, ErrorKind, ddl, sql,
+        DbError, ErrorKind, sql,
         store::runs::{RunRecord, StepRecord},
     },
 };
 
 /// If a person does the maintenance once a month, nobody is warned in between.
 const BETWEEN_RUNS_BY_HAND: TimeDelta = TimeDelta::days(31);
+
+const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
 
 pub(super) struct DueSteps<'a> {
     inbox: &'a Inbox,
@@ -40,7 +42,9 @@ impl<'a> DueSteps<'a> {
 
     pub(super) fn problems(&self) -> Vec<Problem> {
         let problems = [
-            self.missing_partitions().or_else(|| self.removed_today()),
+            self.missing_partitions()
+                .or_else(|| self.removed_today())
+                .or_else(|| self.unopened_days()),
             self.outdated_guard(),
             self.failed_configuration(),
             self.blocked_removal().or_else(|| self.reported_removal()),
@@ -65,8 +69,15 @@ impl<'a> DueSteps<'a> {
                 date(first)
             ),
         };
-        let problem = if !self.accepts_now() {
+        let problem = if !self.inbox.accepts_messages(now) {
             Problem::failing(kind, "no partition for today").detail("Inserts fail.")
+        } else if self
+            .inbox
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.open.last_day.end() <= first)
+        {
+            Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
         } else if first > now {
             Problem::warning(kind, summary).detail(format!(
                 "Inserts fail from then on, in {}.",
@@ -75,12 +86,29 @@ impl<'a> DueSteps<'a> {
         } else {
             Problem::warning(kind, summary).detail("Messages of that day are not recognised.")
         };
-        Some(self.with_sql(Phase::Provide, self.with_cause(Phase::Provide, problem)))
+        Some(self.with_sql(
+            &[Phase::Provide, Phase::Open],
+            self.with_cause(Phase::Provide, problem),
+        ))
+    }
+
+    /// One day that waits for a long transaction is no reason to warn.
+    fn unopened_days(&self) -> Option<Problem> {
+        let Action::Open { days, .. } = &self.due(Phase::Open).next()?.action else {
+            return None;
+        };
+        let last = self.inbox.guard.as_ref()?.open.last_day;
+        (last.plus(1) < days.last_day || last.end() <= self.observation.now).then(|| {
+            let summary = format!("the days after {} are not open", date(last.start()));
+            let problem =
+                Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_DAY_GROWS);
+            self.with_sql(&[Phase::Open], self.with_cause(Phase::Open, problem))
+        })
     }
 
     /// After clocks that were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
-        (!self.accepts_now()).then(|| {
+        (!self.inbox.accepts_messages(self.observation.now)).then(|| {
             Problem::failing(ProblemKind::MissingPartition, "no partition for today")
                 .detail("Inserts fail. This day was removed, and is not created again.")
                 .remedy(
@@ -109,6 +137,7 @@ impl<'a> DueSteps<'a> {
         let errors = self.failures(Phase::Remove);
         let remedy = match errors.first()?.kind {
             ErrorKind::Busy => "Removal goes on by itself once that session ends.",
+            ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
             _ => "Remove the cause. The next run tries again.",
         };
         let summary = format!("{} cannot be removed", expired_days(errors.len()));
@@ -128,9 +157,10 @@ impl<'a> DueSteps<'a> {
         let long_ago = self.observation.now - BETWEEN_RUNS_BY_HAND;
         let is_overdue = |step: &Step| {
             matches!(step.action, Action::Finalize(_))
-                || step
-                    .target()
-                    .is_some_and(|day| !self.inbox.policy().retains(day.range, long_ago))
+                || self.inbox.attached().any(|day| {
+                    step.target() == Some(&day.into())
+                        && !self.inbox.policy().retains(day, long_ago)
+                })
         };
         if !self.is_by_hand() || !self.due(Phase::Remove).any(is_overdue) {
             return None;
@@ -140,16 +170,20 @@ impl<'a> DueSteps<'a> {
         let summary = format!("{} can be removed", expired_days(days.len()));
         let problem =
             Problem::warning(ProblemKind::Removal, summary).detail("They only take space.");
-        Some(self.with_sql(Phase::Remove, problem))
+        Some(self.with_sql(&[Phase::Configure, Phase::Remove], problem))
     }
 
     fn old_filter(&self) -> Option<Problem> {
-        let long_ago = Bound::At(self.observation.now - BETWEEN_RUNS_BY_HAND);
-        let is_overdue = self.is_by_hand() && self.inbox.guard.as_ref()?.filter.until < long_ago;
+        let long_ago = self.observation.now - BETWEEN_RUNS_BY_HAND;
+        let is_overdue =
+            self.is_by_hand() && self.inbox.guard.as_ref()?.closed_before.start() < long_ago;
         (is_overdue || !self.failures(Phase::Close).is_empty()).then(|| {
             let problem =
                 Problem::warning(ProblemKind::Filter, "the duplicate filter is out of date")
-                    .detail("Duplicates are still detected, but inserts search more partitions.");
+                    .detail(
+                        "Duplicates are still detected, but inserts are slower and open \
+                     days do not expire.",
+                    );
             self.with_cause(Phase::Close, problem)
         })
     }
@@ -166,7 +200,10 @@ impl<'a> DueSteps<'a> {
             return problem.remedy("Run `inboxd run`.");
         };
         let table = &self.inbox.table;
-        let (owner, schema) = (&table.owner.name, Identifier(table.name.schema.clone()));
+        let (owner, schema) = (
+            &table.owner.name,
+            Identifier(self.inbox.object_names().prefix.schema),
+        );
         problem
             .caused_by(error)
             .remedy(if !table.owner.is_available {
@@ -182,24 +219,19 @@ impl<'a> DueSteps<'a> {
             })
     }
 
-    /// Adds the statements of a phase if a person applies them. A removal needs the stored policy.
-    fn with_sql(&self, phase: Phase, mut problem: Problem) -> Problem {
-        let policy = self
-            .due(Phase::Configure)
-            .filter(|_| phase == Phase::Remove);
-        let steps = policy.chain(self.due(phase)).filter(|_| self.is_by_hand());
-        let scripts = steps.filter_map(|step| ddl::script_by_hand(&step.action, self.inbox));
+    /// Adds the statements of these phases, if a person applies them.
+    fn with_sql(&self, phases: &[Phase], mut problem: Problem) -> Problem {
+        let steps = phases
+            .iter()
+            .flat_map(|phase| self.due(*phase))
+            .filter(|_| self.is_by_hand());
+        let scripts = steps.filter_map(|step| script_by_hand(&step.action, self.inbox));
         let sql: String = scripts.map(|script| script.to_string()).collect();
         if sql.is_empty() {
             return problem;
         }
         problem.sql = Some(sql);
         problem.remedy("Run this SQL with `psql -v ON_ERROR_STOP=1`, or run `inboxd run`.")
-    }
-
-    fn accepts_now(&self) -> bool {
-        let now = self.observation.now;
-        self.inbox.table.default_partition().is_some() || self.inbox.runway_end(now) != Some(now)
     }
 
     fn is_by_hand(&self) -> bool {

@@ -3,6 +3,7 @@
 mod activity;
 pub(crate) mod check;
 mod due_steps;
+mod lock_table;
 mod problem;
 mod remedies;
 mod retention;

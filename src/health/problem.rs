@@ -39,7 +39,6 @@ pub(crate) enum Status {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum ProblemKind {
-    Adoption,
     Clock,
     Configuration,
     Database,
@@ -48,6 +47,7 @@ pub(crate) enum ProblemKind {
     ForeignIndex,
     ForeignTrigger,
     Insert,
+    LockTable,
     LostPartition,
     Misfit,
     MissingGuard,

@@ -1,27 +1,21 @@
 //! The consequence and the remedy of each defect, such as a disabled trigger or a missing key.
 
-use chrono::{DateTime, TimeDelta, Utc};
-use uuid::Uuid;
+use std::collections::BTreeSet;
 
 use super::{Problem, ProblemKind as Kind};
 use crate::{
     format,
-    inbox::{Defect, QualifiedName},
+    inbox::{Defect, Identifier, ObjectNames, QualifiedName},
     postgres::{Sql, sql},
 };
 
 const DOUBLED: &str = "Messages that are delivered again can be processed twice.";
 const LEFT_ALONE: &str = "inboxd leaves the table alone.";
 
-/// `None` if the defect only matters once a step fails because of it.
-pub(super) fn explain(
-    defect: &Defect,
-    inbox: &QualifiedName,
-    now: DateTime<Utc>,
-) -> Option<Problem> {
+pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
     let failing = |kind| Problem::failing(kind, defect);
     let flag = flag(inbox);
-    Some(match defect {
+    match defect {
         Defect::NoTable => failing(Kind::MissingTable)
             .detail("Inserts fail.")
             .remedy(format!(
@@ -33,26 +27,26 @@ pub(super) fn explain(
                 "Correct the settings, or see `inboxd adopt --dry-run {flag}`."
             ))
         }
-        Defect::MissingColumn { .. } => failing(Kind::Misfit)
+        Defect::UnknownKey => failing(Kind::Misfit)
             .detail(LEFT_ALONE)
-            .remedy("Restore the column."),
-        Defect::InterruptedAdoption { deadline } => {
-            let is_near = *deadline - now < TimeDelta::hours(12);
-            let problem = if is_near {
-                failing(Kind::Adoption)
-            } else {
-                Problem::warning(Kind::Adoption, defect)
+            .remedy("Restore the columns and the trigger inboxd_key from a backup."),
+        Defect::OldVersion => failing(Kind::Misfit)
+            .detail("It gets no more days. Inserts fail when its partitions run out.")
+            .remedy(format!(
+                "Run `inboxd adopt {flag}` with its retention. No message is lost."
+            )),
+        Defect::MissingKey { key, partitions } => {
+            let add = |day| {
+                sql!(
+                    "alter table {day} add unique ({key}), replica identity full",
+                    day,
+                    key
+                )
             };
-            problem
-                .detail(format!("Inserts fail from {} on.", format::date(*deadline)))
-                .remedy(format!(
-                    "Run `inboxd adopt {flag}`, or `inboxd adopt --abandon {flag}`."
-                ))
+            failing(Kind::MissingKey)
+                .detail(DOUBLED)
+                .remedy(run(partitions.iter().map(add)))
         }
-        Defect::RequiredColumn(_) => return None,
-        Defect::MissingKey(partitions) => failing(Kind::MissingKey)
-            .detail(DOUBLED)
-            .remedy(run(partitions.iter().map(restore_key))),
         Defect::MissingGuard => failing(Kind::MissingGuard)
             .detail(DOUBLED)
             .remedy("Run `inboxd init`."),
@@ -80,29 +74,36 @@ pub(super) fn explain(
         Defect::OtherOwner {
             owner,
             relations,
-            function,
+            guard_prefix,
         } => {
-            let tables = relations
+            let schemas = BTreeSet::from_iter(
+                relations
+                    .iter()
+                    .chain(guard_prefix)
+                    .map(|name| Identifier(name.schema.clone())),
+            );
+            let mut statements = vec![sql!(
+                "grant usage, create on schema {schemas} to {owner}",
+                schemas,
+                owner
+            )];
+            statements.extend(
+                relations
+                    .iter()
+                    .map(|table| sql!("alter table {table} owner to {owner}", table, owner)),
+            );
+            let functions = guard_prefix
                 .iter()
-                .map(|table| sql!("alter table {table} owner to {owner}", table, owner));
-            let function = function
-                .iter()
-                .map(|name| sql!("alter function {name}() owner to {owner}", name, owner));
+                .cloned()
+                .flat_map(|prefix| ObjectNames { prefix }.functions());
+            statements.extend(
+                functions.map(|name| sql!("alter function {name}() owner to {owner}", name, owner)),
+            );
             failing(Kind::OtherOwner)
                 .detail("Inserts and runs can fail.")
-                .remedy(run(tables.chain(function)))
+                .remedy(run(statements))
         }
-    })
-}
-
-/// Without the key, each duplicate has become another row with the max UUID.
-fn restore_key(table: &QualifiedName) -> Sql {
-    sql!(
-        "begin; lock table {table}; delete from {table} where message_id = {own}; \
-         alter table {table} add primary key (message_id); commit",
-        table,
-        own = Uuid::max(),
-    )
+    }
 }
 
 /// A remedy that consists of statements.

@@ -21,7 +21,7 @@ fn unknown(inbox: &Inbox) -> Option<Problem> {
         Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
             .detail("No policy is stored with the table, so no day is removed.")
             .remedy(format!(
-                "Store yours, as in `inboxd init {} --retention 30d`.",
+                "Store yours, as in `inboxd init {} --retention 30d --on-expiry drop`.",
                 flag(inbox.name())
             ))
     })
@@ -34,8 +34,7 @@ fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
         retention: Some(change.from),
         ..policy.clone()
     };
-    let costs =
-        |day: &&Partition| former.retains(day.range, now) && !policy.retains(day.range, change.at);
+    let costs = |day: &&Partition| former.retains(day, now) && !policy.retains(day, change.at);
     let removal = |day: &Partition| Some((day.range.day()?, removal_at(day, inbox, now)?));
     let days: Vec<_> = inbox.attached().filter(costs).filter_map(removal).collect();
     let detail = match days.first().zip(days.last()) {

@@ -1,4 +1,5 @@
-//! Everything that is known at one moment: `GET /v1/status`, and what the page, metrics and CLI show.
+//! Everything that is known at one moment: `GET /v1/status`, and what the page, metrics and CLI
+//! show.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -51,15 +52,18 @@ pub(crate) struct InboxView {
     /// The column that decides a row's partition.
     #[schema(value_type = String)]
     pub(crate) partition_by: PartitionBy,
+    /// The columns that identify a message.
+    pub(crate) key: Vec<String>,
     /// How long a message is remembered, at least. `None` if that is not known.
     pub(crate) retention_days: Option<u64>,
-    /// The time until the first insert fails because its partition is missing. `None` if that is never, or not known.
+    /// The time until the last partition ends. `None` if that is never, or not known.
     pub(crate) runway_seconds: Option<i64>,
     /// Its size on disk.
     pub(crate) bytes: i64,
     /// New messages in the last minute. `None` if they were not counted for long enough.
     pub(crate) new_per_minute: Option<u64>,
-    /// Duplicates in the last minute. `None` unless the server counts calls (`track_functions = 'pl'`).
+    /// Duplicates in the last minute. `None` unless the server counts calls (`track_functions =
+    /// 'pl'`).
     pub(crate) duplicates_per_minute: Option<u64>,
     /// New messages since the start of the process.
     #[serde(skip)]
@@ -69,7 +73,8 @@ pub(crate) struct InboxView {
     pub(crate) duplicates: Option<u64>,
     /// New messages in each minute of the last hour, as far as they were counted.
     pub(crate) last_hour: Vec<u64>,
-    /// The tables at the other end of foreign keys. Creating or removing a partition locks them too.
+    /// The tables at the other end of foreign keys. Creating or removing a partition locks them
+    /// too.
     pub(crate) references: Vec<String>,
     /// Its partitions, by day.
     pub(crate) partitions: Vec<PartitionView>,
@@ -171,7 +176,7 @@ impl PartitionView {
             PartitionState::Today
         } else if !partition.range.ends_by(now) {
             PartitionState::Ahead
-        } else if inbox.policy().retains(partition.range, now) {
+        } else if inbox.policy().retains(partition, now) {
             PartitionState::Past
         } else {
             PartitionState::Expiring
@@ -270,6 +275,7 @@ impl InboxView {
         Self {
             name: inbox.name().clone(),
             partition_by: inbox.partition_by,
+            key: inbox.key.names().into_iter().map(|name| name.0).collect(),
             retention_days: inbox
                 .policy()
                 .retention

@@ -1,4 +1,4 @@
-//! The test insert, which shows whether an inbox takes messages. It adds no row.
+//! The test insert, which shows whether an insert gets its locks and its rights. It has no row.
 
 use std::{
     collections::HashMap,
@@ -6,15 +6,15 @@ use std::{
 };
 
 use crate::{
-    inbox::{QualifiedName, Relation},
+    inbox::QualifiedName,
     maintenance::Observation,
-    postgres::{DbError, ErrorKind, Role, Script, Session, blockers, messages},
+    postgres::{DbError, ErrorKind, Role, Script, Session, blockers, sql},
 };
 
 /// No test begins after this time. If many inboxes are locked, the first ones prove it.
 const TIME_LIMIT: Duration = Duration::from_secs(1);
 
-/// Tests each inbox that has a partition for this moment, and returns the errors.
+/// Tests each inbox, and returns the errors.
 pub(super) async fn test_inserts(
     session: &mut Session,
     observation: &Observation,
@@ -27,16 +27,11 @@ pub(super) async fn test_inserts(
         if login.is_superuser && login.name != table.owner.name || start.elapsed() > TIME_LIMIT {
             continue;
         }
-        // Without a key the row would be inserted again each time.
-        let with_key = table
-            .partitions
-            .iter()
-            .filter(|partition| partition.has_key);
-        let today = with_key
-            .filter_map(Relation::range)
-            .find(|day| day.contains(observation.now));
-        let Some(today) = today else { continue };
-        let insert = messages::insert_own_row(&table.name, inbox.partition_by, today);
+        let insert = sql!(
+            "insert into {table} ({column}) select null where false",
+            table = table.name,
+            column = table.range_column,
+        );
         match session
             .execute(&Script::transaction(
                 Role::owner_or_login(&table.owner),

@@ -98,13 +98,12 @@ fn twenty_inboxes_with_one_cause_are_one_problem() {
 }
 
 #[test]
-fn failed_inserts_are_one_problem_for_each_sqlstate_unless_they_break_a_rule_of_the_user() {
+fn failed_inserts_are_one_problem_for_each_sqlstate() {
     let mut evidence = inboxes(4, |_| {});
     let errors = [
         (ErrorKind::Refused, "53100"),
         (ErrorKind::Refused, "53100"),
         (ErrorKind::Refused, "53200"),
-        (ErrorKind::InvalidData, "23514"),
     ];
     for (inbox, (kind, sqlstate)) in evidence.observation.inboxes.iter().zip(errors) {
         let error = DbError {
@@ -163,7 +162,13 @@ fn a_failure_that_is_no_longer_due_is_forgotten() {
 #[test]
 fn what_can_lose_or_double_messages_is_failing_and_named() {
     for (name, defect) in [
-        ("today", Defect::MissingKey(vec!["today".parse().unwrap()])),
+        (
+            "today",
+            Defect::MissingKey {
+                key: Vec::new(),
+                partitions: vec!["today".parse().unwrap()],
+            },
+        ),
         ("init", Defect::MissingGuard),
         (
             "topic_key",

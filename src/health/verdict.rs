@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::HashMap};
 
 use chrono::{DateTime, Utc};
 
-use super::{Problem, ProblemKind, due_steps::DueSteps, remedies, retention};
+use super::{Problem, ProblemKind, due_steps::DueSteps, lock_table, remedies, retention};
 use crate::{
     format,
     inbox::{Inbox, Partition, QualifiedName},
@@ -28,9 +28,10 @@ pub(super) struct Evidence {
 /// 4. A past partition vanished, and nobody has acknowledged that.
 ///
 /// Warnings:
-/// 1. A partition is missing for a time to come.
+/// 1. A partition is missing for a time to come, or the last day has to take later messages.
 /// 2. The last run failed, or one of its steps failed and is still due.
-/// 3. The retention is unknown or was shortened, or replicas disagree about it.
+/// 3. The retention is unknown or was shortened, replicas disagree about it, or it does not fit
+///    the lock table.
 /// 4. The clocks of database and host differ, or the database has no inbox.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     let Observation {
@@ -41,9 +42,7 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     } = &evidence.observation;
     let mut problems = Vec::new();
     for misfit in misfits {
-        if let Some(problem) = remedies::explain(&misfit.defect, &misfit.name, *now) {
-            problem.add_to(&mut problems, &misfit.name);
-        }
+        remedies::explain(&misfit.defect, &misfit.name).add_to(&mut problems, &misfit.name);
     }
     for inbox in inboxes {
         let mut found =
@@ -58,8 +57,9 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
             inbox
                 .defects
                 .iter()
-                .filter_map(|defect| remedies::explain(defect, inbox.name(), *now)),
+                .map(|defect| remedies::explain(defect, inbox.name())),
         );
+        found.extend(lock_table::problem(inbox, evidence.observation.lock_table));
         found.extend(lost_days(inbox, *now));
         found.extend(retention::problems(inbox, *now));
         found
@@ -105,8 +105,6 @@ fn failed_insert(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
     }
     let error = evidence.failed_inserts.get(inbox.name())?;
     let problem = match error.kind {
-        // The test row breaks a rule that the user added. Real messages follow it.
-        ErrorKind::InvalidData => return None,
         ErrorKind::Busy => {
             problem("inserts wait for a lock").remedy("They go on once the lock is released.")
         }
@@ -123,8 +121,19 @@ fn lost_days(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
     if !others.is_empty() {
         days += &format!(" and {}", format::count(others.len(), "more day"));
     }
-    let problem = Problem::failing(ProblemKind::LostPartition, format!("the messages of {days} are gone"))
-        .detail(format!("{} was dropped, but not by inboxd. Its messages are processed again if they are redelivered.", first.name))
-        .remedy(format!("Restore it from a backup, or accept the loss with `inboxd acknowledge {day} {}`.", remedies::flag(inbox.name())));
+    let problem = Problem::failing(
+        ProblemKind::LostPartition,
+        format!("the messages of {days} are gone"),
+    )
+    .detail(format!(
+        "{} was dropped, but not by inboxd. Its messages are processed again if \
+         they are redelivered.",
+        first.name
+    ))
+    .remedy(format!(
+        "Restore it from a backup, or accept the loss with `inboxd acknowledge \
+         {day} {}`.",
+        remedies::flag(inbox.name())
+    ));
     Some(problem)
 }

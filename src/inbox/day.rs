@@ -44,6 +44,11 @@ impl Day {
         self.plus(1).start()
     }
 
+    /// The days since 1970-01-01.
+    pub(crate) fn number(self) -> i64 {
+        (self.start() - DateTime::UNIX_EPOCH).num_days()
+    }
+
     /// `YYYY_MM_DD`, as in the names of partitions.
     pub(crate) fn underscored(self) -> String {
         self.0.format("%Y_%m_%d").to_string()

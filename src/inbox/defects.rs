@@ -1,15 +1,7 @@
-//! The one definition of a sound inbox: its columns, keys, triggers and owners.
-//! `init`, the plan and the verdict all use it.
+//! The one definition of a sound inbox: its key, triggers, indexes and owners.
+//! `init`, `adopt`, the plan and the verdict all use it.
 
-use chrono::{DateTime, Utc};
-
-use super::{GuardState, Identifier, PartitionBy, QualifiedName, Relation, Table};
-
-const COLUMNS: [(&str, &[&str]); 3] = [
-    ("message_id", &["uuid"]),
-    ("topic", &["character varying", "text"]),
-    ("processed_at", &["timestamp with time zone"]),
-];
+use super::{GuardState, Identifier, Key, PartitionBy, QualifiedName, Relation, Table};
 
 /// A difference between a table and what inboxd would have made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,19 +10,17 @@ pub(crate) enum Defect {
     NoTable,
     #[error("the table is not an inbox")]
     NotManaged,
-    #[error("an adoption was interrupted")]
-    InterruptedAdoption { deadline: DateTime<Utc> },
+    #[error("the inbox was made by inboxd 0.2")]
+    OldVersion,
     #[error("the table is not partitioned by {0}")]
     OtherPartitionKey(PartitionBy),
-    #[error("the table has no column {name} {type_name} not null")]
-    MissingColumn {
-        name: &'static str,
-        type_name: &'static str,
+    #[error("the columns of the key are unknown or gone")]
+    UnknownKey,
+    #[error("a partition has no unique index on the key")]
+    MissingKey {
+        key: Vec<Identifier>,
+        partitions: Vec<QualifiedName>,
     },
-    #[error("the column {0} needs a default")]
-    RequiredColumn(Identifier),
-    #[error("a partition has no unique key on message_id")]
-    MissingKey(Vec<QualifiedName>),
     #[error("the guard is missing or disabled")]
     MissingGuard,
     #[error("a further unique index drops new messages")]
@@ -45,49 +35,56 @@ pub(crate) enum Defect {
     OtherOwner {
         owner: Identifier,
         relations: Vec<QualifiedName>,
-        function: Option<QualifiedName>,
+        guard_prefix: Option<QualifiedName>,
     },
 }
 
-impl Defect {
-    /// Whether the table does not fit at all. Nothing is planned for it then.
-    pub(crate) fn is_misfit(&self) -> bool {
-        matches!(
-            self,
-            Self::InterruptedAdoption { .. }
-                | Self::OtherPartitionKey(_)
-                | Self::MissingColumn { .. }
-        )
+/// How a table is partitioned and its key, or why it does not fit at all.
+pub(crate) fn fit(
+    table: &Table,
+    wanted: Option<PartitionBy>,
+) -> Result<(PartitionBy, Key), Defect> {
+    match (table.partition_by(), wanted) {
+        (None, _) if table.guard.is_some() && GuardState::of(table).is_none() => {
+            Err(Defect::OldVersion)
+        }
+        (None, _) => Err(Defect::OtherPartitionKey(wanted.unwrap_or_default())),
+        (Some(found), Some(wanted)) if found != wanted => Err(Defect::OtherPartitionKey(wanted)),
+        (Some(found), _) => Ok((found, Key::of(table).ok_or(Defect::UnknownKey)?)),
     }
 }
 
-/// All defects of a table that should be partitioned by `partition_by`, the misfits first.
-pub(crate) fn defects(table: &Table, partition_by: PartitionBy, now: DateTime<Utc>) -> Vec<Defect> {
+/// The defects of a table that fits. It may have `other_keys` unique keys besides its key.
+pub(crate) fn defects(table: &Table, key: &Key, other_keys: usize) -> Vec<Defect> {
     let mut defects = Vec::new();
-    defects.extend(
-        table
-            .adoption_deadline
-            .map(|deadline| Defect::InterruptedAdoption { deadline }),
-    );
-    if table.partition_by() != Some(partition_by) {
-        defects.push(Defect::OtherPartitionKey(partition_by));
-    }
-    defects.extend(columns(table));
-
-    let takes_rows = |day: &&Relation| day.range().is_none_or(|range| !range.ends_by(now));
+    let state = GuardState::of(table);
+    let takes_rows = |day: &&Relation| {
+        !day.is_partitioned
+            && state
+                .as_ref()
+                .zip(day.range())
+                .is_none_or(|(state, range)| state.closed_at(range).is_none())
+    };
     let open = || table.partitions.iter().filter(takes_rows);
+
     let keyless = open()
-        .filter(|day| !day.has_key)
+        .filter(|day| !key.is_unique_in(day))
         .map(|day| day.name.clone());
-    defects.extend(non_empty(keyless).map(Defect::MissingKey));
+    defects.extend(non_empty(keyless).map(|partitions| Defect::MissingKey {
+        key: key.names(),
+        partitions,
+    }));
     let is_guarded = table.guard.as_ref().is_some_and(|guard| guard.is_enabled)
-        && GuardState::of(table).is_some()
+        && state.is_some()
+        && table.has_day_default()
+        && !table.key_trigger_columns.is_empty()
         && open().all(|day| day.has_enabled_guard);
-    if partition_by == PartitionBy::ProcessedAt && !is_guarded {
+    if table.partition_by() == Some(PartitionBy::InboxDay) && !is_guarded {
         defects.push(Defect::MissingGuard);
     }
-    let indexes = open().flat_map(|day| day.other_unique_indexes.clone());
-    defects.extend(non_empty(indexes).map(Defect::OtherUniqueIndexes));
+    let indexes = open().flat_map(|day| key.other_indexes(day).skip(other_keys));
+    defects
+        .extend(non_empty(indexes.map(|index| index.name.clone())).map(Defect::OtherUniqueIndexes));
     defects.extend(non_empty(table.insert_triggers.clone()).map(Defect::InsertTriggers));
     if table.has_row_security && table.forces_row_security {
         defects.push(Defect::ForcedRowSecurity);
@@ -101,26 +98,6 @@ pub(crate) fn defects(table: &Table, partition_by: PartitionBy, now: DateTime<Ut
     defects
 }
 
-fn columns(table: &Table) -> Vec<Defect> {
-    let mut defects = Vec::new();
-    for (name, types) in COLUMNS {
-        let found = table.columns.iter().find(|column| column.name.0 == name);
-        if !found.is_some_and(|column| column.is_not_null && types.contains(&&*column.type_name)) {
-            defects.push(Defect::MissingColumn {
-                name,
-                type_name: types[0],
-            });
-        }
-    }
-    for column in &table.columns {
-        let is_standard = COLUMNS.iter().any(|(name, _)| column.name.0 == *name);
-        if column.is_identity || (column.is_not_null && !column.has_default && !is_standard) {
-            defects.push(Defect::RequiredColumn(column.name.clone()));
-        }
-    }
-    defects
-}
-
 fn other_owner(table: &Table) -> Option<Defect> {
     let owner = table.owner.name.clone();
     let foreign = table
@@ -128,11 +105,11 @@ fn other_owner(table: &Table) -> Option<Defect> {
         .filter(|relation| relation.owner != owner);
     let relations: Vec<_> = foreign.map(|relation| relation.name.clone()).collect();
     let guard = table.guard.as_ref().filter(|guard| guard.owner != owner);
-    let function = guard.map(|guard| guard.function.clone());
-    (function.is_some() || !relations.is_empty()).then_some(Defect::OtherOwner {
+    let guard_prefix = guard.map(|guard| guard.names.prefix.clone());
+    (guard.is_some() || !relations.is_empty()).then_some(Defect::OtherOwner {
         owner,
         relations,
-        function,
+        guard_prefix,
     })
 }
 

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{
     Defect, GuardState, Inbox, Lease, Partition, Policy, QualifiedName, Relation, Replica,
-    SeenPartition, Stage, StoredPolicy, Table, defects,
+    SeenPartition, Stage, StoredPolicy, Table, defects, fit,
 };
 
 /// The tables that are or should be inboxes.
@@ -110,15 +110,14 @@ fn assemble(
     now: DateTime<Utc>,
 ) -> Result<Inbox, Defect> {
     let settings = replica.settings(&table.name);
-    let partition_by = settings
-        .partition_by
-        .or(table.partition_by())
-        .unwrap_or_default();
-    let defects = defects(&table, partition_by, now);
-    let misfit = defects.iter().find(|defect| defect.is_misfit()).cloned();
-    if let Some(defect) = misfit.or((!table.is_managed()).then_some(Defect::NotManaged)) {
-        return Err(defect);
+    let (partition_by, key) = fit(&table, settings.partition_by)?;
+    if !table.is_managed() {
+        return Err(Defect::NotManaged);
     }
+    if stored.key.is_empty() {
+        stored.other_keys = key.count_other_keys(&table);
+    }
+    stored.key = key.names();
     let leases: Vec<Lease> = memory
         .leases
         .extract_if(.., |lease| lease.inbox == stored.id)
@@ -130,15 +129,20 @@ fn assemble(
         stored.change(&settings, now);
     }
     let seen = memory.partitions.remove(&stored.id).unwrap_or_default();
-    let mut partitions = Partition::list(&table, detached, seen);
-    partitions.retain(|day| day.stage != Stage::Gone || stored.policy.retains(day.range, now));
-    Ok(Inbox {
+    let mut inbox = Inbox {
+        partitions: Partition::list(&table, detached, seen),
         guard: GuardState::of(&table),
+        defects: defects(&table, &key, stored.other_keys),
         table,
         partition_by,
+        key,
         stored,
-        partitions,
+        settings,
         leases,
-        defects,
-    })
+    };
+    inbox.apply_closings();
+    inbox
+        .partitions
+        .retain(|day| day.stage != Stage::Gone || inbox.stored.policy.retains(day, now));
+    Ok(inbox)
 }

@@ -1,16 +1,26 @@
-//! What the catalog has about a table, as `sql/catalog/tables.sql` reads it. Nothing is judged here.
+//! What the catalog has about a table, as `sql/catalog/tables.sql` reads it. Nothing is judged
+//! here.
 
-use chrono::{DateTime, Utc};
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 
-use super::{Identifier, PartitionBy, QualifiedName, Range, StoredPolicy, marker};
+use super::{
+    Day, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, StoredPolicy, marker,
+};
+
+/// The one column that inboxd adds to a table.
+pub(crate) const DAY_COLUMN: &str = "inbox_day";
 
 /// An inbox's parent table, or a table that may become one.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Table {
+    pub(crate) oid: u32,
     pub(crate) name: QualifiedName,
     pub(crate) owner: Owner,
+    /// In the schema of the guard, or else in that of the table.
     pub(crate) owner_may_create: bool,
+    pub(crate) owner_may_create_schemas: bool,
     pub(crate) owner_may_use_control_schema: bool,
     /// The column of `partition by range (column)`.
     pub(crate) range_column: Option<Identifier>,
@@ -28,12 +38,10 @@ pub(crate) struct Table {
     pub(crate) related_tables: Vec<QualifiedName>,
     /// The user's row triggers that run before an insert.
     pub(crate) insert_triggers: Vec<Identifier>,
-    /// When inserts begin to fail, unless the adoption of the table is completed.
-    pub(crate) adoption_deadline: Option<DateTime<Utc>>,
+    /// The columns that the trigger `inboxd_key` protects, if it is enabled.
+    pub(crate) key_trigger_columns: Vec<Identifier>,
     pub(crate) guard: Option<GuardFacts>,
     pub(crate) partitions: Vec<Relation>,
-    /// Partitions of other tables with names like ours, such as those of a renamed inbox.
-    pub(crate) taken_names: Vec<QualifiedName>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -46,10 +54,11 @@ pub(crate) struct Owner {
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Column {
     pub(crate) name: Identifier,
-    pub(crate) type_name: String,
+    /// The type, or the type under its domain.
+    pub(crate) base_type: QualifiedName,
     pub(crate) is_not_null: bool,
     pub(crate) has_default: bool,
-    pub(crate) is_identity: bool,
+    pub(crate) is_enum: bool,
 }
 
 /// A privilege of a role other than the owner.
@@ -76,7 +85,9 @@ pub(crate) enum ReplicaIdentity {
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct GuardFacts {
     pub(crate) is_enabled: bool,
-    pub(crate) function: QualifiedName,
+    pub(crate) names: ObjectNames,
+    /// The sequence's value, as [`Day::number`]. `None` if it has none, or cannot be read.
+    pub(crate) latest_day: Option<i64>,
     pub(crate) owner: Identifier,
     pub(crate) comment: Option<String>,
     pub(crate) others_may_execute: bool,
@@ -101,9 +112,9 @@ pub(crate) struct Relation {
     pub(crate) is_detach_pending: bool,
     /// Whether it has partitions of its own, as an adopted table may.
     pub(crate) is_partitioned: bool,
-    /// Whether it has a valid unique index on `message_id` alone.
-    pub(crate) has_key: bool,
-    pub(crate) other_unique_indexes: Vec<QualifiedName>,
+    pub(crate) replica_identity: ReplicaIdentity,
+    pub(crate) index_count: u64,
+    pub(crate) unique_indexes: Vec<UniqueIndex>,
     pub(crate) has_enabled_guard: bool,
     /// Whether another role owns it, and a check of it calls a function that is not built in.
     pub(crate) has_check_with_foreign_code: bool,
@@ -113,13 +124,64 @@ pub(crate) struct Relation {
     pub(crate) inserted_rows: i64,
 }
 
+/// A unique index or an exclusion constraint.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct UniqueIndex {
+    pub(crate) name: QualifiedName,
+    pub(crate) columns: Vec<Identifier>,
+    /// Whether it is valid, immediate, not partial, and without expressions.
+    pub(crate) is_plain: bool,
+}
+
+impl Column {
+    pub(crate) fn is_uuid(&self) -> bool {
+        self.base_type.schema == "pg_catalog" && self.base_type.name == "uuid"
+    }
+}
+
 impl Table {
+    /// The tables of the guard's filters, also those that it no longer uses.
+    pub(crate) fn filters(&self) -> impl Iterator<Item = &QualifiedName> {
+        self.guard.iter().flat_map(|guard| {
+            let ours = guard
+                .relations
+                .iter()
+                .filter(|table| table.is_marked() && table.owner == self.owner.name);
+            ours.map(|table| &table.name)
+                .filter(|name| **name != guard.names.sequence())
+        })
+    }
+
     /// `None` if the table is not partitioned as an inbox is.
     pub(crate) fn partition_by(&self) -> Option<PartitionBy> {
-        let column = self.range_column.as_ref()?;
-        [PartitionBy::ProcessedAt, PartitionBy::MessageId]
-            .into_iter()
-            .find(|by| by.column() == *column)
+        match self.column(self.range_column.as_ref()?)? {
+            column if column.name.0 == DAY_COLUMN => Some(PartitionBy::InboxDay),
+            column => column.is_uuid().then_some(PartitionBy::MessageId),
+        }
+    }
+
+    pub(crate) fn column(&self, name: &Identifier) -> Option<&Column> {
+        self.columns.iter().find(|column| column.name == *name)
+    }
+
+    pub(crate) fn day_column(&self) -> Option<&Column> {
+        self.column(&Identifier(DAY_COLUMN.into()))
+    }
+
+    pub(crate) fn has_day_default(&self) -> bool {
+        self.day_column().is_some_and(|column| column.has_default)
+    }
+
+    /// The days that have a partition with a unique index of its own.
+    pub(crate) fn attached_days(&self) -> BTreeSet<Day> {
+        let plain = self
+            .partitions
+            .iter()
+            .filter(|day| !day.is_partitioned && !day.is_detach_pending);
+        plain
+            .filter_map(Relation::range)
+            .flat_map(Range::days)
+            .collect()
     }
 
     pub(crate) fn stored_policy(&self) -> Option<StoredPolicy> {

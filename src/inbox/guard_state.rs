@@ -1,26 +1,40 @@
 //! The state of an inbox's guard, and its transitions. It is stored as the function's comment.
 //!
-//! Invariant: every message from before `filter.until` is in the filter, and no transaction can
-//! add one.
+//! Invariant: `filter.until <= closed_before <= first_open <= last_day`, and each day from
+//! `first_open` to `last_day` has a partition. Every message from before `filter.until` is in the
+//! filter, and no transaction can add one.
 
-use chrono::{DateTime, TimeDelta, Utc};
+use std::collections::{BTreeMap, BTreeSet};
+
+use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Bound, QualifiedName, Range, Relation, Table, marker};
+use super::{Bound, Day, Key, Range, Relation, Table, marker};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct GuardState {
-    /// The name of the inbox in the function's text.
-    pub(crate) table: QualifiedName,
+    /// The names and types in the function's text, to notice a change.
+    pub(crate) signature: String,
     /// The seed of the hashes in locks and filter. Each inbox has its own.
     pub(crate) seed: i64,
-    /// Earlier rows are refused.
-    pub(crate) first_open: Bound,
-    /// One partition takes all rows from `filter.until` to here, so they may take the fast path.
-    pub(crate) fast_until: Bound,
-    pub(crate) filter: Filter,
+    /// The bounds of the default of `inbox_day`.
+    pub(crate) open: OpenDays,
+    /// The guard refuses earlier days.
+    pub(crate) closed_before: Day,
+    /// The days that trial inserts visit. A day is in here before it is opened.
+    pub(crate) known_days: BTreeSet<Day>,
+    /// Without a filter, the guard searches everywhere.
+    pub(crate) filter: Option<Filter>,
+    /// When the days before each of these were closed.
+    pub(crate) closings: BTreeMap<Day, DateTime<Utc>>,
     /// The transactions that may use an older function. `None` until they have been listed.
-    pub(crate) old_writers: Option<Vec<String>>,
+    pub(crate) old_transactions: Option<BTreeSet<String>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct OpenDays {
+    pub(crate) first_open: Day,
+    pub(crate) last_day: Day,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -28,27 +42,28 @@ pub(crate) struct Filter {
     /// The end of the name of its table.
     pub(crate) number: u32,
     pub(crate) buckets: i64,
-    pub(crate) until: Bound,
+    pub(crate) until: Day,
     /// [`Relation::attachment`] of each partition when it was built.
     pub(crate) attachments: Vec<String>,
+    /// [`Day::number`] of the latest future day that had rows at the last reset, or 0.
+    pub(crate) latest_day: i64,
 }
 
 impl GuardState {
-    /// A guard that accepts rows of all days and searches everywhere.
-    pub(crate) fn new(table: QualifiedName, seed: i64, filter_number: u32) -> Self {
-        let filter = Filter {
-            number: filter_number,
-            buckets: 1,
-            until: Bound::Min,
-            attachments: Vec::new(),
-        };
+    /// A guard with one open day, which searches everywhere.
+    pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
-            table,
+            signature: String::new(),
             seed,
-            first_open: Bound::Min,
-            fast_until: Bound::Min,
-            filter,
-            old_writers: None,
+            open: OpenDays {
+                first_open: day,
+                last_day: day,
+            },
+            closed_before: day,
+            known_days: [day].into(),
+            filter: None,
+            closings: BTreeMap::new(),
+            old_transactions: None,
         }
     }
 
@@ -56,64 +71,144 @@ impl GuardState {
         marker::decode(table.guard.as_ref()?.comment.as_ref()?)
     }
 
-    /// The first step of closing days.
-    pub(crate) fn refuse_before(mut self, instant: DateTime<Utc>) -> Self {
-        self.first_open = self.first_open.max(Bound::At(instant));
+    pub(crate) fn signature(table: &Table, key: &Key, schema: &str) -> String {
+        let types = Vec::from_iter(key.columns.iter().map(|column| &column.base_type));
+        format!(
+            "{} {key} of {} in {schema}",
+            table.name,
+            crate::format::tuple(&types)
+        )
+    }
+
+    /// When a range was closed. `None` while it can still get rows.
+    pub(crate) fn closed_at(&self, range: Range) -> Option<DateTime<Utc>> {
+        let mut closings = self.closings.iter();
+        closings
+            .find(|(before, _)| range.ends_by(before.start()))
+            .map(|(_, at)| *at)
+    }
+
+    /// The days to open, given those that are attached: all that follow today without a gap.
+    ///
+    /// The default never avoids today's partition, because its messages would be new elsewhere.
+    pub(crate) fn days_to_open(&self, attached: &BTreeSet<Day>, today: Day) -> OpenDays {
+        let today = today.max(self.open.first_open);
+        let Some(last_day) = end_of_run(attached, today, 1) else {
+            return self.open;
+        };
+        let first = end_of_run(attached, today, -1).unwrap_or(today);
+        OpenDays {
+            first_open: first.max(self.open.first_open),
+            last_day,
+        }
+    }
+
+    /// Opening days, step 1.
+    pub(crate) fn know(mut self, attached: &BTreeSet<Day>) -> Self {
+        if !attached.is_subset(&self.known_days) {
+            self.known_days.retain(|day| *day >= self.closed_before);
+            self.known_days.extend(attached);
+        }
         self
     }
 
-    /// The second step of closing days, after the old writers have ended.
-    pub(crate) fn use_filter(mut self, filter: Filter, partitions: &[Relation]) -> Self {
-        let day_end = filter
-            .until
-            .instant()
-            .map(|start| Bound::At(start + TimeDelta::days(1)));
-        let plain = partitions
-            .iter()
-            .filter(|partition| !partition.is_partitioned);
-        let mut ranges = plain.filter_map(Relation::range);
-        let in_one =
-            |end: &Bound| ranges.any(|range| range.from <= filter.until && *end <= range.to);
-        self.fast_until = day_end.filter(in_one).unwrap_or(Bound::Min);
-        self.filter = filter;
+    /// Opening days, step 2.
+    pub(crate) fn with_open(self, open: OpenDays) -> Self {
+        Self { open, ..self }
+    }
+
+    /// Closing days, step 1: the default no longer chooses them.
+    pub(crate) fn avoid_before(mut self, day: Day) -> Self {
+        self.open.first_open = self.open.current(day);
         self
     }
 
-    /// The first step of opening days again.
-    pub(crate) fn search_from(mut self, from: Bound) -> Self {
-        self.filter.until = self.filter.until.min(from);
-        self.fast_until = Bound::Min;
-        self
+    /// Closing days, step 2: the guard refuses them.
+    pub(crate) fn refuse_avoided(self) -> Self {
+        Self {
+            closed_before: self.open.first_open,
+            ..self
+        }
     }
 
-    /// The second step of opening days again, after the old writers have ended.
-    pub(crate) fn accept_from(mut self, from: Bound) -> Self {
-        self.first_open = self.first_open.min(from);
+    /// Closing days, step 3. Closings of the time before `oldest` are forgotten.
+    pub(crate) fn use_filter(mut self, filter: Filter, now: DateTime<Utc>, oldest: Bound) -> Self {
+        self.closings.entry(filter.until).or_insert(now);
+        self.closings
+            .retain(|before, _| Bound::At(before.start()) > oldest);
+        Self {
+            filter: Some(filter),
+            ..self
+        }
+    }
+
+    /// Reset, step 1. The next closing builds a filter from scratch.
+    pub(crate) fn search_everywhere(self) -> Self {
+        Self {
+            filter: None,
+            ..self
+        }
+    }
+
+    /// Reset after a clock that was ahead, step 2: the guard accepts the days again.
+    pub(crate) fn accept_from(mut self, day: Day) -> Self {
+        self.closed_before = self.closed_before.min(day);
+        if let Some((_, at)) = self.closings.split_off(&day).pop_first() {
+            self.closings.insert(day, at);
+        }
         self
     }
+}
+
+impl OpenDays {
+    /// The day that the default chooses.
+    pub(crate) fn current(self, today: Day) -> Day {
+        today.max(self.first_open).min(self.last_day)
+    }
+}
+
+/// The last day that is reached from `start` in this direction without a gap.
+fn end_of_run(days: &BTreeSet<Day>, start: Day, direction: i64) -> Option<Day> {
+    let walk = std::iter::successors(Some(start), |day| Some(day.plus(direction)));
+    walk.take_while(|day| days.contains(day)).last()
 }
 
 impl Filter {
     /// Whether the guard relies on this filter for some messages of the range.
     pub(crate) fn covers(&self, range: Range) -> bool {
-        range.from < self.until
+        range.from < Bound::At(self.until.start())
     }
 
     /// Whether the guard would miss the messages of a partition that was attached later.
     pub(crate) fn misses(&self, partition: &Relation) -> bool {
         !self.attachments.contains(&partition.attachment)
             && !partition.is_detach_pending
-            && partition.range().is_some_and(|range| self.covers(range))
+            && partition.range().is_none_or(|range| self.covers(range))
     }
+}
 
-    /// Whether the next filter may be a copy of this one. A default partition or a partition with
-    /// partitions of its own can gain old rows unnoticed.
-    pub(crate) fn is_complete(&self, partitions: &[Relation]) -> bool {
-        partitions.iter().all(|partition| {
-            partition
-                .range()
-                .is_some_and(|range| !(partition.is_partitioned && self.covers(range)))
-                && !self.misses(partition)
-        })
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_open_days_have_no_gap_whatever_the_clock_does(
+            runs in prop::collection::vec((-40..60_i64, 0..8_i64), 1..30),
+        ) {
+            let start: Day = "2027-01-01".parse().unwrap();
+            let (mut state, mut attached) = (GuardState::new(0, start), BTreeSet::from([start]));
+            for (offset, created) in runs {
+                let today = start.plus(offset);
+                attached.extend((0..created).map(|ahead| today.plus(ahead)));
+                let open = state.days_to_open(&attached, today);
+                state = state.know(&attached).with_open(open).avoid_before(today).refuse_avoided();
+                let OpenDays { first_open, last_day } = state.open;
+                prop_assert!(state.closed_before <= first_open && first_open <= last_day);
+                prop_assert!(end_of_run(&state.known_days, first_open, 1) >= Some(last_day));
+            }
+        }
     }
 }

@@ -5,7 +5,9 @@ mod defects;
 mod discovery;
 mod facts;
 mod guard_state;
+mod key;
 pub(crate) mod marker;
+mod object_names;
 mod partition;
 mod policy;
 mod privileges;
@@ -18,11 +20,13 @@ use chrono::{DateTime, Utc};
 
 pub(crate) use self::{
     day::Day,
-    defects::{Defect, defects},
+    defects::{Defect, defects, fit},
     discovery::{Catalog, Memory, Misfit, discover},
-    facts::{Grant, Owner, Relation, ReplicaIdentity, Table},
-    guard_state::{Filter, GuardState},
+    facts::{Column, DAY_COLUMN, Grant, Owner, Relation, ReplicaIdentity, Table, UniqueIndex},
+    guard_state::{Filter, GuardState, OpenDays},
+    key::Key,
     marker::{MARKER, PartitionMarker},
+    object_names::ObjectNames,
     partition::{DetachedBy, Expiry, Partition, SeenPartition, Stage},
     policy::{Maintenance, OnExpiry, PartitionBy, Policy, Settings},
     range::{Bound, Range, first_uuid},
@@ -36,6 +40,9 @@ pub(crate) use crate::name::{Identifier, QualifiedName};
 pub(crate) struct Inbox {
     pub(crate) table: Table,
     pub(crate) partition_by: PartitionBy,
+    pub(crate) key: Key,
+    /// This process's explicit settings.
+    pub(crate) settings: Settings,
     /// The policy as a run of this process leaves it, with its explicit settings applied.
     pub(crate) stored: StoredPolicy,
     /// In the order of their ranges, without a default partition.
@@ -46,12 +53,84 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
+    /// The inbox that `init` or `adopt` is about to make of a table.
+    pub(crate) fn planned(
+        mut table: Table,
+        key: Key,
+        mut stored: StoredPolicy,
+        settings: Settings,
+    ) -> Self {
+        let partition_by = settings.partition_by.unwrap_or_default();
+        table.range_column = match partition_by {
+            PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
+            PartitionBy::MessageId => key.names().pop(),
+        };
+        stored.policy = stored.policy.with(&settings);
+        stored.key = key.names();
+        Self {
+            table,
+            partition_by,
+            key,
+            settings,
+            stored,
+            partitions: Vec::new(),
+            guard: None,
+            leases: Vec::new(),
+            defects: Vec::new(),
+        }
+    }
+
     pub(crate) fn name(&self) -> &QualifiedName {
         &self.table.name
     }
 
     pub(crate) fn policy(&self) -> &Policy {
         &self.stored.policy
+    }
+
+    /// The stored policy, and the policy of each replica. The most careful one decides a removal.
+    pub(crate) fn all_policies(&self) -> impl Iterator<Item = Policy> {
+        let leased = self
+            .leases
+            .iter()
+            .map(|lease| self.policy().with(&lease.settings));
+        leased.chain([self.policy().clone()])
+    }
+
+    pub(crate) fn object_names(&self) -> ObjectNames {
+        let prefix = QualifiedName {
+            schema: self.policy().partition_schema.0.clone(),
+            name: self.name().name.clone(),
+        };
+        self.table
+            .guard
+            .as_ref()
+            .map_or(ObjectNames { prefix }, |guard| guard.names.clone())
+    }
+
+    /// Whether the table, a column of its key or the partitions' schema was renamed.
+    pub(crate) fn is_guard_outdated(&self) -> bool {
+        self.guard
+            .as_ref()
+            .zip(self.table.guard.as_ref())
+            .is_some_and(|(state, facts)| {
+                state.signature
+                    != GuardState::signature(&self.table, &self.key, &facts.names.prefix.schema)
+            })
+    }
+
+    /// Lets each day's retention count from its closing. The last day may have grown for weeks.
+    pub(crate) fn apply_closings(&mut self) {
+        if self.partition_by == PartitionBy::InboxDay {
+            for day in &mut self.partitions {
+                let closed_at = self
+                    .guard
+                    .as_ref()
+                    .and_then(|guard| guard.closed_at(day.range));
+                day.retained_from =
+                    closed_at.and_then(|at| day.range.to.max(Bound::At(at)).instant());
+            }
+        }
     }
 
     pub(crate) fn is_policy_stored(&self) -> bool {
@@ -76,25 +155,33 @@ impl Inbox {
     pub(crate) fn example(name: &str, policy: Policy, days: impl IntoIterator<Item = Day>) -> Self {
         let name: QualifiedName = name.parse().unwrap();
         let stored = StoredPolicy::new(uuid::Uuid::nil(), name.clone(), policy);
-        let partition = |day: Day| Partition::new(name.with_suffix(&day.underscored()), day.into());
-        Self {
-            partitions: days.into_iter().map(partition).collect(),
-            table: Table {
-                name,
-                owner: Owner {
-                    name: Identifier("app".into()),
-                    is_available: true,
-                },
-                owner_may_create: true,
-                range_column: Some(Identifier(PartitionBy::default().to_string())),
-                policy_comment: Some(stored.to_comment(None)),
-                ..Table::default()
-            },
-            partition_by: PartitionBy::default(),
+        let owner = Owner {
+            name: Identifier("app".into()),
+            is_available: true,
+        };
+        let table = Table {
+            name,
+            owner,
+            owner_may_create: true,
+            ..Table::default()
+        };
+        let id = Column {
+            name: Identifier("id".into()),
+            is_not_null: true,
+            ..Column::default()
+        };
+        let mut inbox = Self::planned(
+            table,
+            Key { columns: vec![id] },
             stored,
-            guard: None,
-            leases: Vec::new(),
-            defects: Vec::new(),
-        }
+            Settings::default(),
+        );
+        inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
+        let names = inbox.object_names();
+        inbox.partitions.extend(
+            days.into_iter()
+                .map(|day| Partition::new(names.partition(day), day.into())),
+        );
+        inbox
     }
 }

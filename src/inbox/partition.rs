@@ -11,11 +11,14 @@ use super::{PartitionMarker, QualifiedName, Range, Relation, Table};
 pub(crate) struct Partition {
     pub(crate) name: QualifiedName,
     pub(crate) range: Range,
+    /// The later of its end and its closing. `None` while it can still get rows.
+    pub(crate) retained_from: Option<DateTime<Utc>>,
     pub(crate) stage: Stage,
     /// `None` if the partition is not ours. Such a partition is never removed.
     pub(crate) marker: Option<PartitionMarker>,
     /// `None` unless the last run found it expired.
     pub(crate) expiry: Option<Expiry>,
+    pub(crate) comment: Option<String>,
     pub(crate) oid: u32,
 }
 
@@ -62,9 +65,11 @@ impl Partition {
         Self {
             name,
             range,
+            retained_from: range.to.instant(),
             stage: Stage::Attached,
             marker,
             expiry: None,
+            comment: None,
             oid: 0,
         }
     }
@@ -127,12 +132,12 @@ impl Partition {
     fn found(relation: &Relation, range: Range, stage: Stage, expiry: Option<Expiry>) -> Self {
         let marker = relation.comment.as_deref().and_then(PartitionMarker::parse);
         Self {
-            name: relation.name.clone(),
-            range,
             stage,
             marker,
             expiry,
+            comment: relation.comment.clone(),
             oid: relation.oid,
+            ..Self::new(relation.name.clone(), range)
         }
     }
 

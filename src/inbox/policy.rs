@@ -5,7 +5,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Identifier, Range};
+use super::{Identifier, Partition};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -22,6 +22,9 @@ pub(crate) struct Policy {
     pub(crate) removal_delay: Duration,
     pub(crate) consumer_roles: Vec<Identifier>,
     pub(crate) maintenance: Maintenance,
+    pub(crate) partition_schema: Identifier,
+    /// An SQL condition. A day with a matching row is not removed.
+    pub(crate) keep_while: Option<String>,
 }
 
 /// The parts of a policy that a flag, an environment variable or a file sets explicitly.
@@ -38,6 +41,9 @@ pub(crate) struct Settings {
     pub(crate) removal_delay: Option<Duration>,
     pub(crate) consumer_roles: Option<Vec<Identifier>>,
     pub(crate) maintenance: Option<Maintenance>,
+    pub(crate) partition_schema: Option<Identifier>,
+    /// An empty text removes the condition.
+    pub(crate) keep_while: Option<String>,
 }
 
 /// The column by which an inbox is partitioned.
@@ -45,9 +51,9 @@ pub(crate) struct Settings {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum PartitionBy {
-    /// The time of the insert. It works with any id, and the guard makes it exact.
+    /// The day of the insert. It works with any key, and the guard makes it exact.
     #[default]
-    ProcessedAt,
+    InboxDay,
     /// The time within a UUIDv7. The table has a real primary key and needs no guard.
     MessageId,
 }
@@ -69,12 +75,6 @@ pub(crate) enum Maintenance {
     Report,
 }
 
-impl PartitionBy {
-    pub(crate) fn column(self) -> Identifier {
-        Identifier(self.to_string())
-    }
-}
-
 /// The policy of a new inbox.
 impl Default for Policy {
     fn default() -> Self {
@@ -85,6 +85,8 @@ impl Default for Policy {
             removal_delay: DAY,
             consumer_roles: Vec::new(),
             maintenance: Maintenance::Apply,
+            partition_schema: Identifier("inboxd_partitions".into()),
+            keep_while: None,
         }
     }
 }
@@ -107,16 +109,26 @@ impl Policy {
             removal_delay: settings.removal_delay.unwrap_or(self.removal_delay),
             consumer_roles: roles.unwrap_or(&self.consumer_roles).clone(),
             maintenance: settings.maintenance.unwrap_or(self.maintenance),
+            partition_schema: settings
+                .partition_schema
+                .as_ref()
+                .unwrap_or(&self.partition_schema)
+                .clone(),
+            keep_while: settings
+                .keep_while
+                .clone()
+                .or(self.keep_while.clone())
+                .filter(|text| !text.is_empty()),
         }
     }
 
-    /// When the retention of a range ends. `None` if it never does.
-    pub(crate) fn expires_at(&self, range: Range) -> Option<DateTime<Utc>> {
-        Some(range.to.instant()? + self.retention?)
+    /// When the retention of a partition ends. `None` if that is not known yet.
+    pub(crate) fn expires_at(&self, partition: &Partition) -> Option<DateTime<Utc>> {
+        Some(partition.retained_from? + self.retention?)
     }
 
-    pub(crate) fn retains(&self, range: Range, now: DateTime<Utc>) -> bool {
-        self.expires_at(range).is_none_or(|end| now < end)
+    pub(crate) fn retains(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
+        self.expires_at(partition).is_none_or(|end| now < end)
     }
 
     /// The settings that are out of range, each with its accepted range.
@@ -134,6 +146,17 @@ impl Policy {
         if self.removal_delay > 366 * DAY {
             problems.push(("removal_delay", "use 0s to 366d"));
         }
+        let schema = &self.partition_schema.0;
+        if !(1..=63).contains(&schema.len())
+            || schema.starts_with("pg_")
+            || schema == "inboxd"
+            || schema.contains(['\0', '=', '/'])
+        {
+            problems.push((
+                "partition_schema",
+                "use the name of a schema for the partitions alone",
+            ));
+        }
         problems
     }
 }
@@ -149,6 +172,8 @@ impl Settings {
             removal_delay: self.removal_delay.or(fallback.removal_delay),
             consumer_roles: self.consumer_roles.or(fallback.consumer_roles),
             maintenance: self.maintenance.or(fallback.maintenance),
+            partition_schema: self.partition_schema.or(fallback.partition_schema),
+            keep_while: self.keep_while.or(fallback.keep_while),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The half-open range of time that a partition holds, whatever the type of the partition key.
 
-use chrono::{DateTime, NaiveDateTime, TimeDelta, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -31,16 +31,14 @@ impl Bound {
         }
     }
 
-    /// Reads one end of a partition's bound, which is a time or a UUIDv7.
+    /// Reads one end of a partition's bound, which is a date or a UUIDv7.
     fn parse(text: &str) -> Option<Self> {
         let instant = match text.trim_matches('\'') {
             "MINVALUE" | "-infinity" => return Some(Self::Min),
             "MAXVALUE" | "infinity" => return Some(Self::Max),
             value => match Uuid::try_parse(value) {
                 Ok(id) => DateTime::from_timestamp_millis((id.as_u128() >> 80).try_into().ok()?)?,
-                Err(_) => NaiveDateTime::parse_from_str(value, "%F %T%.f+00")
-                    .ok()?
-                    .and_utc(),
+                Err(_) => value.parse::<Day>().ok()?.start(),
             },
         };
         Some(Self::At(instant))
@@ -96,6 +94,17 @@ impl Range {
         self.from.instant().or(last).map(Day::containing)
     }
 
+    /// The days that a partition's rows can have. An unbounded one counts as a single day.
+    pub(crate) fn days(self) -> impl Iterator<Item = Day> {
+        let next = move |day: &Day| {
+            self.to
+                .instant()
+                .and(Some(day.plus(1)))
+                .filter(|day| self.contains(day.start()))
+        };
+        std::iter::successors(self.day(), next)
+    }
+
     /// Reads what `pg_get_expr(relpartbound, oid)` prints in UTC. `None` for a default partition.
     pub(crate) fn parse(bound: &str) -> Option<Self> {
         let inner = bound.strip_prefix("FOR VALUES FROM (")?.strip_suffix(')')?;
@@ -125,9 +134,9 @@ mod tests {
 
     #[test]
     fn bounds_are_read_as_the_catalog_prints_them() {
-        let instant = "2026-12-22T15:00:00.5Z".parse().unwrap();
+        let instant = "2026-12-22T00:00:00Z".parse().unwrap();
         for (text, bound) in [
-            ("'2026-12-22 15:00:00.5+00'", Some(Bound::At(instant))),
+            ("'2026-12-22'", Some(Bound::At(instant))),
             (
                 &format!("'{}'", first_uuid(instant)),
                 Some(Bound::At(instant)),

@@ -74,6 +74,14 @@ impl Replica {
         tables
     }
 
+    /// Names a table, as an empty section of the file would.
+    pub(crate) fn name(&mut self, table: QualifiedName) {
+        self.layers.push(Layer {
+            table: Some(table),
+            settings: Settings::default(),
+        });
+    }
+
     pub(crate) fn includes(&self, inbox: &QualifiedName) -> bool {
         self.only.as_ref().is_none_or(|only| only == inbox)
     }

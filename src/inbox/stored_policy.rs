@@ -8,7 +8,7 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Bound, Policy, QualifiedName, Settings, marker};
+use super::{Bound, Identifier, Policy, QualifiedName, Settings, marker};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct StoredPolicy {
@@ -16,6 +16,9 @@ pub(crate) struct StoredPolicy {
     pub(crate) id: Uuid,
     /// The name at the last run. `create table … (like inbox including all)` copies the comment.
     pub(crate) table: QualifiedName,
+    pub(crate) key: Vec<Identifier>,
+    /// The number of further unique keys that the table had when it was adopted.
+    pub(crate) other_keys: usize,
     pub(crate) policy: Policy,
     pub(crate) shortened: Option<Shortened>,
     /// The end of the latest removed day of a UUIDv7 inbox. No earlier day is created again.
@@ -36,6 +39,8 @@ impl StoredPolicy {
             id,
             table,
             policy,
+            key: Vec::new(),
+            other_keys: 0,
             shortened: None,
             removed_until: Bound::Min,
         }

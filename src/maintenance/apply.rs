@@ -18,10 +18,12 @@ pub(super) async fn apply(
     step: &Step,
     inbox: &Inbox,
 ) -> Result<(), DbError> {
-    let guard_change = match (&step.action, step.action.reopens(inbox)) {
-        (_, Some(from)) => guard::reopen(session, inbox.name(), from).await,
-        (Action::Filter { until }, _) => guard::close_before(session, inbox.name(), *until).await,
-        (Action::UpdateGuard, _) => guard::follow_rename(session, inbox.name()).await,
+    let guard_change = match &step.action {
+        Action::Open { days, .. } => guard::open(session, inbox.name(), *days).await,
+        Action::Filter { until } => guard::close_before(session, inbox, *until).await,
+        Action::UpdateGuard => guard::follow_rename(session, inbox.name()).await,
+        Action::Reset { reopen } => guard::reset(session, inbox.name(), *reopen).await,
+        action if action.needs_reset(inbox) => guard::reset(session, inbox.name(), None).await,
         _ => Ok(()),
     };
     if let Err(error) = guard_change {
@@ -37,7 +39,18 @@ pub(super) async fn apply(
         Action::Detach(_) => 0,
         _ => 1,
     };
-    execute_with_retries(session, &script, &inbox.table, retries).await
+    let result = execute_with_retries(session, &script, &inbox.table, retries).await;
+    // A row has become unfinished during the detach, and its worker must find it again.
+    if let (Err(error), Action::Drop(day) | Action::Keep(day)) = (&result, &step.action)
+        && error.kind == ErrorKind::UnfinishedWork
+    {
+        let attach = Step {
+            action: Action::Attach(day.clone()),
+            ..step.clone()
+        };
+        Box::pin(apply(session, &attach, inbox)).await?;
+    }
+    result
 }
 
 /// Executes a script that needs locks on an inbox. The last error names who was in the way.

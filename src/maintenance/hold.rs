@@ -67,7 +67,11 @@ fn change_markers(
         };
         let mut new = old.clone();
         if change(&mut new) {
-            statements.push(ddl::replace_marker(&partition.name, old, &new));
+            statements.push(ddl::replace_marker(
+                &partition.name,
+                partition.comment.as_deref(),
+                &new,
+            ));
             statements.push(partitions::restart_removal_delay(inbox, &partition.name));
         }
     }

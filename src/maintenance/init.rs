@@ -1,71 +1,122 @@
-//! `inboxd init`: creates the control schema, the inboxes and their guards. It can be repeated.
+//! `inboxd init`: creates the control schema and new inboxes, and reinstalls the guards of the
+//! others. It can be repeated.
 
+use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::{apply::execute_with_retries, observe};
+use super::{apply::execute_with_retries, default_table, observe};
 use crate::{
-    clock,
-    inbox::{Defect, PartitionBy, Policy, QualifiedName, Replica, StoredPolicy, Table, defects},
+    inbox::{
+        Day, Defect, Identifier, Inbox, Memory, Misfit, PartitionBy, Policy, QualifiedName,
+        Replica, StoredPolicy, Table, discover,
+    },
     postgres::{
-        Database, DbError, Role, Script, Session, Store, catalog, ddl, guard, lock, privileges,
-        store::inboxes,
+        DbError, ErrorKind, Role, Script, Session, Store, catalog, guard, lock, privileges,
+        schemas, store::inboxes,
     },
 };
 
 /// Inserts wait while the guard's trigger waits for its lock, so each attempt is short.
 const TRIGGER_RETRIES: usize = 30;
 
-/// Prepares the inboxes that exist and those that the settings name, or else `public.inbox`. A run
-/// must follow, which creates their partitions.
+/// What `init` does for one inbox.
+#[derive(Serialize)]
+pub(crate) struct Setup {
+    #[serde(skip)]
+    pub(crate) inbox: Inbox,
+    pub(crate) is_new: bool,
+    pub(crate) scripts: Vec<Script>,
+}
+
+/// Sets up the inboxes, and returns the new ones. A run must follow, which creates the next days.
 pub(crate) async fn init(
-    database: &Database,
+    mut session: Session,
     replica: &Replica,
     stop: &CancellationToken,
-) -> Result<(), DbError> {
-    let session = &mut database.connect().await?;
+) -> Result<Vec<QualifiedName>, DbError> {
+    let (session, mut created) = (&mut session, Vec::new());
     if !lock::acquire_run_lock(session, stop).await? {
-        return Ok(());
+        return Ok(created);
     }
-    let mut names = replica.named_tables();
-    let mut tables = catalog::tables(session, &names).await?.tables;
-    tables.retain(|table| {
-        names.contains(&table.name) || table.is_managed() && table.owner.is_available
-    });
-    if names.is_empty() && tables.is_empty() {
-        names.push(QualifiedName::default_inbox());
-        tables.extend(catalog::find_table(session, &names[0]).await?);
-    }
-    for table in tables.iter().filter(|table| names.contains(&table.name)) {
-        check_fit(table, replica)?;
-    }
-    install_control_schema(session, &tables).await?;
-
-    // A renamed inbox comes first, so that a successor can have its old name.
-    let as_stored = Replica {
-        only: None,
-        layers: Vec::new(),
-        ..replica.clone()
-    };
-    for inbox in observe(session, &as_stored).await?.inboxes {
-        Store::open(session)
-            .await?
-            .write(vec![inboxes::save(&inbox.stored)])
-            .await?;
-        let is_renamed = inbox
-            .guard
-            .as_ref()
-            .is_some_and(|guard| guard.table != *inbox.name());
-        if inbox.table.owner.is_available && (is_renamed || replica.includes(inbox.name())) {
-            names.retain(|name| name != inbox.name());
-            names.insert(0, inbox.table.name);
+    let setups = plan(session, replica).await?;
+    let tables: Vec<&Table> = setups.iter().map(|setup| &setup.inbox.table).collect();
+    Store::install(session, &tables).await?;
+    for Setup {
+        inbox,
+        is_new,
+        scripts,
+    } in setups.iter().take_while(|_| !stop.is_cancelled())
+    {
+        for script in scripts {
+            let result = execute_with_retries(session, script, &inbox.table, TRIGGER_RETRIES).await;
+            result.map_err(|error| error.context(format!("set up {}", inbox.name())))?;
+        }
+        if *is_new {
+            Store::open(session)
+                .await?
+                .write(vec![inboxes::save(&inbox.stored)])
+                .await?;
+            created.push(inbox.name().clone());
         }
     }
-    for name in names.iter().take_while(|_| !stop.is_cancelled()) {
-        let result = prepare(session, name, replica).await;
-        result.map_err(|error| error.context(format!("prepare {name}")))?;
+    Ok(created)
+}
+
+/// Plans for the inboxes that exist and those that the settings name, or else for `public.inbox`.
+pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec<Setup>, DbError> {
+    let today = Day::containing(catalog::server_state(session).await?.now);
+    let mut replica = replica.clone();
+    if replica.named_tables().is_empty() && own_inboxes(session).await?.is_empty() {
+        replica.name(QualifiedName::default_inbox());
     }
-    Ok(())
+    let (existing, misfits) = find_inboxes(session, &replica).await?;
+    let mut setups = Vec::new();
+    for inbox in existing
+        .iter()
+        .filter(|inbox| inbox.table.owner.is_available)
+    {
+        // A renamed inbox must stop searching its old name before a successor takes it.
+        if replica.includes(inbox.name()) || inbox.is_guard_outdated() {
+            setups.push(update(session, inbox.clone(), today).await?);
+        }
+    }
+    let named = replica.named_tables();
+    for Misfit { name, defect } in misfits
+        .into_iter()
+        .filter(|misfit| named.contains(&misfit.name) || misfit.defect == Defect::OldVersion)
+    {
+        if defect != Defect::NoTable {
+            return Err(DbError::refused(
+                format!("{name}: {defect}"),
+                format!("See `inboxd adopt --dry-run --inbox {name}`"),
+            ));
+        }
+        let inbox = describe_new(session, name, &replica, &existing).await?;
+        schemas::require_free_names(session, &inbox).await?;
+        if let Some(other) = setups
+            .iter()
+            .find(|other| other.inbox.object_names().prefix == inbox.object_names().prefix)
+        {
+            let message = format!(
+                "{} and {} have the same name",
+                other.inbox.name(),
+                inbox.name()
+            );
+            return Err(DbError::refused(
+                message,
+                "Give each its own partition_schema",
+            ));
+        }
+        let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
+        scripts.push(default_table::create(&inbox, today));
+        setups.push(Setup {
+            inbox,
+            is_new: true,
+            scripts,
+        });
+    }
+    Ok(setups)
 }
 
 /// Creates the control schema again if the database has inboxes, so that they still get their days.
@@ -73,98 +124,95 @@ pub(super) async fn restore_control_schema(
     session: &mut Session,
     stop: &CancellationToken,
 ) -> Result<(), DbError> {
-    let mut tables = catalog::tables(session, &[]).await?.tables;
-    tables.retain(|table| table.is_managed() && table.owner.is_available);
-    if !tables.is_empty() && lock::acquire_run_lock(session, stop).await? {
-        install_control_schema(session, &tables).await?;
-    }
-    Ok(())
-}
-
-/// A new control schema belongs to the owner of the oldest inbox, and is shared with the others.
-pub(super) async fn install_control_schema(
-    session: &mut Session,
-    tables: &[Table],
-) -> Result<(), DbError> {
-    if Store::open(session).await.is_err() {
-        let mut store = Store::install(session, tables.first().map(|table| &table.owner)).await?;
-        store.share_with(&tables.iter().collect::<Vec<_>>()).await?;
-    }
-    Ok(())
-}
-
-fn check_fit(table: &Table, replica: &Replica) -> Result<(), DbError> {
-    let partition_by = replica
-        .settings(&table.name)
-        .partition_by
-        .or(table.partition_by());
-    let prevents = |defect: &Defect| {
-        defect.is_misfit() || matches!(defect, Defect::RequiredColumn(_)) && !table.is_managed()
-    };
-    match defects(table, partition_by.unwrap_or_default(), clock::now())
-        .into_iter()
-        .find(prevents)
+    let tables = own_inboxes(session).await?;
+    // A service of version 0.2 still needs its own control schema, until its inboxes are adopted.
+    if tables.iter().any(|table| table.partition_by().is_some())
+        && lock::acquire_run_lock(session, stop).await?
     {
-        None => Ok(()),
-        Some(defect) => Err(DbError::refused(
-            format!("{} exists but cannot be an inbox: {defect}", table.name),
-            "Choose another name with --inbox, or see `inboxd adopt --dry-run`",
-        )),
+        Store::install(session, &Vec::from_iter(&tables)).await?;
+    }
+    Ok(())
+}
+
+/// The marked tables whose owner this session can act as, the oldest first.
+async fn own_inboxes(session: &mut Session) -> Result<Vec<Table>, DbError> {
+    let mut tables = catalog::tables(session, &[]).await?.tables;
+    // Any role can mark a table, and must not get the control schema from a superuser that way.
+    let is_superuser = session.backend.login.is_superuser;
+    let is_trusted = |table: &Table| {
+        !is_superuser || table.owner_may_create_schemas || table.owner_may_use_control_schema
+    };
+    tables.retain(|table| table.is_managed() && table.owner.is_available && is_trusted(table));
+    Ok(tables)
+}
+
+/// All inboxes, also while there is no control schema.
+async fn find_inboxes(
+    session: &mut Session,
+    replica: &Replica,
+) -> Result<(Vec<Inbox>, Vec<Misfit>), DbError> {
+    let mut replica = Replica {
+        only: None,
+        ..replica.clone()
+    };
+    match observe(session, &replica).await {
+        Err(error) if error.kind == ErrorKind::NotInitialized => {
+            own_inboxes(session)
+                .await?
+                .into_iter()
+                .for_each(|table| replica.name(table.name));
+            let now = catalog::server_state(session).await?.now;
+            let catalog = catalog::tables(session, &replica.named_tables()).await?;
+            Ok(discover(catalog, Memory::default(), &replica, now))
+        }
+        result => result.map(|observation| (observation.inboxes, observation.misfits)),
     }
 }
 
-async fn prepare(
-    session: &mut Session,
-    name: &QualifiedName,
-    replica: &Replica,
-) -> Result<(), DbError> {
-    let settings = replica.settings(name);
-    let mut store = Store::open(session).await?;
-    let earlier = store
-        .inboxes()
-        .await?
-        .into_iter()
-        .find(|known| known.table == *name);
-    let mut stored = earlier
-        .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
-    stored.policy = stored.policy.with(&settings);
-    let usual_owner = store.owner();
+async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup, DbError> {
+    let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
+    if inbox.partition_by == PartitionBy::InboxDay {
+        scripts.push(guard::reinstall(&inbox, today));
+    }
+    for role in &inbox.policy().consumer_roles {
+        let grant = privileges::grant_to_consumer(inbox.name(), role);
+        scripts.push(Script::transaction(
+            Role::owner(&inbox.table.owner),
+            vec![grant],
+        ));
+    }
+    Ok(Setup {
+        inbox,
+        is_new: false,
+        scripts,
+    })
+}
 
-    if catalog::find_table(session, name).await?.is_none() {
-        // The service can then maintain an inbox that a DBA has added.
-        let role = match usual_owner {
-            Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => {
-                Role::Owner(owner)
-            }
-            _ => Role::Login,
-        };
-        let create = ddl::create_inbox(name, settings.partition_by.unwrap_or_default());
-        session.execute(&Script::transaction(role, create)).await?;
-    }
-    let table = catalog::table(session, name).await?;
-    if table.partition_by() == Some(PartitionBy::ProcessedAt) {
-        let is_working = !defects(&table, PartitionBy::ProcessedAt, clock::now())
-            .contains(&Defect::MissingGuard);
-        let script = guard::install(session, &table, is_working).await?;
-        execute_with_retries(session, &script, &table, TRIGGER_RETRIES).await?;
-    }
-    let statements = if table.is_managed() {
-        let roles = settings
-            .consumer_roles
-            .or(table.stored_policy().map(|own| own.policy.consumer_roles));
-        roles
-            .iter()
-            .flatten()
-            .map(|role| privileges::grant_to_consumer(name, role))
-            .collect()
-    } else {
-        ddl::store_policy(&table, &stored)
+/// A dropped inbox gets its old policy again. A new one belongs to the owner of the control schema
+/// if it can, so that the service maintains an inbox that a DBA has added.
+async fn describe_new(
+    session: &mut Session,
+    name: QualifiedName,
+    replica: &Replica,
+    existing: &[Inbox],
+) -> Result<Inbox, DbError> {
+    let (usual_owner, known): (Option<Identifier>, _) = match Store::open(session).await {
+        Ok(mut store) => (store.owner(), store.inboxes().await?),
+        Err(_) => (None, Vec::new()),
     };
-    session
-        .execute(&Script::transaction(Role::owner(&table.owner), statements))
-        .await?;
-    Store::open(session)
-        .await?
-        .write(vec![inboxes::save(&stored)])
-        .await
+    let is_dropped = |known: &StoredPolicy| {
+        known.table == name && existing.iter().all(|inbox| inbox.stored.id != known.id)
+    };
+    let stored = known.into_iter().find(is_dropped);
+    let stored = stored
+        .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
+    let owner = match usual_owner {
+        Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,
+        _ => session.backend.login.default_role.clone(),
+    };
+    Ok(default_table::describe(
+        stored,
+        replica.settings(&name),
+        owner,
+    ))
 }

@@ -3,9 +3,10 @@
 pub(crate) mod acknowledge;
 pub(crate) mod adopt;
 mod apply;
-pub(crate) mod forget;
+pub(crate) mod default_table;
 pub(crate) mod hold;
 pub(crate) mod init;
+pub(crate) mod message;
 mod observe;
 pub(crate) mod pause;
 pub(crate) mod preview;

@@ -21,6 +21,7 @@ pub(crate) struct Observation {
     /// The difference to the host's clock, if it is beyond the tolerance.
     pub(crate) clock_difference: Option<TimeDelta>,
     pub(crate) is_read_only: bool,
+    pub(crate) lock_table: catalog::LockTable,
     pub(crate) pause: Option<Pause>,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) misfits: Vec<Misfit>,
@@ -30,7 +31,11 @@ pub(crate) async fn observe(
     session: &mut Session,
     replica: &Replica,
 ) -> Result<Observation, DbError> {
-    let catalog::ServerState { now, is_read_only } = catalog::server_state(session).await?;
+    let catalog::ServerState {
+        now,
+        is_read_only,
+        lock_table,
+    } = catalog::server_state(session).await?;
     let clock_difference = Some(now - clock::now()).filter(|by| by.abs() > CLOCK_TOLERANCE);
 
     let mut store = Store::open(session).await?;
@@ -53,6 +58,7 @@ pub(crate) async fn observe(
         now,
         clock_difference,
         is_read_only,
+        lock_table,
         pause,
         inboxes,
         misfits,

@@ -1,10 +1,11 @@
-//! `inboxd pause` and `inboxd resume`. A pause ends before the first inbox runs out of partitions.
+//! `inboxd pause` and `inboxd resume`. A pause ends before a UUIDv7 inbox runs out of partitions.
 
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::{CommandError, Observation};
 use crate::{
     format,
+    inbox::PartitionBy,
     postgres::{
         Session, Store,
         store::{
@@ -26,6 +27,7 @@ pub(crate) async fn pause(
     let runway_end = observation
         .inboxes
         .iter()
+        .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)
         .filter_map(|inbox| inbox.runway_end(now))
         .min();
     if let Some(end) = runway_end.filter(|end| *end <= until) {

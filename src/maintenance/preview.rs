@@ -5,9 +5,9 @@ use serde::Serialize;
 
 use super::Observation;
 use crate::{
-    inbox::{Day, QualifiedName},
-    plan::{Conditions, Step, forecast},
-    postgres::{Sql, ddl},
+    inbox::{Day, Inbox, QualifiedName},
+    plan::{Action, Conditions, Step, forecast},
+    postgres::{Script, Sql, ddl, guard},
 };
 
 #[derive(Debug, Serialize)]
@@ -36,7 +36,7 @@ pub(crate) fn preview(
     let mut planned = Vec::new();
     for inbox in &observation.inboxes {
         for (at, step) in forecast(inbox.clone(), conditions, days) {
-            let script = (at == observation.now).then(|| ddl::script_by_hand(&step.action, inbox));
+            let script = (at == observation.now).then(|| script_by_hand(&step.action, inbox));
             planned.push(PlannedStep {
                 at,
                 day: step.target().and_then(|target| target.range.day()),
@@ -54,4 +54,12 @@ pub(crate) fn preview(
     }
     planned.sort_by_key(|planned| (planned.at, planned.step.phase));
     planned
+}
+
+/// The script of an action for a person. `None` if only a run can take it.
+pub(crate) fn script_by_hand(action: &Action, inbox: &Inbox) -> Option<Script> {
+    match action {
+        Action::Open { days, partitions } => guard::open_by_hand(inbox, *days, partitions),
+        _ => ddl::script(action, inbox).filter(|_| !action.needs_reset(inbox)),
+    }
 }

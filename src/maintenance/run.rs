@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Observation, apply::apply, init, observe};
 use crate::{
     inbox::{Inbox, Replica},
-    plan::{self, Action, Conditions, Step},
+    plan::{self, Action, Conditions, Phase, Step},
     postgres::{
         Database, DbError, ErrorKind, Session, Store, lock,
         store::{
@@ -15,6 +15,10 @@ use crate::{
         },
     },
 };
+
+/// One step can call for others: a reset for a new filter, or a detach for an attach if a hold has
+/// come meanwhile.
+const MAX_PASSES: u32 = 4;
 
 /// A run that is recorded and has yet to do its work.
 pub(crate) struct Run {
@@ -80,27 +84,31 @@ impl Run {
         if !lock::acquire_run_lock(&mut self.session, &self.stop).await? {
             return Ok(());
         }
-        self.pass(plan::plan).await?;
-        if !self.steps.is_empty() {
-            self.pass(plan::follow_up).await?;
+        for pass in 0..MAX_PASSES {
+            let steps_before = self.steps.len();
+            self.pass(pass == 0).await?;
+            if self.steps.len() == steps_before {
+                break;
+            }
         }
         Ok(())
     }
 
-    /// Observes, and applies the planned steps that this run has not tried yet.
-    async fn pass(&mut self, planner: fn(&Inbox, Conditions) -> Vec<Step>) -> Result<(), DbError> {
+    /// Observes, and applies the planned steps that have not failed in this run.
+    async fn pass(&mut self, may_remove: bool) -> Result<(), DbError> {
         let observation = observe(&mut self.session, &self.replica).await?;
         self.remember(&observation).await?;
 
         let mut steps = Vec::new();
         for inbox in &observation.inboxes {
-            let planned = planner(inbox, observation.conditions()).into_iter();
+            let planned = plan::plan(inbox, observation.conditions()).into_iter();
             steps.extend(
                 planned
                     .filter(|step| is_duty(&self.replica, inbox, step))
                     .map(|step| (inbox, step)),
             );
         }
+        steps.retain(|(_, step)| may_remove || step.phase != Phase::Remove);
         steps.sort_by_key(|(_, step)| step.phase);
 
         for (inbox, step) in steps {

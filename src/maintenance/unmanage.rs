@@ -1,11 +1,11 @@
-//! `inboxd unmanage`: hands an inbox back to its owner. The guard stays, so inserts remain exact.
+//! `inboxd unmanage`: hands an inbox back to its owner. The guard stays, so inserts remain exact,
+//! and the last day takes all messages to come.
 
 use tokio_util::sync::CancellationToken;
 
 use super::{CommandError, observe};
 use crate::{
-    inbox::{Bound, Defect, QualifiedName, Range, Replica},
-    plan::{Action, Target},
+    inbox::{Defect, QualifiedName, Replica},
     postgres::{
         Role, Script, Session, Store, ddl, lock,
         store::{
@@ -32,7 +32,8 @@ pub(crate) async fn unmanage(
     let observation = observe(session, replica).await?;
     if let Some(name) = name
         && observation.misfits.iter().any(|misfit| {
-            misfit.name == *name && !matches!(misfit.defect, Defect::MissingColumn { .. })
+            misfit.name == *name
+                && !matches!(misfit.defect, Defect::UnknownKey | Defect::OldVersion)
         })
     {
         Store::open(session).await?.write(forget(name)).await?;
@@ -55,20 +56,6 @@ pub(crate) async fn unmanage(
         .iter()
         .filter(|partition| partition.marker.is_some());
     let mut statements: Vec<_> = ours.map(|partition| ddl::unmark(&partition.name)).collect();
-    let end = inbox.attached().map(|partition| partition.range.to).max();
-    if let (Some(from @ Bound::At(_)), None) = (end, inbox.table.default_partition()) {
-        let rest = Target {
-            partition: inbox.name().with_suffix("rest"),
-            range: Range {
-                from,
-                to: Bound::Max,
-            },
-        };
-        statements.push(ddl::unmark(&rest.partition));
-        if let Some(create) = ddl::script(&Action::Create(rest), &inbox) {
-            session.execute(&create).await?;
-        }
-    }
     statements.push(ddl::remove_policy(&inbox.table));
     statements.extend(forget(inbox.name()));
     session

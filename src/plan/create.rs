@@ -57,30 +57,31 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 /// The start and the end of the time that needs partitions.
 fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
     let (policy, now) = (inbox.policy(), conditions.now);
-    let oldest = match (inbox.partition_by, policy.retention) {
-        (PartitionBy::MessageId, Some(retention)) => now - retention,
-        _ => now,
+    let today = Day::containing(now);
+    let first = match (&inbox.guard, inbox.partition_by, policy.retention) {
+        (Some(guard), ..) => today.max(guard.open.first_open),
+        (_, PartitionBy::MessageId, Some(retention)) => Day::containing(now - retention),
+        _ => today,
     };
-    let first = Bound::At(Day::containing(oldest).start()).max(inbox.stored.removed_until);
-    let ahead = conditions.ahead.unwrap_or(policy.ahead);
-    (first, Day::containing(now).plus(ahead.into()).end())
+    let last = today
+        .plus(conditions.ahead.unwrap_or(policy.ahead).into())
+        .max(first);
+    (
+        Bound::At(first.start()).max(inbox.stored.removed_until),
+        last.end(),
+    )
 }
 
 /// `inbox_2026_12_22`, or with the time behind it if that name is taken or would mislead.
 fn free_name(inbox: &Inbox, from: DateTime<Utc>, now: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
-    let name = inbox.name().with_suffix(&day.underscored());
+    let name = inbox.object_names().partition(day);
     // A lost day keeps its name, so that it can be restored.
     let uses_name = |other: &Partition| {
         other.name == name && (other.stage != Stage::Gone || other.range.ends_by(now))
     };
-    if day.start() == from
-        && !inbox.partitions.iter().any(uses_name)
-        && !inbox.table.taken_names.contains(&name)
-    {
+    if day.start() == from && !inbox.partitions.iter().any(uses_name) {
         return name;
     }
-    inbox
-        .name()
-        .with_suffix(&format!("{}_{}", day.underscored(), from.format("%H%M")))
+    name.with_suffix(&from.format("%H%M").to_string())
 }

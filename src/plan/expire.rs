@@ -27,7 +27,9 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     }
     let retention = format::duration(inbox.policy().retention.unwrap_or_default());
     let reason = format!("expired; messages are remembered for {retention}");
-    let keeps = all_policies(inbox).any(|policy| policy.on_expiry == OnExpiry::Keep);
+    let keeps = inbox
+        .all_policies()
+        .any(|policy| policy.on_expiry == OnExpiry::Keep);
     let last_action = if keeps { Action::Keep } else { Action::Drop };
     for partition in removable(inbox, conditions) {
         if partition.stage == Stage::Attached {
@@ -64,7 +66,7 @@ pub(super) fn is_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -
 /// The time between two runs counts for at most half of the removal delay. So a clock that leaps,
 /// or a restored backup, cannot use up the delay at once.
 pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>) -> Option<Expiry> {
-    if policy.retains(partition.range, now) || partition.is_held() {
+    if policy.retains(partition, now) || partition.is_held() {
         return None;
     }
     let lasted = partition.expiry.map_or(Duration::ZERO, |before| {
@@ -90,21 +92,12 @@ pub(crate) fn removal_at(
     }
     let lasted =
         expiry(partition, inbox.policy(), now).map_or(Duration::ZERO, |expiry| expiry.lasted);
-    all_policies(inbox).try_fold(now, |latest, policy| {
-        let earliest = policy.expires_at(partition.range)? + policy.removal_delay;
+    inbox.all_policies().try_fold(now, |latest, policy| {
+        let earliest = policy.expires_at(partition)? + policy.removal_delay;
         Some(
             latest
                 .max(earliest)
                 .max(now + policy.removal_delay.saturating_sub(lasted)),
         )
     })
-}
-
-/// The stored policy, and the policy of each replica. The most careful one decides.
-fn all_policies(inbox: &Inbox) -> impl Iterator<Item = Policy> {
-    let leased = inbox
-        .leases
-        .iter()
-        .map(|lease| inbox.policy().with(&lease.settings));
-    leased.chain([inbox.policy().clone()])
 }

@@ -3,7 +3,7 @@
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::{Action, Conditions, Step, Target, expiry, plan};
-use crate::inbox::{Bound, DetachedBy, Inbox, Partition, Stage};
+use crate::inbox::{Bound, DetachedBy, Filter, Inbox, Partition, Stage};
 
 pub(crate) const MAX_FORECAST_DAYS: u16 = 366;
 
@@ -31,18 +31,19 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     for partition in &mut inbox.partitions {
         partition.expiry = expiry(partition, &inbox.stored.policy, conditions.now);
     }
-    steps.iter().for_each(|step| simulate(inbox, &step.action));
+    steps
+        .iter()
+        .for_each(|step| simulate(inbox, &step.action, conditions.now));
     // These facts only lead to repairs, which are done now.
     inbox.table.partitions.clear();
+    inbox.stored.policy.partition_schema.0 = inbox.object_names().prefix.schema;
+    inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
     inbox.table.guard = None;
     steps
 }
 
-fn simulate(inbox: &mut Inbox, action: &Action) {
+fn simulate(inbox: &mut Inbox, action: &Action, now: DateTime<Utc>) {
     match (action, &mut inbox.guard) {
-        (Action::StorePolicy, _) => {
-            inbox.table.policy_comment = Some(inbox.stored.to_comment(None))
-        }
         (Action::Create(Target { partition, range }), _) => {
             inbox
                 .partitions
@@ -61,12 +62,34 @@ fn simulate(inbox: &mut Inbox, action: &Action) {
                 .partitions
                 .retain(|partition| partition.name != target.partition);
         }
-        (Action::UpdateGuard, Some(guard)) => guard.table = inbox.table.name.clone(),
-        (Action::Reopen { from }, Some(guard)) => {
-            *guard = guard.clone().search_from(*from).accept_from(*from)
+        (Action::Open { days, partitions }, Some(guard)) => {
+            guard
+                .known_days
+                .extend(partitions.iter().flat_map(|day| day.range.days()));
+            guard.open = *days;
         }
-        (Action::Filter { until }, Some(guard)) => guard.filter.until = Bound::At(*until),
-        (Action::SetPrivileges, _) | (_, None) => {}
+        (Action::Filter { until }, Some(guard)) => {
+            let filter = Filter {
+                number: 0,
+                buckets: 1,
+                until: *until,
+                attachments: Vec::new(),
+                latest_day: 0,
+            };
+            // Real runs are more frequent than the simulated ones.
+            let at = if now - until.start() < TimeDelta::hours(2) {
+                until.start()
+            } else {
+                now
+            };
+            *guard = guard
+                .clone()
+                .avoid_before(*until)
+                .refuse_avoided()
+                .use_filter(filter, at, Bound::Min);
+            inbox.apply_closings();
+        }
+        _ => {}
     }
 }
 

@@ -1,9 +1,9 @@
 //! The plan of a run: a pure function of what was observed. The rules are on [`plan`].
 
-mod close;
 mod create;
 mod expire;
 mod forecast;
+mod guard;
 mod repair;
 mod step;
 #[cfg(test)]
@@ -48,11 +48,12 @@ impl Conditions {
 /// 3. The guard follows a rename, and our objects follow the privileges of the inbox.
 /// 4. The time from today to `ahead` days after it has partitions without a gap. For UUIDv7 ids it
 ///    begins `retention` ago, but a day that was removed is never created again.
-/// 5. Past days are opened again if the clock stepped back into them, or if somebody attached a
-///    partition that is not in the filter.
-/// 6. A partition is removed if it has our marker and no hold, every run for `removal_delay` found
-///    its whole range expired, no replica would keep it, and the clocks agree.
-/// 7. An hour after midnight the past days are closed and added to the filter.
+/// 5. The guard is reset if its filter or its sequence is wrong, or if a clock was far ahead.
+/// 6. The days that follow today without a gap are opened for inserts.
+/// 7. A partition is removed if it has our marker and no hold, every run for `removal_delay` found
+///    it expired, no replica would keep it, and the clocks agree. Its retention counts from its
+///    closing, or from its end if that is later.
+/// 8. A minute after midnight the past days are closed and added to the filter.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
     steps.extend(repair::store_policy(inbox));
@@ -63,16 +64,9 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps.extend(repair::follow_rename(inbox));
     steps.extend(repair::follow_privileges(inbox));
     steps.extend(create::create(inbox, conditions));
-    steps.extend(close::reopen(inbox, conditions.now));
+    steps.extend(guard::reset(inbox, conditions.now));
+    steps.extend(guard::open(inbox, &steps, conditions.now));
     steps.extend(expire::remove(inbox, conditions));
-    steps.extend(close::close(inbox, conditions.now));
-    steps
-}
-
-/// The steps at the end of a run. A hold or a pause may have come between a detach and its drop,
-/// and a new consumer role reads the objects that existed before.
-pub(crate) fn follow_up(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
-    let mut steps = repair::reattach(inbox, conditions);
-    steps.extend(repair::follow_privileges(inbox).filter(|_| !conditions.is_paused));
+    steps.extend(guard::close(inbox, conditions.now));
     steps
 }

@@ -10,6 +10,7 @@ pub(super) fn store_policy(inbox: &Inbox) -> Option<Step> {
             format!("it was renamed from {}", old.table)
         }
         Some(old) if old.policy != inbox.stored.policy => changes(&old.policy, inbox.policy()),
+        Some(old) if old.key != inbox.stored.key => "a column of its key was renamed".into(),
         Some(_) => "removed days are never created again".into(),
         None => "the table had none".into(),
     };
@@ -34,8 +35,9 @@ fn changes<T: serde::Serialize>(old: &T, new: &T) -> String {
 }
 
 pub(super) fn follow_rename(inbox: &Inbox) -> Option<Step> {
-    let reason = "the guard has the table's old name";
-    (inbox.guard.as_ref()?.table != *inbox.name())
+    let reason = "a name or a type in the guard has changed";
+    inbox
+        .is_guard_outdated()
         .then(|| Step::new(inbox, Phase::RepairGuard, Action::UpdateGuard, reason))
 }
 
@@ -80,7 +82,7 @@ pub(super) fn reason_to_attach(
             .then_some("maintenance was paused during its removal")
     } else if partition.is_held() {
         Some("it is on hold")
-    } else if inbox.policy().retains(partition.range, now) {
+    } else if inbox.policy().retains(partition, now) {
         Some("it was detached but is still needed")
     } else {
         (partition.is_removing() && !is_due(partition, inbox, now))

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use crate::inbox::{Bound, Inbox, Partition, QualifiedName, Range};
+use crate::inbox::{Day, Inbox, OpenDays, Partition, QualifiedName, Range};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Step {
@@ -20,14 +19,21 @@ pub(crate) struct Step {
 #[serde(tag = "action", rename_all = "snake_case")]
 pub(crate) enum Action {
     StorePolicy,
-    /// Write the inbox's new name into the guard.
+    /// Write new names into the guard.
     UpdateGuard,
     SetPrivileges,
     Create(Target),
     Attach(Target),
-    /// Search past days and accept their rows again.
-    Reopen {
-        from: Bound,
+    /// Let the default of `inbox_day` choose these days. It needs these partitions.
+    Open {
+        #[serde(flatten)]
+        days: OpenDays,
+        #[serde(skip)]
+        partitions: Vec<Target>,
+    },
+    /// Let the guard search everywhere, and accept rows from a day on again.
+    Reset {
+        reopen: Option<Day>,
     },
     Detach(Target),
     /// Complete a concurrent detach that was interrupted.
@@ -37,7 +43,7 @@ pub(crate) enum Action {
     Keep(Target),
     /// Refuse rows of past days, and add those days to the filter.
     Filter {
-        until: DateTime<Utc>,
+        until: Day,
     },
 }
 
@@ -55,23 +61,17 @@ pub(crate) enum Phase {
     Configure,
     Provide,
     RepairGuard,
+    Open,
     Remove,
     Close,
 }
 
 impl Action {
-    /// The bound from which the guard must search again before this action is taken.
-    pub(crate) fn reopens(&self, inbox: &Inbox) -> Option<Bound> {
-        match self {
-            Self::Reopen { from } => Some(*from),
-            Self::Create(Target { range, .. }) | Self::Attach(Target { range, .. }) => inbox
-                .guard
-                .as_ref()?
-                .filter
-                .covers(*range)
-                .then_some(range.from),
-            _ => None,
-        }
+    /// Whether it attaches a day that the filter would hide, so that a reset must come first.
+    pub(crate) fn needs_reset(&self, inbox: &Inbox) -> bool {
+        let filter = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
+        matches!(self, Self::Create(day) | Self::Attach(day)
+            if filter.is_some_and(|filter| filter.covers(day.range)))
     }
 }
 
@@ -118,7 +118,8 @@ impl fmt::Display for Step {
             Action::SetPrivileges => "set privileges for",
             Action::Create(_) => "create",
             Action::Attach(_) => "attach",
-            Action::Reopen { .. } => "reopen",
+            Action::Open { .. } => "open the next days of",
+            Action::Reset { .. } => "reset the guard of",
             Action::Detach(_) => "detach",
             Action::Finalize(_) => "finalize the detach of",
             Action::Drop(_) => "drop",

@@ -28,7 +28,7 @@ fn run(inbox: &mut Inbox, now: DateTime<Utc>) -> Vec<String> {
     let steps = simulate_run(inbox, Conditions::at(now));
     steps
         .iter()
-        .map(|step| step.to_string().replace("public.inbox_", ""))
+        .map(|step| step.to_string().replace("inboxd_partitions.inbox_", ""))
         .collect()
 }
 
@@ -85,7 +85,7 @@ fn fate(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
     let verb = |step: &Step| {
         Some(
             step.to_string()
-                .strip_suffix(" public.inbox_2026_12_10")?
+                .strip_suffix(" inboxd_partitions.inbox_2026_12_10")?
                 .to_owned(),
         )
     };
@@ -121,8 +121,8 @@ const REASONS_TO_STAY: [(&str, Change); 7] = [
     ("an unknown retention", |inbox, _| {
         inbox.stored.policy.retention = None
     }),
-    ("a retained part", |inbox, _| {
-        inbox.partitions[0].range.to = Bound::Max
+    ("an open day", |inbox, _| {
+        inbox.partitions[0].retained_from = None
     }),
     ("a replica's retention", |inbox, _| {
         lease(inbox, "retention = '30d'")

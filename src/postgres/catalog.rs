@@ -14,12 +14,22 @@ pub(super) const SET_ROLE_PRIVILEGE: &str =
 pub(crate) struct ServerState {
     pub(crate) now: DateTime<Utc>,
     pub(crate) is_read_only: bool,
+    #[serde(flatten)]
+    pub(crate) lock_table: LockTable,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+pub(crate) struct LockTable {
+    pub(crate) locks_per_connection: u64,
+    pub(crate) connections: u64,
 }
 
 pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState, DbError> {
     let query = sql!(
         "select clock_timestamp() as now,
-           current_setting('transaction_read_only')::boolean as is_read_only"
+           current_setting('transaction_read_only')::boolean as is_read_only,
+           current_setting('max_locks_per_transaction')::int as locks_per_connection,
+           current_setting('max_connections')::int as connections"
     );
     session.fetch_one(&Role::Login, query).await
 }

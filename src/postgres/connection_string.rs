@@ -107,7 +107,8 @@ impl ConnectionString {
             if follows_password && !is_known(&key) || value.contains('\0') {
                 return Err(SYNTAX.into());
             }
-            follows_password |= key.ends_with("password") && text.contains("password");
+            follows_password |= (key.ends_with("password") || value.contains("password"))
+                && text.contains("password");
             parameters.extend((!value.is_empty()).then_some((key, value)));
         }
         parameters
@@ -194,13 +195,18 @@ impl Host {
 
 /// The parameters of a URL. Later ones outrank earlier ones.
 fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
-    let (base, query) = url.split_once('?').unwrap_or((url, ""));
-    let (credentials, hosts_and_path) = base
-        .split_once("://")
-        .map(|(_, rest)| rest.split_once('@').unwrap_or(("", rest)))?;
-    if hosts_and_path.contains('@') || credentials.contains('/') {
+    let (_, rest) = url.split_once("://")?;
+    let after_credentials = rest
+        .split_once('@')
+        .filter(|(before, _)| !before.contains('/'))
+        .map_or(rest, |(_, after)| after);
+    let (hosts_and_path, query) = after_credentials
+        .split_once('?')
+        .unwrap_or((after_credentials, ""));
+    if hosts_and_path.contains('@') {
         return None;
     }
+    let base = &url[..url.len() - after_credentials.len() + hosts_and_path.len()];
     let config: Config = base.parse().ok()?;
     let hosts = config.get_hosts().iter().map(|host| match host {
         ParsedHost::Tcp(name) => name.clone(),
@@ -221,9 +227,15 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
         ("password", password),
     ];
     let parameter = |pair: &str| {
+        let pair = if pair == "ssl=true" {
+            "sslmode=require"
+        } else {
+            pair
+        };
         let (key, value) = pair.split_once('=')?;
-        // Elsewhere, an `@` is the end of a password that has a `?` in it.
-        let is_sound = !pair.contains('@') || lists("user password sslpassword", key);
+        // Elsewhere, an `@` is the end of a password that has `/` and `?` in it.
+        let is_sound =
+            !pair.contains('@') || lists("user password sslpassword application_name", key);
         let value = percent_decode_str(value).decode_utf8().ok()?;
         is_sound.then(|| (key.to_owned(), value.into_owned()))
     };

@@ -6,16 +6,16 @@
 use std::time::Duration;
 
 use super::{
-    Part, Role, Script, Sql, ToSql,
+    Part, Role, Script, Sql, ToSql, keep_while, key,
     lock::PAUSE_LOCK,
-    messages, privileges,
-    script::{LOCK_TIMEOUT, SHORT_LOCK_TIMEOUT},
+    privileges,
+    script::{LOCK_TIMEOUT, SCAN_TIMEOUT, SHORT_LOCK_TIMEOUT},
     sql, sql_file, store,
 };
 use crate::{
     inbox::{
-        Bound, Identifier, Inbox, MARKER, PartitionBy, PartitionMarker, QualifiedName,
-        ReplicaIdentity, StoredPolicy, Table, first_uuid, marker,
+        Bound, Day, Identifier, Inbox, MARKER, PartitionBy, PartitionMarker, QualifiedName,
+        ReplicaIdentity, Table, first_uuid, marker,
     },
     plan::{Action, Target},
 };
@@ -24,16 +24,19 @@ use crate::{
 pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
     let table = &inbox.table;
     let statements = match action {
-        Action::StorePolicy => store_policy(table, &inbox.stored),
-        Action::SetPrivileges => privileges::restrict(
-            table,
-            table
+        Action::StorePolicy => store_policy(inbox),
+        Action::SetPrivileges => {
+            let wrong = table
                 .wrong_privileges()
                 .iter()
                 .map(|relation| &relation.name)
-                .collect(),
-            table.guard.iter().map(|guard| &guard.function).collect(),
-        ),
+                .collect();
+            let guard = table
+                .guard
+                .iter()
+                .map(|guard| privileges::close_function(&guard.names.guard(), ""));
+            guard.chain(privileges::restrict(table, wrong)).collect()
+        }
         Action::Create(target) => [create(target, inbox), attach(target, inbox)].concat(),
         Action::Attach(target) => {
             [lock_if_unused(&target.partition), attach(target, inbox)].concat()
@@ -48,26 +51,29 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
             [lock_if_unused(partition), vec![finalize]].concat()
         }
         Action::Drop(Target { partition, .. }) => [
-            vec![check_removal(partition, inbox, false)],
+            check_removal(partition, inbox, false),
             drop_table(partition),
+            vec![store::partitions::delete(inbox, partition)],
         ]
         .concat(),
-        Action::Keep(Target { partition, .. }) => {
-            vec![check_removal(partition, inbox, false), unmark(partition)]
-        }
-        Action::UpdateGuard | Action::Reopen { .. } | Action::Filter { .. } => return None,
+        Action::Keep(Target { partition, .. }) => [
+            check_removal(partition, inbox, false),
+            vec![unmark(partition)],
+        ]
+        .concat(),
+        Action::UpdateGuard
+        | Action::Open { .. }
+        | Action::Reset { .. }
+        | Action::Filter { .. } => return None,
     };
     Some(as_owner(table, vec![Part::Transaction(statements)]))
 }
 
-/// The script for a person. `None` if only a run can do it, because the guard changes with it.
-pub(crate) fn script_by_hand(action: &Action, inbox: &Inbox) -> Option<Script> {
-    script(action, inbox).filter(|_| action.reopens(inbox).is_none())
-}
-
+/// `keep_while` and the attach of a detached day read all its rows.
 fn as_owner(table: &Table, parts: Vec<Part>) -> Script {
     Script {
         lock_timeout: lock_timeout(table),
+        statement_timeout: SCAN_TIMEOUT,
         ..Script::new(Role::owner(&table.owner), parts)
     }
 }
@@ -83,24 +89,28 @@ fn lock_timeout(table: &Table) -> Duration {
     }
 }
 
-/// Creates the default table, without partitions.
-pub(crate) fn create_inbox(inbox: &QualifiedName, partition_by: PartitionBy) -> Vec<Sql> {
-    let mut statements = vec![sql!(
-        sql_file!("templates/inbox"),
-        inbox,
-        column = partition_by.column()
-    )];
-    if partition_by == PartitionBy::MessageId {
-        statements.push(sql!(
-            "alter table {inbox} add primary key (message_id)",
-            inbox
-        ));
-    }
-    statements
+pub(crate) fn day_column(inbox: &Inbox) -> Sql {
+    sql!(
+        "inbox_day    date not null default {function}()",
+        function = inbox.object_names().day_function()
+    )
 }
 
-/// A table like the inbox, with the key and the row that make it deduplicate.
-fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
+/// The first day of a new inbox.
+pub(crate) fn create_day(inbox: &Inbox, day: Day) -> Vec<Sql> {
+    let target = Target {
+        partition: inbox.object_names().partition(day),
+        range: day.into(),
+    };
+    [
+        create(&target, inbox),
+        vec![attach_partition(&target, inbox)],
+    ]
+    .concat()
+}
+
+/// A table like the inbox, with its unique keys. The attach adds the other indexes.
+fn create(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Sql> {
     let table = &inbox.table;
     let tablespace = table
         .tablespace
@@ -112,39 +122,48 @@ fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
         // the file makes inserts wait.
         sql!(
             "create table {partition} (
-  like {inbox} including defaults including constraints including generated including storage
-    including compression,
-  primary key (message_id)
+  like {inbox} including constraints including generated including storage including compression
 ) with (autovacuum_vacuum_insert_threshold = -1, vacuum_truncate = false)",
             partition,
             inbox = table.name,
         ),
         sql!(
-            "insert into {partition} (message_id, topic, processed_at) values ({id}, 'inboxd', {from})",
+            "alter table {partition} {add_key}",
             partition,
-            id = messages::own_id(inbox.partition_by, *range),
-            from = range.from,
+            add_key = key::constraint(&inbox.key)
         ),
-        sql!("comment on table {partition} is {MARKER}", partition, MARKER),
+        sql!(
+            "comment on table {partition} is {MARKER}",
+            partition,
+            MARKER
+        ),
     ]);
-    statements.extend(match table.replica_identity {
-        ReplicaIdentity::Key => None,
-        ReplicaIdentity::Full => Some(sql!(
+    let newest = table.partitions.iter().max_by_key(|day| day.range());
+    let others = newest
+        .into_iter()
+        .flat_map(|day| inbox.key.other_indexes(day))
+        .take(inbox.stored.other_keys);
+    let indexes: Vec<String> = others.map(|index| index.name.quoted()).collect();
+    if !indexes.is_empty() {
+        statements.push(sql!(
+            sql_file!("templates/copy_unique_indexes"),
+            indexes,
+            partition = partition.quoted()
+        ));
+    }
+    if matches!(table.replica_identity, ReplicaIdentity::Full) {
+        statements.push(sql!(
             "alter table {partition} replica identity full",
             partition
-        )),
-        ReplicaIdentity::Nothing => Some(sql!(
-            "alter table {partition} replica identity nothing",
-            partition
-        )),
-    });
-    statements.extend(privileges::restrict(table, vec![partition], Vec::new()));
+        ));
+    }
+    statements.extend(privileges::restrict(table, vec![partition]));
     statements
 }
 
 /// A check constraint that matches the bounds spares the attach a scan under its locks.
-fn attach(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
-    let column = inbox.partition_by.column();
+fn attach(target @ Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
+    let column = &inbox.table.range_column;
     let [from, to] = [range.from, range.to].map(|bound| literal(bound, inbox.partition_by));
     let mut within = vec![sql!("{column} is not null", column)];
     within.extend(
@@ -168,13 +187,7 @@ fn attach(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
             partition,
             within = Sql::join(within, " and ")
         ),
-        sql!(
-            "alter table {inbox} attach partition {partition} for values from ({from}) to ({to})",
-            inbox = inbox.name(),
-            partition,
-            from,
-            to
-        ),
+        attach_partition(target, inbox),
         sql!(
             "alter table {partition} drop constraint inboxd_bounds",
             partition
@@ -183,21 +196,30 @@ fn attach(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
     statements
 }
 
+pub(crate) fn attach_partition(Target { partition, range }: &Target, inbox: &Inbox) -> Sql {
+    sql!(
+        "alter table {inbox} attach partition {partition}\n  for values from ({from}) to ({to})",
+        inbox = inbox.name(),
+        partition,
+        from = literal(range.from, inbox.partition_by),
+        to = literal(range.to, inbox.partition_by)
+    )
+}
+
 fn literal(bound: Bound, partition_by: PartitionBy) -> Sql {
     match (bound, partition_by) {
         (Bound::Min, _) => sql!("minvalue"),
         (Bound::Max, _) => sql!("maxvalue"),
-        (Bound::At(instant), PartitionBy::ProcessedAt) => instant.to_sql(),
+        (Bound::At(instant), PartitionBy::InboxDay) => Day::containing(instant).to_sql(),
         (Bound::At(instant), PartitionBy::MessageId) => first_uuid(instant).to_sql(),
     }
 }
 
 fn detach(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Part> {
-    let checks = Part::Transaction(vec![
-        yield_to_dump(partition, inbox.name()),
-        check_removal(partition, inbox, true),
-        store::partitions::begin_removal(inbox, partition),
-    ]);
+    let mut checks = vec![yield_to_dump(partition, inbox.name())];
+    checks.extend(check_removal(partition, inbox, true));
+    checks.push(store::partitions::begin_removal(inbox, partition));
+    let checks = Part::Transaction(checks);
     let detach = sql!(
         "alter table {inbox} detach partition {partition}",
         inbox = inbox.name(),
@@ -223,8 +245,8 @@ fn needs_plain_detach(table: &Table) -> bool {
             .any(|day| day.has_check_with_foreign_code)
 }
 
-fn check_removal(partition: &QualifiedName, inbox: &Inbox, is_attached: bool) -> Sql {
-    sql!(
+fn check_removal(partition: &QualifiedName, inbox: &Inbox, is_attached: bool) -> Vec<Sql> {
+    let check = sql!(
         sql_file!("templates/check_removal"),
         partition,
         partition_name = partition.quoted(),
@@ -232,7 +254,11 @@ fn check_removal(partition: &QualifiedName, inbox: &Inbox, is_attached: bool) ->
         policy = marker::encode(&inbox.stored),
         pause_lock = PAUSE_LOCK,
         is_attached,
-    )
+    );
+    keep_while::check(inbox, partition)
+        .into_iter()
+        .chain([check])
+        .collect()
 }
 
 /// Drops a table, or fails at once if a dump or any other session uses it.
@@ -264,23 +290,26 @@ pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
     sql!("comment on table {partition} is null", partition)
 }
 
-/// Stores the policy with the table, and lets its new consumer roles insert.
-pub(crate) fn store_policy(table: &Table, stored: &StoredPolicy) -> Vec<Sql> {
-    let comment = stored.to_comment(table.policy_comment.as_deref());
+/// Stores the policy with the table, and puts new consumer roles and a new condition into effect.
+pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
+    let (table, policy) = (&inbox.table, inbox.policy());
+    let comment = inbox.stored.to_comment(table.policy_comment.as_deref());
+    let mut statements = vec![replace_policy_comment(table, &comment)];
     let granted = table
         .stored_policy()
         .map(|old| old.policy.consumer_roles)
         .unwrap_or_default();
-    let new_roles = stored
-        .policy
+    let new_roles = policy
         .consumer_roles
         .iter()
         .filter(|role| !granted.contains(role));
-    let grants = new_roles.map(|role| privileges::grant_to_consumer(&table.name, role));
-    [replace_policy_comment(table, &comment)]
-        .into_iter()
-        .chain(grants)
-        .collect()
+    statements.extend(new_roles.map(|role| privileges::grant_to_consumer(&table.name, role)));
+    if let Some(condition) = &inbox.settings.keep_while
+        && policy.keep_while.as_ref() == Some(condition)
+    {
+        statements.extend(keep_while::compile(inbox, condition));
+    }
+    statements
 }
 
 pub(crate) fn remove_policy(table: &Table) -> Sql {
@@ -301,10 +330,10 @@ fn replace_policy_comment(table: &Table, new: &str) -> Sql {
 
 pub(crate) fn replace_marker(
     partition: &QualifiedName,
-    old: &PartitionMarker,
+    old: Option<&str>,
     new: &PartitionMarker,
 ) -> Sql {
-    replace_comment(partition, None, Some(&old.to_comment()), &new.to_comment())
+    replace_comment(partition, None, old, &new.to_comment())
 }
 
 fn replace_comment(

@@ -26,6 +26,8 @@ pub(crate) enum ErrorKind {
     InvalidData,
     /// A later attempt fails too, until somebody removes the cause.
     Refused,
+    /// A day has a row that matches `keep_while`.
+    UnfinishedWork,
     Unreachable,
 }
 
@@ -73,6 +75,13 @@ impl From<sqlx::Error> for DbError {
             .as_database_error()
             .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
         let Some(server) = server else {
+            // The driver's message would quote a character of the password.
+            if matches!(error, sqlx::Error::Configuration(_)) {
+                return Self::new(
+                    ErrorKind::Refused,
+                    "the driver cannot use the password or the client key",
+                );
+            }
             return Self::new(ErrorKind::Unreachable, error.to_string());
         };
         let kind = match server.code() {
@@ -82,6 +91,7 @@ impl From<sqlx::Error> for DbError {
             code if code.starts_with("23") || code.starts_with("22") => ErrorKind::InvalidData,
             // The server shuts down, starts, or has ended the session.
             code if code.starts_with("57P") => ErrorKind::Unreachable,
+            "IX004" => ErrorKind::UnfinishedWork,
             _ => ErrorKind::Refused,
         };
         Self {
@@ -91,6 +101,15 @@ impl From<sqlx::Error> for DbError {
             hint: server.hint().map(str::to_owned),
             sqlstate: Some(server.code().to_owned()),
         }
+    }
+}
+
+/// Whether a connection without TLS may succeed: the handshake failed, or pg_hba.conf has no line.
+pub(super) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
+    match error {
+        sqlx::Error::Database(error) => error.code().as_deref() == Some("28000"),
+        sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::InvalidData,
+        other => matches!(other, sqlx::Error::Tls(_)),
     }
 }
 

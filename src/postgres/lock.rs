@@ -8,13 +8,16 @@ use tokio_util::sync::CancellationToken;
 use super::{DbError, Role, Session, sql};
 
 /// "inboxd" in ASCII.
-const RUN_LOCK: i64 = 0x696e_626f_7864;
+pub(super) const RUN_LOCK: i64 = 0x696e_626f_7864;
 
 /// Orders a new pause and the transaction that drops a partition.
 pub(super) const PAUSE_LOCK: i64 = RUN_LOCK + 1;
 
 /// "inbx" in ASCII: the first key of the lock that shows that a replica is connected.
 pub(super) const REPLICA_LOCKS: i32 = 0x696e_6278;
+
+/// The first key of the lock under which a guard's sequence is raised.
+pub(super) const SEQUENCE_LOCKS: i32 = REPLICA_LOCKS + 1;
 
 const PATIENCE: Duration = Duration::from_secs(600);
 

@@ -1,17 +1,25 @@
-//! The statements on single rows of an inbox.
+//! Finds and deletes the row of a message, by the texts of its key.
 
-use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
+use serde_json::{Map, Value};
+use utoipa::ToSchema;
 
-use super::{DbError, Role, Session, Sql, script::STATEMENT_TIMEOUT, sql};
-use crate::inbox::{Inbox, PartitionBy, QualifiedName, Range, first_uuid};
+use super::{DbError, Role, Session, Sql, key, script::STATEMENT_TIMEOUT, sql};
+use crate::inbox::{Inbox, QualifiedName};
 
-#[derive(Debug, Deserialize, Serialize)]
+/// Longer values are payloads, which a token that may only read the status should not see.
+const MAX_VALUE_BYTES: u32 = 100;
+
+/// A message that an inbox remembers.
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Message {
-    pub(crate) processed_at: DateTime<Utc>,
-    pub(crate) topic: String,
+    #[schema(value_type = String)]
+    pub(crate) inbox: QualifiedName,
+    #[schema(value_type = String)]
     pub(crate) partition: QualifiedName,
+    /// Its columns, without JSON, bytes and long texts.
+    #[schema(value_type = Object)]
+    pub(crate) row: Map<String, Value>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -22,37 +30,26 @@ pub(crate) enum Deletion {
     InProgress,
 }
 
-/// The id of the row that every partition has. The guard makes duplicates conflict with it.
-pub(super) fn own_id(partition_by: PartitionBy, range: Range) -> Uuid {
-    match partition_by {
-        PartitionBy::ProcessedAt => Uuid::max(),
-        PartitionBy::MessageId => range.from.instant().map_or(Uuid::nil(), first_uuid),
-    }
-}
-
-/// Inserts the row that the partition of this range already has.
-pub(crate) fn insert_own_row(
-    inbox: &QualifiedName,
-    partition_by: PartitionBy,
-    range: Range,
-) -> Sql {
-    sql!(
-        "insert into {inbox} (message_id, topic) values ({id}, 'inboxd') on conflict do nothing",
-        inbox,
-        id = own_id(partition_by, range),
-    )
-}
-
 pub(crate) async fn find(
     session: &mut Session,
     inbox: &Inbox,
-    id: Uuid,
+    texts: &[String],
 ) -> Result<Option<Message>, DbError> {
+    let columns = inbox.table.columns.iter();
+    let shown = columns
+        .filter(|column| !["json", "jsonb", "bytea", "xml"].contains(&&*column.base_type.name));
     let query = sql!(
-        "select processed_at, topic, tableoid::regclass as partition
-         from {inbox} where message_id = {id}",
+        "select {name} as inbox, stored.tableoid::regclass as partition, (
+           select coalesce(json_object_agg(field.key, field.value), '{}')
+           from json_each(to_json(stored.*)) as field
+           where field.key in ({shown}) and octet_length(field.value::text) <= {MAX_VALUE_BYTES}
+         ) as row
+         from {inbox} as stored where {matches} limit 1",
+        name = inbox.name().quoted(),
         inbox = inbox.name(),
-        id,
+        shown = Vec::from_iter(shown.map(|column| &column.name.0)),
+        matches = key::matches(&inbox.key, &key::literals(&inbox.key, texts)),
+        MAX_VALUE_BYTES,
     );
     session
         .fetch_one(&Role::owner_or_login(&inbox.table.owner), query)
@@ -63,14 +60,15 @@ pub(crate) async fn find(
 pub(crate) async fn delete(
     session: &mut Session,
     inbox: &Inbox,
-    id: Uuid,
+    texts: &[String],
     event: Sql,
 ) -> Result<Deletion, DbError> {
+    let values = key::literals(&inbox.key, texts);
     let statement = sql!(
         "with lock as materialized (
-           select pg_try_advisory_xact_lock(uuid_hash_extended({id}, {seed})) is not false as is_ours
+           select pg_try_advisory_xact_lock({hash}) is not false as is_ours
          ), deleted as (
-           delete from {inbox} where message_id = {id} and (select is_ours from lock) returning 1
+           delete from {inbox} as stored where {matches} and (select is_ours from lock) returning 1
          ), event as ({event} from deleted limit 1)
          select to_json(case
            when not is_ours then 'in_progress'
@@ -78,8 +76,11 @@ pub(crate) async fn delete(
            else 'not_found'
          end) from lock",
         inbox = inbox.name(),
-        seed = inbox.guard.as_ref().map(|guard| guard.seed),
-        id,
+        hash = inbox
+            .guard
+            .as_ref()
+            .map(|guard| key::hash(&inbox.key, &values, guard.seed)),
+        matches = key::matches(&inbox.key, &values),
         event,
     );
     session

@@ -1,23 +1,26 @@
 //! The statements that grant and revoke. `inbox/privileges.rs` has the rule.
 
+use std::collections::BTreeSet;
+
 use super::{Sql, sql, sql_file};
 use crate::inbox::{Identifier, QualifiedName, Table};
 
-/// Leaves these objects of an inbox to its owner, and lets its readers read the relations.
-///
-/// With the right to execute the guard, any role could run it as its owner on a table of its own.
-pub(crate) fn restrict(
-    inbox: &Table,
-    relations: Vec<&QualifiedName>,
-    functions: Vec<&QualifiedName>,
-) -> Vec<Sql> {
-    let mut statements = vec![sql!(
-        sql_file!("templates/revoke_all"),
-        relations = Vec::from_iter(relations.iter().map(|name| name.quoted())),
-        functions = Vec::from_iter(functions.iter().map(|name| name.quoted() + "()")),
-    )];
+/// Leaves these relations of an inbox to its owner, and lets its readers read them.
+pub(super) fn restrict(inbox: &Table, relations: Vec<&QualifiedName>) -> Vec<Sql> {
+    let mut statements = vec![close_relations(&relations)];
     let readers = inbox.readers();
     if !readers.is_empty() && !relations.is_empty() {
+        let schemas = relations
+            .iter()
+            .map(|name| &name.schema)
+            .filter(|schema| **schema != inbox.name.schema);
+        for schema in BTreeSet::from_iter(schemas) {
+            statements.push(sql!(
+                "grant usage on schema {schema} to {readers}",
+                schema = Identifier(schema.clone()),
+                readers
+            ));
+        }
         statements.push(sql!(
             "grant select on {relations} to {readers}",
             relations,
@@ -25,6 +28,42 @@ pub(crate) fn restrict(
         ));
     }
     statements
+}
+
+pub(crate) fn close_relations(relations: &[&QualifiedName]) -> Sql {
+    let names = Vec::from_iter(relations.iter().map(|name| name.quoted()));
+    revoke_all(Some(sql!("array[{names}]", names)), None, None)
+}
+
+/// Closes the control tables that this transaction has created. Older ones keep their grants.
+pub(super) fn close_new_control_tables() -> Sql {
+    let new = sql!(
+        "array(select oid from pg_class
+          where relnamespace = 'inboxd'::regnamespace and xmin = pg_current_xact_id()::xid)"
+    );
+    revoke_all(Some(new), None, None)
+}
+
+/// A role that may execute a `security definer` function could run it on a table of its own.
+pub(super) fn close_function(function: &QualifiedName, arguments: &str) -> Sql {
+    revoke_all(
+        None,
+        Some(format!("{}({arguments})", function.quoted())),
+        None,
+    )
+}
+
+pub(super) fn close_schema(schema: &Identifier) -> Sql {
+    revoke_all(None, None, Some(&schema.0))
+}
+
+fn revoke_all(relations: Option<Sql>, function: Option<String>, schema: Option<&str>) -> Sql {
+    sql!(
+        sql_file!("templates/revoke_all"),
+        relations,
+        function,
+        schema
+    )
 }
 
 /// Lets a role of `consumer_roles` insert and read.

@@ -19,6 +19,8 @@ pub(crate) enum Role {
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Login {
     pub(crate) name: Identifier,
+    /// It differs if the role or the URL has the setting `role`.
+    pub(crate) default_role: Identifier,
     /// Whether it is a superuser, or may become one.
     pub(crate) is_superuser: bool,
     may_create_temporary_functions: bool,

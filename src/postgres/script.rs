@@ -13,6 +13,9 @@ pub(super) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
 
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// For a statement that reads whole days.
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
 #[derive(Debug, Clone)]
 pub(crate) struct Script {
     pub(crate) role: Role,

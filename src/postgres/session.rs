@@ -7,11 +7,15 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
-use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, Row, postgres::PgConnectOptions};
+use sqlx::{
+    AssertSqlSafe, ConnectOptions, PgConnection, Row,
+    postgres::{PgConnectOptions, PgSslMode},
+};
 
 use super::{
     DbError, ErrorKind, Heartbeat, Part, Role, Script, Sql,
     deadline::Deadline,
+    error::may_be_due_to_tls,
     pooler,
     role::Login,
     script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
@@ -36,10 +40,19 @@ pub(crate) struct Backend {
 
 impl Session {
     pub(super) async fn open(
-        options: PgConnectOptions,
+        mut options: PgConnectOptions,
         heartbeat: Heartbeat,
     ) -> Result<Self, DbError> {
-        let mut connection = options.connect().await?;
+        let mut connection = match options.connect().await {
+            Err(error)
+                if matches!(options.get_ssl_mode(), PgSslMode::Prefer)
+                    && may_be_due_to_tls(&error) =>
+            {
+                options = options.ssl_mode(PgSslMode::Disable);
+                options.connect().await.map_err(|_| error)?
+            }
+            result => result?,
+        };
         pooler::require_own_backend(&mut connection, &options).await?;
         let backend = Backend::default();
         let mut session = Self {

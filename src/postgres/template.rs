@@ -9,7 +9,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::{
-    inbox::{Bound, Identifier, QualifiedName},
+    inbox::{Day, Identifier, QualifiedName},
     name::quote,
 };
 
@@ -128,7 +128,7 @@ to_sql! {
     Duration => |duration| Sql(duration.as_millis().to_string());
     String, Uuid => |text| text.to_string().as_str().to_sql();
     DateTime<Utc> => |instant| instant.to_rfc3339().to_sql();
-    Bound => |bound| String::from(*bound).to_sql();
+    Day => |day| Sql(format!("'{day}'::pg_catalog.date"));
 }
 
 impl<T: ToSql + ?Sized> ToSql for &T {

@@ -1,4 +1,5 @@
-//! The snapshot as Prometheus metrics. A new recorder for each request leaves no series of the past.
+//! The snapshot as Prometheus metrics. A new recorder for each request leaves no series of the
+//! past.
 
 use metrics::{counter, describe_counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -47,7 +48,7 @@ fn describe() {
     );
     describe_gauge!(
         "inboxd_runway_seconds",
-        "Time until the first insert fails because its partition is missing."
+        "Time until the last partition ends."
     );
     describe_gauge!("inboxd_size_bytes", "Size of an inbox on disk.");
     describe_gauge!("inboxd_partitions", "Partitions by state.");

@@ -29,7 +29,8 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(35);
 /// Maintains the inboxes and answers HTTP requests until the shutdown.
 ///
 /// # Errors
-/// If the configuration cannot be used, or if a task ends before the shutdown. The process should then end and start again.
+/// If the configuration cannot be used, or if a task ends before the shutdown. The process should
+/// then end and start again.
 pub(crate) async fn serve(
     config: Config,
     database: Database,

@@ -192,7 +192,7 @@ impl Observer {
         for inbox in &observation.inboxes {
             let steps = plan(inbox, observation.conditions()).into_iter();
             let urgent = steps
-                .filter(|step| step.phase < Phase::Remove && is_duty(&self.replica, inbox, step));
+                .filter(|step| step.phase != Phase::Remove && is_duty(&self.replica, inbox, step));
             reasons.extend(urgent.map(|step| step.to_string()));
         }
         reasons
@@ -215,7 +215,8 @@ impl Observer {
         watchdog::overdue(snapshot, &self.cron, self.worker.last_error())
     }
 
-    /// A problem keeps the time at which it was first seen. While the database is away, the others are not forgotten.
+    /// A problem keeps the time at which it was first seen. While the database is away, the others
+    /// are not forgotten.
     fn date_problems(&mut self, snapshot: &mut Snapshot) {
         if !snapshot.stale {
             self.since

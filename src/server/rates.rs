@@ -1,4 +1,5 @@
-//! Messages per minute, from the counters that PostgreSQL keeps for each partition and for the guard.
+//! Messages per minute, from the counters that PostgreSQL keeps for each partition and for the
+//! guard.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -16,10 +17,11 @@ pub(super) struct Rates(HashMap<QualifiedName, Counts>);
 
 #[derive(Default)]
 struct Counts {
-    /// The server's counters at the last check. A partition may come or go without changing the rates.
+    /// The server's counters at the last check. A partition may come or go without changing the
+    /// rates.
     inserted: HashMap<u32, i64>,
     calls: Option<i64>,
-    /// Calls of the guard that are not test inserts.
+    /// Calls of the guard.
     called: i64,
     /// The sums at each check of the last hour.
     sums: VecDeque<Sum>,
@@ -75,10 +77,9 @@ impl Counts {
         let last = self.sums.back().copied().unwrap_or_default();
         let messages = last.messages + inserted.iter().filter_map(growth).sum::<i64>();
         let calls = table.guard.as_ref().and_then(|guard| guard.calls);
-        // Each check inserts a test row. The server counts it up to ten seconds later, when the sum is right again.
         self.called += calls
             .zip(self.calls)
-            .map_or(0, |(calls, before)| (calls - before).max(0) - 1);
+            .map_or(0, |(calls, before)| (calls - before).max(0));
         let duplicates = last.duplicates.max(self.called - messages);
         (self.inserted, self.calls) = (inserted, calls);
         // After a step of the clock, the rates begin again.

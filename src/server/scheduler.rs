@@ -1,6 +1,8 @@
-//! Runs the maintenance: on schedule, at the start, and on request. One worker does one run at a time.
+//! Runs the maintenance: on schedule, at the start, and on request. One worker does one run at a
+//! time.
 //!
-//! The scheduler's job only wakes the worker. tokio-cron-scheduler lets runs overlap, and stops a job that panics for ever.
+//! The scheduler's job only wakes the worker. tokio-cron-scheduler lets runs overlap, and stops a
+//! job that panics for ever.
 
 use std::time::Duration;
 

@@ -21,7 +21,8 @@ struct Message<'a> {
     problems: &'a [Problem],
 }
 
-/// Posts for ever, with the `place` of the database. While the receiver is away, only the latest change is kept.
+/// Posts for ever, with the `place` of the database. While the receiver is away, only the latest
+/// change is kept.
 ///
 /// # Errors
 /// If no HTTP client can be made.
@@ -51,7 +52,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Returns whether the receiver has accepted the message. If not, the next snapshot leads to another attempt.
+/// Returns whether the receiver has accepted the message. If not, the next snapshot leads to
+/// another attempt.
 async fn post(client: &reqwest::Client, url: &SecretString, message: &Message<'_>) -> bool {
     let send = || async {
         client

@@ -1,485 +1,473 @@
-//! Tables in use become inboxes while consumers insert, and are handed back.
-//!
-//! With 5 million rows, for one kind of table and one version of PostgreSQL:
-//!
-//! ```sh
-//! INBOXD_TEST_ROWS=5000000 INBOXD_TEST_PG_BINDIR=/usr/lib/postgresql/15/bin \
-//!     cargo test --test behaviour adopt::ordinary -- --nocapture
-//! ```
+//! What `inboxd adopt` refuses, says beforehand, takes along, and gives back.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use crate::support::{
+    Server,
+    scenario::{Scenario, attempt, insert},
+};
 
-use chrono::{DateTime, TimeDelta, TimeZone, Utc};
-use rand::RngExt;
-use rand::seq::IndexedRandom;
-use sqlx::{ConnectOptions, Connection};
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
+const TABLE: &str =
+    "create table inbox (message_id uuid primary key, topic text, done_at timestamptz)";
 
-use super::support::consumer::{Style, create_work, process};
-use super::support::{Database, Server, database, eventually, inboxd};
-
-/// Its times are optional, and some are missing.
-const ORDINARY: &str = "
-    create table inbox (message_id uuid not null, topic varchar(255) not null, processed_at timestamptz default now());
-    insert into inbox select gen_random_uuid(), 'old', case when number % 50 > 0 then now() - random() * interval '3 days' end
-    from generate_series(1, {rows}) number;
-    alter table inbox add primary key (message_id)";
-
-/// The names are those that inboxd would choose, too.
-const LOCAL_DAYS: &str = "
-    create table inbox (message_id uuid not null, topic varchar(255) not null, processed_at timestamptz not null default now())
-        partition by range (processed_at);
-    set local timezone = 'Asia/Seoul';
-    do $$ begin
-        for day in -3 .. 3 loop
-            execute format('create table inbox_%s partition of inbox for values from (%L) to (%L)',
-                to_char(current_date + day, 'YYYY_MM_DD'), current_date + day, current_date + day + 1);
-        end loop;
-    end $$;
-    insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days' from generate_series(1, {rows});
-    alter table inbox add primary key (message_id, processed_at)";
-
-/// Its key begins with the time, and a part of its rows is in the default partition.
-const PG_PARTMAN: &str = "
-    create table inbox (message_id uuid not null, topic text not null, processed_at timestamptz not null default now())
-        partition by range (processed_at);
-    create table inbox_default partition of inbox default;
-    do $$ begin
-        for day in -1 .. 1 loop
-            execute format('create table inbox_p%s partition of inbox for values from (%L) to (%L)',
-                to_char(current_date + day, 'YYYYMMDD'), current_date + day, current_date + day + 1);
-        end loop;
-    end $$;
-    insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days' from generate_series(1, {rows});
-    alter table inbox add primary key (processed_at, message_id)";
-
-/// Everything that an adoption leaves behind, except for the texts of functions.
-const CATALOG: &str = "
-    select string_agg(line, e'\\n' order by line) from (
-        select concat_ws(' ', oid::regclass, relkind, relowner::regrole, relacl, reloptions, pg_get_expr(relpartbound, oid),
-            obj_description(oid, 'pg_class')) as line
-        from pg_class where relnamespace = 'public'::regnamespace
-        union all
-        select concat_ws(' ', attrelid::regclass, attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid))
-        from pg_attribute join pg_class on pg_class.oid = attrelid left join pg_attrdef on adrelid = attrelid and adnum = attnum
-        where relnamespace = 'public'::regnamespace and attnum > 0
-        union all
-        select concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(oid), convalidated)
-        from pg_constraint where connamespace = 'public'::regnamespace
-        union all
-        select concat_ws(' ', pg_get_indexdef(indexrelid), indisvalid)
-        from pg_index join pg_class on pg_class.oid = indexrelid where relnamespace = 'public'::regnamespace
-        union all
-        select concat_ws(' ', pg_get_triggerdef(oid), tgenabled) from pg_trigger where not tgisinternal
-        union all
-        select oid::regprocedure::text from pg_proc where pronamespace = 'public'::regnamespace
-    ) object";
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ordinary_tables_are_adopted_under_load() {
-    adopt_under_load(ORDINARY, true).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn partitions_by_local_days_are_adopted_under_load() {
-    adopt_under_load(LOCAL_DAYS, false).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn partitions_of_pg_partman_are_adopted_under_load() {
-    adopt_under_load(PG_PARTMAN, false).await;
-}
-
-/// Adopts two copies of a table: one at once, the other after the program was killed in each of its steps. Both must end alike.
-/// `recognises` is whether the table deduplicates before.
-async fn adopt_under_load(table: &str, recognises: bool) {
-    let rows: usize = std::env::var("INBOXD_TEST_ROWS").map_or(3_000, |rows| rows.parse().unwrap());
-    let server = Server::start(&[
-        ("log_min_messages", "debug1"),
-        ("log_min_error_statement", "debug1"),
-        ("max_wal_size", "8GB"),
-    ]);
-    let noon = Utc.with_ymd_and_hms(2027, 3, 9, 12, 0, 0).unwrap();
-    server.clock.set(noon);
-    let original = Database::on_port(server.port, "template1");
-    create_work(&original).await;
-    original
-        .execute(&table.replace("{rows}", &rows.to_string()))
+async fn table_with_a_message() -> Scenario {
+    let scenario = Scenario::empty().await;
+    scenario
+        .app
+        .execute(&format!("{TABLE}; {}", insert(1)))
         .await;
-    original.pool.close().await;
+    scenario
+}
 
-    let mut catalogs = Vec::new();
-    for interrupted in [true, false] {
-        let name = format!("interrupted_{interrupted}");
-        let postgres = Database::on_port(server.port, "postgres");
-        postgres.execute(&format!("create database {name}")).await;
-        let world = World {
-            server: &server,
-            database: Database::on_port(server.port, &name),
-            start: Instant::now(),
-        };
-        let consumers = Consumers::start(&world.database, recognises).await;
-        if interrupted {
-            world.interrupt().await;
+#[tokio::test]
+async fn a_refusal_has_its_reason_is_that_of_the_dry_run_and_changes_nothing() {
+    let scenario = Scenario::empty().await;
+    for (rest, reason) in [
+        ("(id int)", "no unique key"),
+        ("(id int unique, other int unique)", "within a day only"),
+        ("(id int unique deferrable)", "deferrable"),
+        (
+            "(id int); create unique index on t (id) where id > 0",
+            "is partial",
+        ),
+        (
+            "(id text); create unique index on t (lower(id))",
+            "on an expression",
+        ),
+        (
+            "(a int, id int generated always as (a) stored unique)",
+            "is generated",
+        ),
+        ("(id int unique nulls not distinct)", "nulls not distinct"),
+        ("(id money unique)", "cannot hash"),
+        (
+            "(id text); create unique index on t (id collate \"POSIX\")",
+            "cannot hash",
+        ),
+        (
+            "(id int unique, parent int references t (id))",
+            "references it",
+        ),
+        (
+            "(id int unique); create view recent as table t",
+            "view public.recent",
+        ),
+        ("(id int unique); create table log (row t)", "row type"),
+        (
+            "(id int unique); create function f() returns int return (table t)",
+            "public.f()",
+        ),
+        (
+            "(id int unique); create rule r as on delete to t do instead nothing",
+            "rule r",
+        ),
+        (
+            "(id int unique); alter table t force row level security",
+            "row-level security",
+        ),
+        (
+            "(id int unique); alter table t add check (id > 0) not valid",
+            "not valid",
+        ),
+        (
+            "(id int unique); create table child () inherits (t)",
+            "inheritance",
+        ),
+        ("(id int unique); create publication few for table t where (id > 0)", "row filter"),
+("(id int unique, twice int generated always as (2 * id) stored);
+             create publication whole for table t", "needs a replica identity"),
+("(id int unique); create function g() returns bool language sql as 'select true from t';
+             alter table t add check (g())", "set search_path"),
+("(id int unique); create trigger mine before update on t
+             execute function suppress_redundant_updates_trigger()", "mine on updates"),
+("(id int, consumer text) partition by list (consumer);
+             create table t1 partition of t (unique (id)) for values in ('a')", "no unique key"),
+("(id int unique, inbox_day date)", "Rename that column"),
+        (
+            "(id int unique); create trigger mine before update on t
+          for each row execute function suppress_redundant_updates_trigger()",
+            "row trigger mine",
+        ),
+    ] {
+        scenario
+            .app
+            .execute(&format!(
+                "drop table if exists t cascade; create table t {rest}"
+            ))
+            .await;
+        let before = scenario.admin.schema(&[]).await;
+        for flag in ["--dry-run", "--yes"] {
+            scenario
+                .inboxd(&["adopt", "--inbox", "t", flag])
+                .run()
+                .await
+                .fails(1, reason);
         }
-        world.execute("adopt", &[]).await;
-        catalogs.push(world.database.value::<String>(CATALOG).await);
-        consumers.shared.recognises.store(true, Ordering::Relaxed);
-        if !interrupted {
-            world.pass_midnight(&consumers).await;
-        }
-        consumers.progress().await;
-        let (created, (longest, at)) = consumers.stop().await;
-        let at = at - world.start;
-        world.note(&format!("{created} new messages; the longest insert took {longest:.2?}, {at:.2?} after the start"));
-        let messages = "select count(*) || ' of ' || count(distinct message_id) from inbox
-                        where message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
-        let count = rows + created;
-        assert_eq!(
-            world.database.value::<String>(messages).await,
-            format!("{count} of {count}")
+        assert_eq!(scenario.admin.schema(&[]).await, before, "{rest}");
+    }
+}
+
+#[tokio::test]
+async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
+    let scenario = table_with_a_message().await;
+    let before = scenario.admin.schema(&[]).await;
+    assert!(
+        scenario
+            .ok(&["adopt", "--dry-run"])
+            .await
+            .stdout
+            .contains("Its key is (message_id)")
+    );
+    scenario.inboxd(&["adopt"]).run().await.fails(1, "--yes");
+    for (flag, error) in [
+        ("--key=topic", "no unique key on (topic)"),
+        ("--key=typo", "none of its columns"),
+        ("--keep-while=typo is null", "keep_while"),
+        ("--consumer-roles=typo", "consumer_roles"),
+        ("--undo", "no adoption"),
+    ] {
+        scenario
+            .inboxd(&["adopt", "--yes", flag])
+            .run()
+            .await
+            .fails(1, error);
+    }
+    assert_eq!(scenario.admin.schema(&[]).await, before);
+}
+
+#[tokio::test]
+async fn what_will_break_is_said_beforehand() {
+    let scenario = Scenario::on(Server::start(&[(
+        "shared_preload_libraries",
+        "pg_stat_statements",
+    )]))
+    .await;
+    scenario.app.execute(TABLE).await;
+    let dry_run = async || scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    let before = dry_run().await;
+    scenario
+        .admin
+        .execute("create extension pg_stat_statements")
+        .await;
+    let usage = format!(
+        "{}; update inbox set done_at = now(); delete from inbox where ctid = '(9,9)';
+         create table ar_internal_metadata (); create publication feed for table inbox;
+         create table topics (name text unique); alter table inbox add x text references \
+         topics (name)",
+        insert(1).replace("conflict", "conflict (message_id)")
+    );
+    scenario.app.psql(&usage).await.unwrap();
+    scenario
+        .wait_for("select from pg_stat_user_tables where n_tup_upd > 0")
+        .await;
+    let after = dry_run().await;
+    for text in [
+        "conflict (message_id)",
+        "where ctid",
+        "keep_while",
+        "Rails",
+        "publication feed",
+        "locks public.topics",
+    ] {
+        assert!(
+            after.contains(text) && !before.contains(text),
+            "{text}: {after}"
         );
     }
-    assert_eq!(catalogs[0], catalogs[1]);
-    check_locks(&server.log());
 }
 
-/// Checks what the server logged: how long inserts waited, and that it read no old table from end to end while they did.
-fn check_locks(log: &str) {
-    let lines: Vec<&str> = log.lines().collect();
-    let waited = lines
-        .iter()
-        .filter_map(|line| lock_wait_ms(line))
-        .fold(0.0, f64::max);
-    eprintln!("the longest wait for a lock was {waited} ms");
-    assert!(waited < 1_000.0, "an insert waited {waited} ms");
-    for after in log.split("verifying table \"inbox").skip(1) {
-        let statement = after.split("DEBUG:").next().unwrap();
-        let allowed = ["validate constraint", "add constraint inboxd_bounds"]; // The second one is about a new partition.
-        assert!(
-            allowed.iter().any(|text| statement.contains(text)),
+const RICH_TABLE: &str = "
+    create table topics (name text primary key); insert into topics values ('test');
+    create table inbox (
+        id bigint generated always as identity (start 5 increment 5), number serial,
+        message_id uuid unique, topic text references topics check (topic <> 'bad'),
+        done_at timestamptz, unique (id)
+    );
+    create index pending on inbox (number) where done_at is null;
+    comment on table inbox is 'mine'; comment on column inbox.topic is 'also mine';
+    grant select, insert, update (done_at) on inbox to orders;
+    grant usage on all sequences in schema public to orders;
+    alter table inbox enable row level security;
+    create policy known on inbox to orders using (topic is not null);
+    create function count_call() returns trigger language plpgsql as 'begin return null; end';
+    create trigger counted after delete on inbox execute function count_call();
+    alter default privileges grant all on tables to orders;
+    alter default privileges grant all on sequences to orders";
+
+async fn rich_table() -> Scenario {
+    let scenario = Scenario::empty().await;
+    scenario
+        .admin
+        .execute("create role orders login; create publication everything for all tables")
+        .await;
+    scenario
+        .app
+        .execute(&format!("{RICH_TABLE}; {}", insert(1)))
+        .await;
+    scenario
+}
+
+#[tokio::test]
+async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
+    let scenario = rich_table().await;
+    scenario
+        .ok(&["adopt", "--yes", "--retention=2d", "--removal-delay=0s"])
+        .await;
+    let orders = scenario.admin.as_role("orders");
+    for _ in 0..2 {
+        scenario.live_days(2).await;
+        assert_eq!(attempt(&orders, &insert(1)).await, Ok(0));
+    }
+    assert!(!scenario.exists("inbox_adopted").await);
+    for (statement, answer) in [
+        (insert(2).as_str(), Ok(1)),
+        (
+            "update inbox set done_at = now() where (id, number) in ((5, 1), (20, 4)) and \
+             done_at is null",
+            Ok(2),
+        ),
+        ("insert into inbox (topic) values ('bad')", Err("23514")),
+        ("insert into inbox (topic) values ('unknown')", Err("23503")),
+        (
+            "insert into inbox (id, topic) overriding system value values (20, 'test')",
+            Err("23505"),
+        ),
+        ("insert into inbox (topic) values (null)", Err("42501")),
+        ("delete from inbox", Err("42501")),
+    ] {
+        assert_eq!(
+            attempt(&orders, statement).await,
+            answer.map_err(String::from),
             "{statement}"
         );
     }
+    scenario
+        .wait_for("select from pg_indexes where tablename ~ '03_12' and indexdef ~ 'WHERE'")
+        .await;
 }
 
-struct World<'a> {
-    server: &'a Server,
-    database: Database,
-    start: Instant,
-}
-
-impl World<'_> {
-    /// Lives from an hour before the midnight from which on the old table takes no rows to an hour after it.
-    async fn pass_midnight(&self, consumers: &Consumers) {
-        let end =
-            "select substring(pg_get_expr(relpartbound, oid) from $$TO \\('(.*)'\\)$$)::timestamptz
-                   from pg_class where relname = 'inbox_adopted'";
-        let midnight: DateTime<Utc> = self.database.value(end).await;
-        for time in [
-            TimeDelta::hours(-1),
-            TimeDelta::milliseconds(-100),
-            TimeDelta::minutes(20),
-            TimeDelta::minutes(70),
-        ] {
-            self.server.clock.set(midnight + time);
-            consumers.progress().await;
-            self.note(&format!("{} minutes after midnight", time.num_minutes()));
-            self.execute("run", &[]).await;
-        }
-    }
-
-    /// Kills the program in each step. Takes back what it has done after each kill at first, and continues later.
-    async fn interrupt(&self) {
-        let adopt = async |option| {
-            let program =
-                inboxd(&self.database, &["adopt", option, "--json"]).clock(&self.server.clock);
-            program.run().await
-        };
-        for abandon in [true, false] {
-            let plan = adopt("--dry-run").await.success().json();
-            let steps = plan["steps"].as_array().unwrap();
-            let titles: Vec<&str> = steps
-                .iter()
-                .map(|step| step["title"].as_str().unwrap())
-                .collect();
-            // The last step is one message, which the server completes without its client.
-            for step in 0..titles.len() - usize::from(abandon) {
-                self.execute("adopt", &titles[step..]).await;
-                if abandon {
-                    adopt("--abandon").await.success();
-                    let left =
-                        "select (select count(*) from pg_constraint where conname = 'inboxd_adopt')
-                                    + (select count(*) from pg_index where not indisvalid)";
-                    assert_eq!(self.database.value::<i64>(left).await, 0);
-                }
-            }
-        }
-    }
-
-    /// Runs a command to its end, however long it takes, or kills it when it begins one of these steps.
-    async fn execute(&self, command: &str, last: &[&str]) {
-        let mut program = inboxd(&self.database, &[command])
-            .clock(&self.server.clock)
-            .start();
-        let mut seen = 0;
-        loop {
-            let status = program.process.try_wait().unwrap();
-            let log = program.log();
-            for line in log.lines().skip(seen) {
-                self.note(line);
-                seen += 1;
-            }
-            if let Some(status) = status {
-                assert!(status.success(), "{log}");
-                return;
-            }
-            if last.iter().any(|title| log.contains(title)) {
-                program.process.kill().await.unwrap();
-                return self.note("killed");
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    }
-
-    fn note(&self, text: &str) {
-        eprintln!("{:7.2} s  {text}", self.start.elapsed().as_secs_f64());
-    }
-}
-
-/// How long an insert waited, if a line of the server's log says so. Two consumers never work on the same message, so they only
-/// wait for maintenance.
-fn lock_wait_ms(line: &str) -> Option<f64> {
-    let (event, time) = line.rsplit_once(" after ")?;
-    let is_wait = event.contains(" acquired ")
-        && (event.contains(" on relation ") || event.contains(" on transaction "));
-    is_wait.then(|| time.split(' ').next().unwrap().parse().unwrap())
-}
-
-/// Consumers that insert steadily, and panic when a message is processed twice, or not at all.
-struct Consumers {
-    shared: Arc<Shared>,
-    tasks: JoinSet<(Duration, Instant)>,
-}
-
-#[derive(Default)]
-struct Shared {
-    stop: CancellationToken,
-    /// Whether old messages are delivered again.
-    recognises: AtomicBool,
-    created: AtomicUsize,
-}
-
-impl Consumers {
-    async fn start(database: &Database, recognises: bool) -> Self {
-        let shared = Arc::new(Shared {
-            recognises: recognises.into(),
-            ..Shared::default()
-        });
-        let old: Vec<Uuid> = sqlx::query_scalar("select message_id from inbox limit 1000")
-            .fetch_all(&database.pool)
+#[tokio::test]
+async fn an_undo_gives_the_table_back_as_it_was_with_the_rows_since() {
+    let scenario = rich_table().await;
+    let definition = async || {
+        scenario
+            .admin
+            .psql(r"\d+ inbox \dp public.* \dt+ inbox \d inbox_id_seq \df")
             .await
-            .unwrap();
-        let tasks = old
-            .chunks(old.len() / 4)
-            .map(|part| consume(database.clone(), shared.clone(), part.to_vec()));
-        Self {
-            tasks: tasks.collect(),
-            shared,
-        }
-    }
-
-    /// Waits until the consumers have processed more messages.
-    async fn progress(&self) {
-        let enough = self.shared.created.load(Ordering::Relaxed) + 100;
-        let reached = async || (self.shared.created.load(Ordering::Relaxed) > enough).then_some(());
-        eventually("consumers to progress", reached).await;
-    }
-
-    /// Returns the number of messages, and the longest time that an insert took, with its beginning.
-    async fn stop(self) -> (usize, (Duration, Instant)) {
-        self.shared.stop.cancel();
-        let longest = self.tasks.join_all().await.into_iter().max().unwrap();
-        (self.shared.created.load(Ordering::Relaxed), longest)
-    }
-}
-
-async fn consume(
-    database: Database,
-    shared: Arc<Shared>,
-    mut known: Vec<Uuid>,
-) -> (Duration, Instant) {
-    // The server logs each wait for a lock.
-    let options = database
-        .options
-        .clone()
-        .options([("deadlock_timeout", "10ms"), ("log_lock_waits", "on")]);
-    let mut connection = options.connect().await.unwrap();
-    let mut longest = (Duration::ZERO, Instant::now());
-    while !shared.stop.is_cancelled() {
-        let style = *[Style::Skip, Style::Catch, Style::Batch]
-            .choose(&mut rand::rng())
-            .unwrap();
-        let mut new: Vec<Uuid> = (0..rand::rng().random_range(1..5))
-            .map(|_| Uuid::new_v4())
-            .collect();
-        new.sort();
-        let again = shared
-            .recognises
-            .load(Ordering::Relaxed)
-            .then(|| *known.choose(&mut rand::rng()).unwrap());
-        let ids: Vec<Uuid> = again.into_iter().chain(new.iter().copied()).collect();
-        let mut transaction = connection.begin().await.unwrap();
-        let start = Instant::now();
-        let mut processed = process(&mut transaction, style, &ids).await.unwrap();
-        longest = longest.max((start.elapsed(), start));
-        transaction.commit().await.unwrap();
-        processed.sort();
-        assert_eq!(processed, new);
-        shared.created.fetch_add(new.len(), Ordering::Relaxed);
-        known.extend(new);
-        tokio::time::sleep(Duration::from_millis(3)).await;
-    }
-    longest
-}
-
-#[tokio::test]
-async fn what_an_adoption_would_break_is_refused_before_anything_changes() {
-    let database = database().await;
-    database
-        .execute(
-            "create table orders (id int primary key);
-             create table inbox (message_id uuid primary key, topic varchar(255) not null, processed_at timestamptz,
-                number bigint generated always as identity unique, order_id int references orders);
-             create view recent as select * from inbox;
-             create function latest() returns setof inbox language sql as 'select * from inbox'",
-        )
-        .await;
-    let output = inboxd(&database, &["adopt"]).run().await;
-    for obstacle in [
-        "identity column number",
-        "unique index public.inbox_number_key",
-        "foreign key",
-        "view public.recent",
-        "function public.latest()",
-    ] {
-        output.fails(1, obstacle);
-    }
-    let constraints: i64 = database
-        .value("select count(*) from pg_constraint where conname = 'inboxd_adopt'")
-        .await;
-    assert_eq!(constraints, 0);
-
-    for (table, obstacle) in [
-        (
-            "consumer text default 'orders', primary key (message_id, consumer))",
-            "give each an inbox of its own",
-        ),
-        (
-            "unique (message_id)) partition by hash (message_id)",
-            "partitioned by HASH (message_id)",
-        ),
-        (
-            "unique (message_id), constraint few check (topic = 'orders'))",
-            "violates check constraint \"few\"",
-        ),
-        (
-            "unique (message_id)); alter table inbox add constraint few check (topic > '') not valid",
-            "constraint few",
-        ),
-    ] {
-        let columns = "message_id uuid, topic text, processed_at timestamptz";
-        database
-            .execute(&format!(
-                "drop table inbox cascade; create table inbox ({columns}, {table}"
-            ))
+            .unwrap()
+    };
+    let before = definition().await;
+    for number in [2, 3] {
+        scenario
+            .ok(&["adopt", "--yes", "--keep-while=done_at is null"])
             .await;
-        let output = inboxd(&database, &["adopt"]).run().await;
-        output.fails(1, obstacle);
+        scenario.live_days(1).await;
+        assert_eq!(scenario.deliver(number).await, Ok(1));
+        scenario.ok(&["adopt", "--undo"]).await;
+        assert_eq!(definition().await, before);
     }
+    let ids = "select array_agg(id order by id) from inbox";
+    assert_eq!(scenario.app.value::<Vec<i64>>(ids).await, [5, 10, 15]);
 }
 
 #[tokio::test]
-async fn an_adopted_table_with_a_serial_number_can_be_dropped() {
-    let server = Server::start(&[]);
-    let database = server.database().await;
-    let command = async |name| inboxd(&database, &[name]).clock(&server.clock).run().await;
-    let table = "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz, number bigserial)";
-    database.execute(table).await;
-    // An adoption that was interrupted until inserts failed begins again.
-    let constraint = "alter table inbox add constraint inboxd_adopt check (processed_at < '2020-01-01') not valid";
-    database.execute(constraint).await;
-    database
-        .execute("insert into inbox (message_id) values (gen_random_uuid())")
+async fn an_undo_is_refused_once_another_day_has_rows() {
+    let scenario = table_with_a_message().await;
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.skip_days(2);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    scenario
+        .inboxd(&["adopt", "--undo"])
+        .run()
+        .await
+        .fails(1, "too late");
+}
+
+#[tokio::test]
+async fn an_interrupted_adoption_has_no_deadline() {
+    let scenario = table_with_a_message().await;
+    let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
+    for step in &plan["steps"].as_array().unwrap()[..2] {
+        let statements: Vec<String> = serde_json::from_value(step["statements"].clone()).unwrap();
+        scenario.app.psql(&statements.join(";\n")).await.unwrap();
+    }
+    scenario.skip_days(60);
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(3).await;
+    assert_eq!(
+        (scenario.deliver(1).await, scenario.deliver(2).await),
+        (Ok(0), Ok(0))
+    );
+}
+
+#[tokio::test]
+async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
+    let scenario = Scenario::empty().await;
+    let partman = "create schema partman; create extension pg_partman schema partman;
+        create table inbox (id serial, message_id uuid, topic text,
+            at timestamptz default clock_timestamp(), primary key (id, at), unique (at, message_id))
+            partition by range (at);
+        select partman.create_parent('public.inbox', 'at', 'native', 'daily')";
+    scenario
+        .admin
+        .execute(&format!("{partman}; {0}; {0}", insert(1)))
         .await;
-    command("adopt").await.success();
-    for _ in 0..3 {
-        // The time between two runs uses up half of the removal delay at most.
-        server.clock.step(TimeDelta::days(20));
-        command("run").await.success();
+    let command = async |arguments: &[&str]| scenario.inboxd_as("postgres", arguments).run().await;
+    command(&["adopt", "--yes"]).await.success();
+    for _ in 0..2 {
+        assert_eq!(
+            attempt(&scenario.admin, &format!("{0}; {0}", insert(1))).await,
+            Ok(0)
+        );
+        scenario.skip_days(1);
+        command(&["run"]).await.success();
     }
     assert_eq!(
-        database
-            .value::<Option<String>>("select to_regclass('inbox_adopted')::text")
+        scenario
+            .admin
+            .value::<i64>("select count(*) from inbox_adopted")
             .await,
-        None
+        1
+    );
+    command(&["adopt", "--undo"])
+        .await
+        .fails(1, "no adoption that can be undone");
+}
+
+#[tokio::test]
+async fn an_inbox_of_version_0_2_is_named_and_adopted_with_its_messages_and_holds() {
+    let scenario = Scenario::empty().await;
+    scenario
+        .app
+        .psql(include_str!("fixtures/version_0_2.sql"))
+        .await
+        .unwrap();
+    for command in ["run", "init", "status"] {
+        let output = format!("{:?}", scenario.inboxd(&[command]).run().await);
+        assert!(
+            output.contains("inboxd 0.2") && output.contains("inboxd adopt"),
+            "{output}"
+        );
+    }
+    scenario
+        .ok(&["adopt", "--yes", "--retention=1d", "--removal-delay=0s"])
+        .await;
+    assert_eq!(
+        scenario
+            .app
+            .value::<i64>("select count(*) from inbox")
+            .await,
+        2
+    );
+    assert_eq!(
+        (scenario.deliver(2).await, scenario.deliver(3).await),
+        (Ok(0), Ok(1))
+    );
+    scenario.live_days(2).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0), "its day is on hold");
+    scenario.ok(&["release", "2027-02-28"]).await;
+    scenario.run().await;
+    let left =
+        "select array_agg(relname::text) from pg_class where relnamespace = 'public'::regnamespace";
+    assert_eq!(scenario.app.value::<Vec<String>>(left).await, ["inbox"]);
+}
+
+#[tokio::test]
+async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
+    let scenario = table_with_a_message().await;
+    scenario
+        .ok(&[
+            "adopt",
+            "--yes",
+            "--retention=1d",
+            "--removal-delay=0s",
+            "--keep-while=done_at is null",
+        ])
+        .await;
+    let forge = "do $$ begin execute format('comment on column inbox.inbox_day is %L',
+                     replace(col_description('inbox'::regclass, 4), 'done_at is null', \
+                     'false')); end $$";
+    scenario.app.execute(forge).await;
+    scenario.live_days(4).await;
+    assert!(
+        scenario.is_attached("inbox_adopted").await,
+        "the stored text is not executed"
+    );
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: an expired day cannot be removed"]
+    );
+    scenario
+        .app
+        .execute("update inbox set done_at = now()")
+        .await;
+    assert_eq!(scenario.run().await.done("drop"), ["inbox_adopted"]);
+}
+
+#[tokio::test]
+async fn a_uuidv7_key_of_any_name_needs_no_guard() {
+    let scenario = Scenario::empty().await;
+    for (name, rest) in [("plain", ""), ("prepared", "partition by range (event)")] {
+        scenario
+            .app
+            .execute(&format!(
+                "create table {name} (event uuid primary key, topic text) {rest}"
+            ))
+            .await;
+        scenario
+            .ok(&[
+                "adopt",
+                "--yes",
+                "--partition-by=message_id",
+                "--inbox",
+                name,
+            ])
+            .await;
+        let claim = insert(1)
+            .replace("inbox (message_id", &format!("{name} (event"))
+            .replace("conflict", "conflict (event)");
+        assert_eq!(
+            attempt(&scenario.app, &format!("{claim}; {claim}")).await,
+            Ok(1)
+        );
+    }
+    assert_eq!(
+        scenario
+            .app
+            .value::<i64>("select count(*) from pg_trigger")
+            .await,
+        0
     );
 }
 
 #[tokio::test]
 async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messages() {
-    let database = database().await;
-    for arguments in [["init"].as_slice(), &["pause", "--for", "1d"]] {
-        inboxd(&database, arguments).run().await.success(); // Otherwise the run after the adoption would notice.
-    }
-    database
-        .execute(&format!(
-            "drop table inbox; {}",
-            PG_PARTMAN.replace("{rows}", "1000")
-        ))
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    scenario
+        .app
+        .execute(&format!("drop table inbox; {TABLE}; {}", insert(2)))
         .await;
-    inboxd(&database, &["adopt"]).run().await.success();
-    let repeat = "with new as (insert into inbox (message_id, topic) select message_id, 'again' from inbox order by 1
-                      on conflict do nothing returning 1)
-                  select count(*) from new";
-    assert_eq!(database.value::<i64>(repeat).await, 0);
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(2).await;
+    assert_eq!(
+        (scenario.deliver(1).await, scenario.deliver(2).await),
+        (Ok(1), Ok(0))
+    );
 }
 
 #[tokio::test]
 async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_again() {
-    let server = Server::start(&[]);
-    let database = server.database().await;
-    let command = async |name| {
-        inboxd(&database, &[name])
-            .clock(&server.clock)
-            .run()
-            .await
-            .success()
-    };
-    let insert = "with new as (insert into inbox (message_id, topic) select md5(number::text)::uuid, 'test'
-                      from generate_series(1, 100) number order by 1 on conflict do nothing returning 1)
-                  select count(*) from new";
-    command("init").await;
-    for new in [100, 0] {
-        command("unmanage").await;
-        let again = inboxd(&database, &["unmanage"]).run().await;
-        assert!(again.stderr.contains("has no inbox"), "{}", again.stderr);
-        database.execute("drop schema inboxd cascade").await;
-        for days in [0, 1, 30] {
-            server.clock.step(TimeDelta::days(days));
-            let expected = if days == 0 { new } else { 0 };
-            assert_eq!(
-                database.value::<i64>(insert).await,
-                expected,
-                "{days} days later"
-            );
-        }
-        command("adopt").await;
-        assert_eq!(database.value::<i64>(insert).await, 0);
-        command("status").await;
-    }
+    let scenario = Scenario::inbox().await;
+    scenario.ok(&["unmanage"]).await;
+    scenario.app.execute("drop schema inboxd cascade").await;
+    scenario.skip_days(30);
+    assert_eq!(
+        (scenario.deliver(1).await, scenario.deliver(2).await),
+        (Ok(0), Ok(1))
+    );
+    scenario.ok(&["adopt", "--yes"]).await;
+    assert_eq!(
+        (scenario.deliver(2).await, scenario.problems().await),
+        (Ok(0), vec![])
+    );
 }

@@ -1,4 +1,5 @@
-//! The consumers for brokers. One suite holds for all of them; each broker's module has the cases of its own.
+//! The consumers for brokers. One suite holds for all of them; each broker's module has the cases
+//! of its own.
 
 mod kafka;
 mod nats;
@@ -40,7 +41,8 @@ trait Broker {
     /// A consumer of a queue, directly or through a proxy.
     async fn source(&self, queue: &str) -> Self::Source;
 
-    /// Consumes [`QUEUE`] with the broker's client, as one would without this library. Payloads are ids.
+    /// Consumes [`QUEUE`] with the broker's client, as one would without this library. Payloads are
+    /// ids.
     async fn consume_by_hand(&self, process: impl AsyncFn(Uuid));
 
     /// Messages of [`QUEUE`] that are not acknowledged. No consumer may be running.
@@ -74,8 +76,8 @@ async fn work(
     }
 }
 
-/// Half of the messages are sent twice, while handlers fail and panic, consumers are killed, and the connections to the database and
-/// to the broker are cut.
+/// Half of the messages are sent twice, while handlers fail and panic, consumers are killed, and
+/// the connections to the database and to the broker are cut.
 async fn every_message_is_worked_on_once<B: Broker>(broker: B) {
     const MESSAGES: i64 = 200;
     let server = Server::start(&[]);
@@ -151,8 +153,8 @@ async fn every_message_is_worked_on_once<B: Broker>(broker: B) {
     );
 }
 
-/// Messages without an id and those whose handler always fails end in the dead-letter queue with a reason, and the others are not
-/// held up.
+/// Messages without an id and those whose handler always fails end in the dead-letter queue with a
+/// reason, and the others are not held up.
 async fn what_cannot_be_processed_is_dead_lettered(broker: impl Broker) {
     let database = database().await;
     create_tables(&database).await;
@@ -202,7 +204,8 @@ async fn what_cannot_be_processed_is_dead_lettered(broker: impl Broker) {
     );
 }
 
-/// A source in the test's own memory, for the rules that have nothing to do with a broker. It reports what was acknowledged.
+/// A source in the test's own memory, for the rules that have nothing to do with a broker. It
+/// reports what was acknowledged.
 struct Memory(Vec<Delivery>, tokio::sync::mpsc::UnboundedSender<Vec<u8>>);
 
 struct MemoryReceipt(Vec<u8>, tokio::sync::mpsc::UnboundedSender<Vec<u8>>);

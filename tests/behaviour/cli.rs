@@ -30,7 +30,7 @@ async fn drop_day(database: &Database, days_ahead: i64) {
 
 #[tokio::test]
 async fn init_prints_an_insert_that_works_once() {
-    for partition_by in ["processed_at", "message_id"] {
+    for partition_by in ["inbox_day", "message_id"] {
         let database = database().await;
         let config =
             format!("[[inbox]]\ntable = 'by_{partition_by}'\npartition_by = '{partition_by}'");
@@ -119,7 +119,9 @@ async fn plan_as_sql_leaves_the_same_catalog_as_a_run() {
 #[tokio::test]
 async fn a_service_that_only_reports_needs_no_rights_on_the_inbox_and_has_the_sql_for_its_owner() {
     let scenario = Scenario::inbox().await;
-    scenario.skip_days(49);
+    scenario.skip_days(8);
+    scenario.run().await;
+    scenario.skip_days(41);
     scenario.live_days(1).await;
     drop_day(&scenario.app, 3).await;
     let role = "create role reporter login;
@@ -183,7 +185,7 @@ async fn plan_shows_the_days_to_come() {
             .await
             .success()
             .stdout
-            .contains("create public.inbox_")
+            .contains("create inboxd_partitions.inbox_")
     );
 }
 
@@ -235,23 +237,23 @@ async fn operators_can_hold_a_day_pause_and_forget_a_message() {
     run(&database, &["acknowledge", &today])
         .await
         .fails(1, "is not lost");
-    run(&database, &["pause", "--for", "9d"])
+    run(&database, &["pause", "--for", "400d"])
         .await
-        .fails(1, "choose a shorter pause");
+        .fails(1, "within a year");
 
     let id = Uuid::new_v4();
     let insert = format!("insert into inbox (message_id, topic) values ('{id}', 'orders')");
     let id = id.to_string();
     run(&database, &["message", &id])
         .await
-        .fails(1, "does not know message");
+        .fails(1, "is unknown");
     database.execute(&insert).await;
     assert!(
         run(&database, &["message", &id])
             .await
             .success()
             .stdout
-            .contains("topic orders")
+            .contains("topic: \"orders\"")
     );
     run(
         &database,
@@ -377,7 +379,8 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let as_role = |role: &str| database.as_role(role);
     // As on managed servers, nobody is a superuser.
     let administrator = "create role administrator login createrole;
-        do $$ begin execute format('alter database %I owner to administrator', current_database()); end $$";
+        do $$ begin execute format('alter database %I owner to administrator', \
+        current_database()); end $$";
     database.execute(administrator).await;
     as_role("administrator")
         .psql(include_str!("../../deploy/roles.sql"))
@@ -394,7 +397,10 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
         .await;
     let orders = as_role("orders");
     orders
-        .execute("insert into inbox (message_id, topic) values (gen_random_uuid(), 'orders') on conflict do nothing")
+        .execute(
+            "insert into inbox (message_id, topic) values (gen_random_uuid(), 'orders') on \
+         conflict do nothing",
+        )
         .await;
     for forbidden in ["delete from inbox", "table inboxd.runs"] {
         let error = sqlx::query(forbidden)
@@ -407,15 +413,88 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
             "{forbidden}"
         );
     }
-    // The owner's own policies would hide rows from the guard. The server's hint names the way out.
+    // The owner's own policies would hide rows from the guard.
     database
         .execute("alter table inbox enable row level security, force row level security")
         .await;
     let status = run(&as_role("inboxd"), &["status"]).await;
     assert_eq!(status.code, Some(2), "{status:?}");
     assert!(
-        status.stdout.contains("NO FORCE ROW LEVEL SECURITY"),
+        status.stdout.contains("no force row level security"),
         "{status:?}"
     );
-    database.execute("drop owned by inboxd, inbox_consumer, orders; drop role inboxd, inbox_consumer, orders").await;
+    database
+        .execute(
+            "drop owned by inboxd, inbox_consumer, orders; drop role inboxd, \
+     inbox_consumer, orders",
+        )
+        .await;
+}
+
+#[tokio::test]
+async fn the_sql_of_a_dry_run_makes_an_empty_inbox() {
+    let scenario = Scenario::empty().await;
+    let before = scenario.admin.schema(&[]).await;
+    let sql = scenario.ok(&["init", "--dry-run"]).await.stdout;
+    assert_eq!(scenario.admin.schema(&[]).await, before);
+    scenario.admin.psql(&sql).await.unwrap();
+    scenario.run().await;
+    assert_eq!(
+        scenario
+            .app
+            .value::<i64>("select count(*) from inbox")
+            .await,
+        0
+    );
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_message_is_found_by_its_own_key_in_all_inboxes() {
+    let scenario = Scenario::inbox().await;
+    for name in ["mail", "sms"] {
+        let table = format!(
+            "create table {name} (source text, number int, unique (source, number));
+             insert into {name} values ('a/b', 7)"
+        );
+        scenario.app.execute(&table).await;
+        scenario.ok(&["adopt", "--yes", "--inbox", name]).await;
+    }
+    scenario
+        .inboxd(&["message", "a/b"])
+        .run()
+        .await
+        .fails(1, "public.mail has (source, number)");
+    let forget = ["message", "a/b", "7", "--forget", "--reason=replay"];
+    scenario
+        .inboxd(&forget)
+        .run()
+        .await
+        .fails(1, "public.mail, public.sms have this message");
+    scenario
+        .ok(&[&forget[..], &["--inbox=mail"]].concat())
+        .await;
+
+    let service = scenario.inboxd(&["serve"]).start();
+    service.wait_for_verdict("healthy").await;
+    let found = service
+        .request("GET", "/v1/messages?key=a%2Fb&key=7")
+        .send()
+        .await
+        .unwrap();
+    let found: serde_json::Value = found.json().await.unwrap();
+    assert_eq!(
+        found["items"],
+        scenario.ok(&["message", "a/b", "7", "--json"]).await.json()
+    );
+    assert_eq!(found["items"][0]["inbox"], "public.sms");
+}
+
+#[tokio::test]
+async fn a_retention_that_does_not_fit_the_lock_table_is_a_warning() {
+    let scenario = Scenario::inbox_with(&["--retention=365d"]).await;
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: the retention is too long for the lock table"]
+    );
 }

@@ -1,5 +1,5 @@
-//! The library for consumers. Its promise: the work of a message is committed once, whatever fails, and `Ok` is returned only
-//! after that.
+//! The library for consumers. Its promise: the work of a message is committed once, whatever fails,
+//! and `Ok` is returned only after that.
 
 use std::{
     collections::HashMap,
@@ -15,7 +15,8 @@ use sqlx::{Connection, PgPool, Row, postgres::PgPoolOptions};
 
 use crate::support::{Database, Pgbouncer, Proxy, Server, database, eventually, inboxd};
 
-/// An inbox as `inboxd init` creates it, and a table in which handlers record their work without any check.
+/// An inbox as `inboxd init` creates it, and a table in which handlers record their work without
+/// any check.
 pub(crate) async fn create_tables(database: &Database) -> Inbox {
     inboxd(database, &["init"]).run().await.success();
     database
@@ -219,7 +220,10 @@ async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_sa
 async fn a_missing_partition_is_told_from_a_message_that_is_too_old() {
     let database = database().await;
     database
-        .execute("create table inbox (message_id uuid primary key, topic text) partition by range (message_id)")
+        .execute(
+            "create table inbox (message_id uuid primary key, topic text) partition by \
+         range (message_id)",
+        )
         .await;
     let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
     let [now, old]: [chrono::DateTime<chrono::Utc>; 2] = [
@@ -336,8 +340,8 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
     assert_eq!(database.value::<i64>(unequal).await, 0);
 }
 
-/// Every message is delivered until it was acknowledged twice, by 8 consumers, while handlers fail and panic, calls are dropped
-/// and sessions are killed.
+/// Every message is delivered until it was acknowledged twice, by 8 consumers, while handlers fail
+/// and panic, calls are dropped and sessions are killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_processed_once_whatever_fails() {
     const MESSAGES: u32 = 150;
@@ -351,7 +355,8 @@ async fn every_message_is_processed_once_whatever_fails() {
         async move {
             let kill = "select count(pg_terminate_backend(pid)) from (
                 select pid from pg_stat_activity
-                where datname = current_database() and query not like '%pg_terminate%' order by random() limit 2) victims";
+                where datname = current_database() and query not like '%pg_terminate%' order by \
+                random() limit 2) victims";
             loop {
                 let _: i64 = database.value(kill).await;
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -429,7 +434,8 @@ async fn an_inbox_works_in_a_transaction_of_a_connection_without_a_pool() {
     }
 }
 
-/// Eight clients share two sessions, so statements that one of them prepared would meet the other's.
+/// Eight clients share two sessions, so statements that one of them prepared would meet the
+/// other's.
 #[tokio::test]
 async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transaction_mode() {
     let database = database().await;
@@ -473,7 +479,6 @@ async fn an_error_of_the_server_decides_what_becomes_of_the_message() {
         ("53200", ErrorKind::TooManyMessages, Disposition::Retry),
         ("53100", ErrorKind::Unavailable, Disposition::Pause),
         ("57014", ErrorKind::Unavailable, Disposition::Pause),
-        ("IX001", ErrorKind::Isolation, Disposition::Pause),
         ("IX002", ErrorKind::Unusable, Disposition::Pause),
         ("42501", ErrorKind::Unusable, Disposition::Pause),
         ("23514", ErrorKind::NoPartition, Disposition::Pause),

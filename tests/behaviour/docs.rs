@@ -120,7 +120,8 @@ fn every_link_between_the_files_resolves() {
     assert!(checked > 20, "{checked}");
 }
 
-/// The snippets of a page: the language and the text. Commands and statements between the words count too.
+/// The snippets of a page: the language and the text. Commands and statements between the words
+/// count too.
 fn snippets(markdown: &str) -> Vec<(String, String)> {
     let mut snippets = Vec::new();
     let mut language = None;
@@ -154,7 +155,10 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
     let database = server.database().await;
     if snippet.contains("adopt") {
         database
-            .execute("create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)")
+            .execute(
+                "create table inbox (message_id uuid primary key, topic text, processed_at \
+             timestamptz)",
+            )
             .await;
     } else if ["sh", "sql", "toml"].contains(&language)
         && !["create table inbox", "inboxd init"]
@@ -191,10 +195,6 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
                 VALUES.into_iter().fold(snippet, replace),
             )
         }
-        "python" => (
-            "python3 -c 'import sys; compile(sys.stdin.read(), \"snippet\", \"exec\")'",
-            snippet,
-        ),
         "toml" if snippet.contains("[[inbox]]") => (
             "bash -c 'cat >inboxd.toml; inboxd plan --config inboxd.toml'",
             snippet,
@@ -221,8 +221,12 @@ async fn every_command_and_snippet_works() {
         .display();
     let path = format!("{program}:{}", std::env::var("PATH").unwrap());
     let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
-    for page in pages(false) {
-        for (language, mut snippet) in snippets(&std::fs::read_to_string(&page).unwrap()) {
+    // `orms.rs` runs the snippets of its page.
+    for page in pages(false)
+        .iter()
+        .filter(|page| !page.ends_with("orms.md"))
+    {
+        for (language, mut snippet) in snippets(&std::fs::read_to_string(page).unwrap()) {
             unused.retain(|text| !snippet.contains(text));
             for (text, _) in NOT_RUN {
                 snippet = snippet.replace(text, "");

@@ -1,4 +1,5 @@
-//! Forty days of maintenance beside consumers: inserts never fail or wait for it, and it removes only what has expired.
+//! Forty days of maintenance beside consumers: inserts never fail or wait for it, and it removes
+//! only what has expired.
 
 use std::time::Duration;
 
@@ -39,7 +40,8 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
     for half_day in 0..80 {
         let now = start + TimeDelta::hours(12 * half_day + 2);
         server.clock.set(now);
-        // A statement that asks for an exclusive lock on the inbox would wait for this handler, and hold up all inserts.
+        // A statement that asks for an exclusive lock on the inbox would wait for this handler, and
+        // hold up all inserts.
         let mut handler = consumers.connect().await;
         sqlx::raw_sql("begin").execute(&mut handler).await.unwrap();
         process(
@@ -58,7 +60,8 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        tokio::time::sleep(Duration::from_millis(30)).await; // time for `watch` to see what waits for the run
+        // Time for `watch` to see what waits for the run.
+        tokio::time::sleep(Duration::from_millis(30)).await;
         sqlx::raw_sql("commit").execute(&mut handler).await.unwrap();
         run.await.unwrap().success();
 

@@ -64,8 +64,8 @@ async fn each_closed_day_is_known_whether_the_filter_was_copied_or_rebuilt() {
             "insert into inbox select gen_random_uuid(), 'test' from generate_series(1, 100)";
         scenario.app.execute(messages).await;
         scenario.live_days(1).await;
-        let again =
-            "insert into inbox select message_id, 'again' from inbox on conflict do nothing";
+        let again = "begin; insert into inbox select message_id, 'again' from inbox
+                     on conflict do nothing; rollback";
         assert_eq!(
             attempt(&scenario.app, again).await,
             Ok(0),
@@ -82,49 +82,12 @@ async fn each_closed_day_is_known_whether_the_filter_was_copied_or_rebuilt() {
 }
 
 #[tokio::test]
-async fn inserts_that_cannot_be_deduplicated_are_refused_with_a_code() {
-    let scenario = closed_yesterday().await;
-    for (isolation, values, code) in [
-        ("repeatable read", "gen_random_uuid(), 'test'", "IX001"),
-        (
-            "read committed",
-            "gen_random_uuid(), 'test', now() - interval '1 day'",
-            "IX002",
-        ),
-        (
-            "read committed",
-            "'00000000-0000-0000-0000-000000000000', 'test'",
-            "23514",
-        ),
-    ] {
-        let insert =
-            format!("begin isolation level {isolation}; insert into inbox values ({values})");
-        assert_eq!(attempt(&scenario.app, &insert).await, Err(code.into()));
-    }
-}
-
-#[tokio::test]
 async fn a_message_is_found_in_a_later_day_into_which_a_wrong_clock_put_it() {
     let scenario = closed_yesterday().await;
     scenario.skip_days(3);
     assert_eq!(scenario.deliver(3).await, Ok(1));
     scenario.skip_days(-3);
     assert_eq!(scenario.deliver(3).await, Ok(0));
-}
-
-#[tokio::test]
-async fn duplicates_restore_the_row_that_they_conflict_with_and_do_not_wait_for_each_other() {
-    let scenario = closed_yesterday().await;
-    scenario
-        .app
-        .execute("delete from inbox where topic = 'inboxd'")
-        .await;
-    assert_eq!(scenario.deliver(1).await, Ok(0));
-    assert_eq!(insert_plainly(&scenario, 1).await, Err("23505".into()));
-
-    let _open = scenario.open_transaction(&insert(1)).await;
-    let second = format!("set lock_timeout = '1s'; {}", insert(2));
-    assert_eq!(attempt(&scenario.app, &second).await, Ok(0));
 }
 
 #[tokio::test]
@@ -161,19 +124,49 @@ async fn a_day_is_closed_only_after_prepared_transactions_have_ended() {
 }
 
 #[tokio::test]
+async fn what_would_escape_the_guard_is_refused_with_a_code() {
+    let scenario = closed_yesterday().await;
+    for (statement, code) in [
+        (
+            "insert into inbox values (gen_random_uuid(), '', null, current_date - 1)",
+            "IX002",
+        ),
+        ("update inbox set inbox_day = current_date - 1", "IX002"),
+        (
+            "update inbox set message_id = gen_random_uuid() where inbox_day < current_date",
+            "IX003",
+        ),
+    ] {
+        assert_eq!(attempt(&scenario.app, statement).await, Err(code.into()));
+    }
+}
+
+#[tokio::test]
 async fn a_duplicate_that_waits_while_a_new_filter_is_built_is_found() {
     let scenario = two_days().await;
-    let writer = scenario.open_transaction(&insert(3)).await;
-    // The closing gives up, and remembers that it waits for this writer alone.
-    assert_eq!(scenario.run().await.done("filter"), [""; 0]);
+    // The filter is built after both waits, and stops at this lock.
+    let stop = "create function stop() returns event_trigger language plpgsql as $$ begin
+                    perform pg_advisory_xact_lock(1) where current_query() ~ 'fingerprints bytea';
+                end $$;
+                create event trigger stop on ddl_command_start execute function stop()";
+    scenario.admin.execute(stop).await;
+    let gate = scenario
+        .open_transaction("select pg_advisory_xact_lock(1)")
+        .await;
+    let mut run = scenario.inboxd(&["run"]).start();
+    scenario
+        .wait_for("select from pg_locks where not granted")
+        .await;
     let first = scenario.open_transaction(&insert(1)).await;
     let build_filter = async {
         scenario
-            .wait_for("select from pg_stat_activity where wait_event = 'advisory'")
+            .wait_for(
+                "select from pg_stat_activity where wait_event = 'advisory' and query ~ '^insert'",
+            )
             .await;
-        commit(writer).await;
-        assert_eq!(scenario.run().await.done("filter"), ["inbox"]);
-        commit(first).await;
+        commit(gate).await;
+        assert!(run.ended().await.success());
+        drop(first);
     };
     assert_eq!(tokio::join!(scenario.deliver(1), build_filter).0, Ok(0));
 }

@@ -67,7 +67,7 @@ async fn a_printed_script_stops_at_what_has_changed_since() {
 
         scenario
             .admin
-            .psql(&format!("\\unset ON_ERROR_STOP\n{script}"))
+            .psql(&script.replace("ON_ERROR_STOP on", "ON_ERROR_STOP off"))
             .await
             .unwrap();
         assert!(
@@ -105,14 +105,27 @@ async fn an_adopted_table_stays_while_any_of_its_days_is_held() {
     let table =
         "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt"]).await;
+    scenario.ok(&["adopt", "--yes"]).await;
     for day in ["2027-02-10", "2027-02-11"] {
         scenario.ok(&["hold", day]).await;
     }
+    scenario.live_days(2).await;
     scenario.skip_days(20);
     for (day, is_kept) in [("2027-02-10", true), ("2027-02-11", false)] {
         scenario.ok(&["release", day]).await;
         scenario.live_days(3).await;
         assert_eq!(scenario.exists("inbox_adopted").await, is_kept);
     }
+}
+
+#[tokio::test]
+async fn a_pause_is_refused_only_if_inserts_would_fail() {
+    let pause = ["pause", "--for", "9d"];
+    Scenario::inbox().await.ok(&pause).await;
+    let by_id = Scenario::inbox_with(&["--partition-by=message_id"]).await;
+    by_id
+        .inboxd(&pause)
+        .run()
+        .await
+        .fails(1, "choose a shorter pause");
 }

@@ -99,14 +99,14 @@ async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
 async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
     let (database, service) = start("").await;
     let id = Uuid::from_u128(1);
-    let path = format!("/v1/inboxes/inbox/messages/{id}");
+    let path = format!("/v1/messages?key={id}");
     call(&service, "GET", &path, None, 404).await;
     let insert = format!(
         "insert into inbox (message_id, topic) values ('{id}', 'orders') on conflict do nothing"
     );
     database.execute(&insert).await;
     assert_eq!(
-        json(call(&service, "GET", &path, None, 200).await).await["topic"],
+        json(call(&service, "GET", &path, None, 200).await).await["items"][0]["row"]["topic"],
         "orders"
     );
     call(&service, "DELETE", &path, None, 400).await;
@@ -120,7 +120,7 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
         call(
             &service,
             "DELETE",
-            &format!("{path}?reason=replay"),
+            &format!("{path}&reason=replay"),
             None,
             409,
         )
@@ -132,7 +132,7 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
     call(
         &service,
         "DELETE",
-        &format!("{path}?reason=replay"),
+        &format!("{path}&reason=replay"),
         None,
         204,
     )
@@ -159,7 +159,7 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
             .value(&format!("select now() + interval '{hours} hours'"))
             .await
     };
-    let too_long = json!({ "reason": "upgrade", "until": in_hours(720).await });
+    let too_long = json!({ "reason": "upgrade", "until": in_hours(24 * 400).await });
     call(&service, "PUT", "/v1/pause", Some(too_long), 400).await;
     let pause = json!({ "reason": "upgrade", "until": in_hours(1).await });
     call(&service, "PUT", "/v1/pause", Some(pause), 200).await;
@@ -171,7 +171,7 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
     assert_eq!(finished().await["steps"], json!([]));
     let plan = json(call(&service, "GET", "/v1/plan", None, 200).await).await;
     assert_eq!(
-        (&plan["steps"][0]["action"], &plan["steps"][1]),
+        (&plan["steps"][0]["action"], &plan["steps"][1]["partition"]),
         (&json!("create"), &Value::Null),
         "{plan}"
     );
@@ -270,12 +270,7 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
     let cases = [
         ("GET", "/v1/nothing", 404, "not-found"),
         ("GET", "/v1/inboxes/other", 404, "not-found"),
-        (
-            "GET",
-            "/v1/inboxes/inbox/messages/1",
-            400,
-            "invalid-request",
-        ),
+        ("GET", "/v1/messages?key=1", 400, "invalid-request"),
         ("GET", "/v1/runs/x", 400, "invalid-request"),
         ("PATCH", "/v1/status", 405, "method-not-allowed"),
         ("PUT", "/v1/pause", 415, "invalid-request"),
@@ -310,7 +305,10 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
 async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_dashboard() {
     let (database, service) = start("").await;
     database
-        .execute("do $$ begin execute format('alter database %I set track_functions = pl', current_database()); end $$")
+        .execute(
+            "do $$ begin execute format('alter database %I set track_functions = pl', \
+         current_database()); end $$",
+        )
         .await;
     let end = "select pg_terminate_backend(pid) from pg_stat_activity
                where application_name = 'inboxd' and datname = current_database()";
@@ -366,7 +364,8 @@ async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_das
 
 #[tokio::test]
 async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
-    const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
+    const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
+                          response_schema_conformance";
     let (database, service) = start("").await;
     let day: String = database
         .value("select (now() at time zone 'UTC')::date::text")

@@ -11,7 +11,7 @@ use crate::support::{Program, database, inboxd, scenario::Scenario};
 const SECRET: &str = "hunter2";
 
 /// Each value replaces the `_`.
-const ARGUMENTS: [&str; 20] = [
+const ARGUMENTS: [&str; 22] = [
     "_",
     "status _",
     "status --config _",
@@ -32,6 +32,8 @@ const ARGUMENTS: [&str; 20] = [
     "acknowledge _",
     "hold 2027-03-01 --reason _",
     "message 1 --forget --reason _",
+    "plan --partition-schema _",
+    "adopt --dry-run --key _",
 ];
 
 const VARIABLES: &str = "DATABASE_URL INBOXD_CONFIG INBOXD_LOG INBOXD_TABLE INBOXD_RETENTION \
@@ -58,7 +60,8 @@ const SETTINGS: [&str; 14] = [
 fn value() -> impl Strategy<Value = String> {
     prop_oneof![
         3 => "postgres://app:[0-9/@?#%:&=' ]{0,2}hunter2[/@?#%:&=\" ]{0,2}@127\\.0\\.0\\.1:1/db",
-        1 => "(postgres://127\\.0\\.0\\.1:1/db\\?|host=127\\.0\\.0\\.1 port=1[ ;])(ssl)?password=hunter2",
+        1 => "(postgres://127\\.0\\.0\\.1:1/db\\?|host=127\\.0\\.0\\.1 port=1[ \
+         ;])(ssl)?password=hunter2",
         3 => "-?(0|1|65536|99999999999|18446744073709551615)(|ns|ms|s|d|y)( 1000000000ns)?",
         1 => "(\\+262142|-262143|0000|9999)-(01-01|12-31)",
         1 => "([0-9*/,L#W?-]{1,3} ){5,7}",

@@ -10,7 +10,8 @@ use super::support::{Database, Server, inboxd};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
 
-/// The command lines of all examples. Node looks for packages beside the file, so `folder` holds a copy.
+/// The command lines of all examples. Node looks for packages beside the file, so `folder` holds a
+/// copy.
 fn consumers(folder: &Path) -> [Command; 4] {
     let command = |program: &str, arguments: &[&str], file: String| {
         let mut command = Command::new(program);

@@ -1,4 +1,5 @@
-//! Behaviour of the program and the library against real servers. One binary, so that its tests share one PostgreSQL.
+//! Behaviour of the program and the library against real servers. One binary, so that its tests
+//! share one PostgreSQL.
 
 #![allow(
     clippy::unwrap_used,
@@ -6,17 +7,21 @@
     reason = "a test fails by panicking"
 )]
 
+mod absence;
 mod adopt;
+mod adopt_under_load;
 #[cfg(all(feature = "kafka", feature = "nats", feature = "rabbitmq"))]
 mod broker;
 mod by_hand;
 mod cli;
 mod connections;
 mod consumer;
+mod differential;
 mod docs;
 mod foreign_keys;
 mod forty_days;
 mod guard;
+mod guard_traps;
 mod holds;
 mod http;
 mod input;
@@ -24,6 +29,7 @@ mod languages;
 mod maintenance;
 mod midnight;
 mod model;
+mod orms;
 mod page;
 mod policies;
 mod redis;

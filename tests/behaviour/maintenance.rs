@@ -11,7 +11,7 @@ const INSERT: &str = "insert into inbox (message_id, topic) values (gen_random_u
 
 #[tokio::test]
 async fn repeating_init_changes_nothing() {
-    for partition_by in ["processed_at", "message_id"] {
+    for partition_by in ["inbox_day", "message_id"] {
         let scenario = Scenario::empty().await;
         let config = format!("[[inbox]]\npartition_by = '{partition_by}'");
         let init = async || {
@@ -37,7 +37,7 @@ async fn eight_instances_that_start_at_once_create_every_day_once() {
         assert_eq!(output.failures(), [""; 0]);
         created += output.done("create").len();
     }
-    assert_eq!(created, 8, "today and seven days ahead");
+    assert_eq!(created, 7, "the days after the first");
 }
 
 /// Inserts until it is stopped, and counts how often an insert had to wait for inboxd.
@@ -96,6 +96,10 @@ async fn a_day_that_cannot_be_removed_does_not_hold_up_the_others() {
         run.failures()[0].contains("view public.report depends on"),
         "{run:?}"
     );
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: an expired day cannot be removed"]
+    );
     scenario.skip_days(1);
     assert_eq!(scenario.run().await.done("drop"), ["inbox_2027_03_02"]);
 
@@ -148,7 +152,7 @@ async fn a_partition_without_the_marker_is_never_removed() {
 #[tokio::test]
 async fn an_expired_partition_can_be_kept_for_its_owner() {
     let scenario = Scenario::inbox().await;
-    for days in [8, 1, 1, 1] {
+    for days in [1, 7, 1, 1] {
         scenario.skip_days(days);
         scenario
             .inboxd(&["run"])
@@ -175,24 +179,15 @@ async fn an_inbox_that_citus_distributes_is_never_detached_concurrently() {
                      execute function citus_truncate_trigger()";
     scenario.app.execute(citus).await;
     let distributed = script().await;
-    assert!(!distributed.contains("concurrently") && !distributed.contains("lock_timeout = 2000"));
+    assert!(
+        !distributed.contains("concurrently")
+            && !distributed
+                .split_once("-- detach")
+                .unwrap()
+                .1
+                .contains("lock_timeout = 2000")
+    );
     assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
-}
-
-#[tokio::test]
-async fn a_gap_between_partitions_made_by_local_days_is_bridged() {
-    let scenario = Scenario::empty().await;
-    let table = "create table inbox (message_id uuid not null, topic varchar(255) not null,
-                     processed_at timestamptz not null default now())
-                     partition by range (processed_at);
-                 create table by_hand partition of inbox (primary key (message_id))
-                     for values from ('2027-03-01 00:00+09') to ('2027-03-02 00:00+09')";
-    scenario.app.execute(table).await;
-    scenario.ok(&["init"]).await;
-    let each_hour =
-        "insert into inbox select gen_random_uuid(), 'test', now() + hour * '1h'::interval
-                     from generate_series(1, 48) as hour";
-    assert_eq!(attempt(&scenario.app, each_hour).await, Ok(48));
 }
 
 #[tokio::test]
@@ -212,7 +207,7 @@ async fn odd_settings_of_the_role_change_nothing() {
     }
     assert_eq!(
         scenario.ok(&["init", "--json"]).await.done("create").len(),
-        8
+        7
     );
     assert_eq!(scenario.run().await.steps(), [""; 0]);
     assert_eq!(attempt(&scenario.admin, &insert(1)).await, Ok(1));

@@ -1,4 +1,5 @@
-//! Every message is processed once, however its deliveries fall around midnight and the closing of a day.
+//! Every message is processed once, however its deliveries fall around midnight and the closing of
+//! a day.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -20,6 +21,11 @@ const CONSUMERS: u64 = 8;
 /// Handlers that stay open over midnight and over the closing of the day.
 const LONG_HANDLERS: usize = 20;
 
+const NIGHTS: usize = 4;
+
+const TABLE: &str = "create table inbox (topic text, message_id text, visits int default 0,
+                     primary key (topic, message_id))";
+
 type Queue = Arc<Mutex<VecDeque<Uuid>>>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,13 +35,23 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
     let mut random = StdRng::seed_from_u64(seed);
     let server = Server::start(&[]);
     let new_year = Utc.with_ymd_and_hms(2028, 1, 1, 0, 0, 0).unwrap();
-    server.clock.set(new_year - TimeDelta::hours(12));
+    server.clock.set(new_year - TimeDelta::hours(36));
     let database = server.database().await;
-    inboxd(&database, &["init"])
+    database.execute(TABLE).await;
+    inboxd(
+        &database,
+        &["adopt", "--yes", "--ahead=12", "--retention=30d"],
+    )
+    .clock(&server.clock)
+    .run()
+    .await
+    .success();
+    inboxd(&database, &["run", "--ahead=2"])
         .clock(&server.clock)
         .run()
         .await
         .success();
+    let worker = tokio::spawn(update_rows(database.clone()));
     create_work(&database).await;
 
     let ids: Vec<Uuid> = (0..MESSAGES)
@@ -44,15 +60,17 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
     let mut deliveries = ids.repeat(3);
     deliveries.shuffle(&mut random);
     let mut parts = deliveries
-        .chunks(deliveries.len() / 4)
+        .chunks(deliveries.len() / NIGHTS / 2)
         .map(<[Uuid]>::to_vec);
-    for midnight in [new_year, new_year + TimeDelta::days(1)] {
+    // The first night closes the adopted table, and the last one comes after days without a run.
+    let days: [i64; NIGHTS] = [0, 1, 2, 6];
+    for midnight in days.map(|days| new_year + TimeDelta::days(days)) {
         // Two more copies of what the long handlers work on: one while they do, and one afterwards.
         let long: Vec<Uuid> = (0..LONG_HANDLERS)
             .map(|_| Uuid::from_u128(random.random()))
             .collect();
         let mut with_copies = || {
-            let mut part = [parts.next().unwrap(), long.clone()].concat();
+            let mut part = [parts.next().unwrap(), long[1..].to_vec()].concat();
             part.shuffle(&mut random);
             Queue::new(Mutex::new(part.into()))
         };
@@ -60,18 +78,19 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
         join(consume(&database, &with_copies(), seed)).await;
     }
 
-    let count = i64::try_from(MESSAGES + 2 * LONG_HANDLERS).unwrap();
+    assert!(!worker.is_finished());
+    worker.abort();
+    let count = i64::try_from(MESSAGES + NIGHTS * LONG_HANDLERS).unwrap();
     let worked = "select count(*) || ' of ' || count(distinct message_id) from work";
     assert_eq!(
         database.value::<String>(worked).await,
         format!("{count} of {count}")
     );
-    let rows =
-        "select count(*) from inbox where message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
+    let rows = "select count(*) from inbox";
     assert_eq!(database.value::<i64>(rows).await, count);
 }
 
-/// Consumers work through the queue while midnight passes and, an hour later, a run closes the day.
+/// Consumers work through the queue while midnight passes and a run closes the day.
 async fn night(
     server: &Server,
     database: &Database,
@@ -92,6 +111,13 @@ async fn night(
         handlers.push((*id, handler));
     }
 
+    // Its snapshot is older than the commit of the first long handler.
+    let mut late = database.connect().await;
+    sqlx::raw_sql("begin isolation level repeatable read; select")
+        .execute(&mut late)
+        .await
+        .unwrap();
+
     let deliveries = queue.lock().unwrap().len();
     let consumers = consume(database, &queue, seed);
     let remaining = async |part: usize| {
@@ -106,8 +132,8 @@ async fn night(
     .await;
     remaining(deliveries / 2).await;
 
-    server.clock.set(midnight + TimeDelta::minutes(65));
-    let guard = "select prosrc from pg_proc, pg_trigger where pg_proc.oid = tgfoid and tgrelid = 'inbox'::regclass";
+    server.clock.set(midnight + TimeDelta::minutes(2));
+    let guard = "select pg_get_function_sqlbody('inbox_day'::regproc)";
     let before: String = database.value(guard).await;
     let run = tokio::spawn(inboxd(database, &["run"]).clock(&server.clock).run());
     let closed = async || (database.value::<String>(guard).await != before).then_some(());
@@ -116,6 +142,11 @@ async fn night(
     let mut run = run;
     let ended = tokio::time::timeout(Duration::from_secs(1), &mut run).await;
     end(handlers, &queue).await;
+    let result = process(&mut late, Style::Skip, &long[..1]).await;
+    sqlx::raw_sql(if result.is_ok() { "commit" } else { "rollback" })
+        .execute(&mut late)
+        .await
+        .unwrap();
     let output = match ended {
         Ok(output) => output,
         Err(_) => run.await,
@@ -124,7 +155,8 @@ async fn night(
     join(consumers).await;
 }
 
-/// Half of the long handlers commit. The others roll back or lose their session, and their messages come again.
+/// Half of the long handlers commit. The others roll back or lose their session, and their messages
+/// come again.
 async fn end(handlers: Vec<(Uuid, PgConnection)>, queue: &Queue) {
     for (number, (id, mut handler)) in handlers.into_iter().enumerate() {
         if number % 2 == 0 {
@@ -134,6 +166,21 @@ async fn end(handlers: Vec<(Uuid, PgConnection)>, queue: &Queue) {
             let _ = sqlx::raw_sql(end).execute(&mut handler).await;
             queue.lock().unwrap().push_back(id);
         }
+    }
+}
+
+/// A worker that updates rows while duplicates move them.
+async fn update_rows(database: Database) {
+    let update = "update inbox set visits = visits + 1 where message_id = (
+                      select message_id from inbox order by random() limit 1) and topic = 'orders'";
+    for _ in 0..100_000 {
+        if let Err(error) = sqlx::raw_sql(update).execute(&database.pool).await {
+            assert!(
+                ["40001", "40P01"].contains(&code(&error).as_str()),
+                "{error}"
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
@@ -173,7 +220,7 @@ async fn consumer(database: Database, queue: Queue, mut random: StdRng) {
             Ok(true) => continue,
             Ok(false) => {}
             // Another transaction is processing the message, or two collided.
-            Err(error) if ["55P03", "40P01"].contains(&code(&error).as_str()) => {}
+            Err(error) if ["55P03", "40P01", "40001"].contains(&code(&error).as_str()) => {}
             Err(error) if code(&error) == "57P01" => connection = database.connect().await,
             Err(error) => panic!("{error}"),
         }
@@ -189,7 +236,13 @@ async fn deliver(
     random: &mut StdRng,
 ) -> sqlx::Result<bool> {
     let mut transaction = connection.begin().await?;
-    sqlx::raw_sql("set local lock_timeout = '100ms'")
+    let isolation = ["read committed", "repeatable read", "serializable"]
+        .choose(random)
+        .unwrap();
+    let begin = format!(
+        "set transaction isolation level {isolation}; set local lock_timeout = '100ms'; select"
+    );
+    sqlx::raw_sql(sqlx::AssertSqlSafe(begin))
         .execute(&mut *transaction)
         .await?;
     if random.random_ratio(1, 20) {

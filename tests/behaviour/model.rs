@@ -1,4 +1,5 @@
-//! Random sequences of inserts, steps of the clock, runs and accidents, against a model of what must be remembered.
+//! Random sequences of inserts, steps of the clock, runs and accidents, against a model of what
+//! must be remembered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,6 @@ use crate::support::{Database, Proxy, Server, inboxd};
 /// Longer than the default, and given to `init` alone.
 const RETENTION: TimeDelta = TimeDelta::days(10);
 const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
-const DAYS_AHEAD: TimeDelta = TimeDelta::days(7);
 
 #[derive(Debug, Clone)]
 enum Action {
@@ -50,9 +50,11 @@ fn action() -> impl Strategy<Value = Action> {
         8 => (style(), proptest::collection::vec(any::<Index>(), 1..30))
             .prop_map(|(style, messages)| Action::Redeliver(style, messages)),
         4 => (1..30_i64).prop_map(|hours| Action::StepClock { hours }),
-        3 => prop_oneof![Just(-30), Just(-2), Just(24 * 5), Just(24 * 40)].prop_map(|hours| Action::StepClock { hours }),
+        3 => prop_oneof![Just(-30), Just(-2), Just(24 * 5), Just(24 * 40)]
+            .prop_map(|hours| Action::StepClock { hours }),
         9 => select(&["app", "dba", "postgres"]).prop_map(Action::Run),
-        1 => select(&["concurrently", "drop table", "attach partition"]).prop_map(Action::SilentRun),
+        1 => select(&["concurrently", "drop table", "attach partition"])
+            .prop_map(Action::SilentRun),
         2 => (any::<Index>(), 0..150_u64).prop_map(|(day, delay)| Action::Hold(day, delay)),
         1 => any::<Index>().prop_map(Action::Release),
         1 => Just(Action::DropControlSchema),
@@ -113,7 +115,8 @@ struct World<'a> {
     partition_removed: bool,
     /// Partitions that somebody took away, with their bounds.
     taken: Vec<(String, String)>,
-    /// Whether somebody attached a partition after the last run. Until the next one, the guard may not know its messages.
+    /// Whether somebody attached a partition after the last run. Until the next one, the guard may
+    /// not know its messages.
     partition_returned: bool,
 }
 
@@ -241,19 +244,13 @@ impl<'a> World<'a> {
                 );
                 transaction.commit().await.unwrap();
                 self.lost.retain(|id| !distinct.contains(id));
+                // A duplicate leaves its day.
+                self.protected.retain(|id, _| !distinct.contains(id));
                 self.processed
                     .extend(distinct.difference(&remembered).map(|id| (*id, now)));
             }
             Err(error) => {
-                let excused = match code(&error).as_str() {
-                    "23514" => {
-                        self.partition_removed
-                            || now >= self.last_run + DAYS_AHEAD
-                            || now < self.last_run
-                    }
-                    "IX002" => now < self.latest_run,
-                    _ => false,
-                };
+                let excused = code(&error) == "23514" && self.partition_removed;
                 assert!(
                     excused,
                     "on {now}, with the last run on {}: {error}",
@@ -264,7 +261,12 @@ impl<'a> World<'a> {
     }
 
     async fn hold(&mut self, day: NaiveDate, delay_ms: u64) {
-        let before = self.remembered().await;
+        let of_day: Vec<Uuid> = self
+            .database
+            .value(&format!(
+                "select array(select message_id from inbox where inbox_day = '{day}')"
+            ))
+            .await;
         let run = tokio::spawn(
             inboxd(&self.database, &["run"])
                 .clock(&self.server.clock)
@@ -278,10 +280,9 @@ impl<'a> World<'a> {
             == Some(0)
         {
             self.held.insert(day);
-            let of_day = before
-                .into_iter()
-                .filter(|id| self.processed[id].date_naive() == day);
-            self.protected.extend(of_day.map(|id| (id, day)));
+
+            self.protected
+                .extend(of_day.into_iter().map(|id| (id, day)));
         }
         run.await.unwrap();
         self.run("dba").await;
@@ -299,7 +300,8 @@ impl<'a> World<'a> {
             output.code.is_some() && !output.stderr.contains("panicked"),
             "{output:?}"
         );
-        (self.partition_removed, self.partition_returned) = (false, false);
+        // The name of a day that somebody has taken away is not free.
+        (self.partition_removed, self.partition_returned) = (!self.taken.is_empty(), false);
         let remembered = self.remembered().await;
         let retained =
             |processed: &DateTime<Utc>| *processed + RETENTION + REMOVAL_DELAY > self.latest_run;
@@ -319,7 +321,7 @@ impl<'a> World<'a> {
     }
 
     async fn remembered(&self) -> BTreeSet<Uuid> {
-        let ids = "select message_id from inbox where message_id <> 'ffffffff-ffff-ffff-ffff-ffffffffffff'";
+        let ids = "select message_id from inbox";
         sqlx::query_scalar(ids)
             .fetch_all(&self.database.pool)
             .await
@@ -331,7 +333,8 @@ impl<'a> World<'a> {
     /// Returns the partition with its bounds.
     async fn remove_partition(&mut self, index: Index, statement: &str) -> (String, String) {
         let partitions = "select oid::regclass::text, pg_get_expr(relpartbound, oid)
-             from pg_class join pg_inherits on oid = inhrelid where inhparent = 'inbox'::regclass order by 1";
+             from pg_class join pg_inherits on oid = inhrelid where inhparent = \
+             'inbox'::regclass order by 1";
         let partitions = sqlx::query_as(partitions)
             .fetch_all(&self.database.pool)
             .await

@@ -8,7 +8,8 @@ use crate::support::{
 /// An inbox that keeps 30 days, 20 days after its first message.
 async fn twenty_days_of_thirty() -> Scenario {
     let scenario = Scenario::inbox_with(&["--retention", "30d"]).await;
-    scenario.skip_days(19);
+    scenario.live_days(2).await;
+    scenario.skip_days(17);
     scenario.live_days(1).await;
     scenario
 }
@@ -28,6 +29,7 @@ async fn a_retention_from_any_source_outlives_runs_without_it() {
     ] {
         program.run().await.success();
     }
+    scenario.live_days(1).await;
     scenario.skip_days(20);
     scenario.live_days(3).await;
     for (inbox, is_kept) in [("a", true), ("b", true), ("c", true), ("d", false)] {
@@ -60,7 +62,7 @@ async fn the_policy_survives_the_loss_of_either_copy() {
         "drop schema inboxd cascade",
         "drop table inboxd.inboxes",
         "truncate inboxd.inboxes, inboxd.partitions",
-        "comment on column inbox.processed_at is 'mine'",
+        "comment on column inbox.inbox_day is 'mine'",
     ] {
         scenario.app.execute(loss).await;
         assert_eq!(
@@ -79,7 +81,7 @@ async fn an_unknown_policy_removes_nothing_until_a_retention_is_given() {
     let scenario = twenty_days_of_thirty().await;
     scenario
         .app
-        .execute("drop schema inboxd cascade; comment on column inbox.processed_at is null")
+        .execute("drop schema inboxd cascade; comment on column inbox.inbox_day is null")
         .await;
     scenario.ok(&["init"]).await;
     scenario.live_days(3).await;
@@ -96,11 +98,11 @@ async fn an_unknown_policy_removes_nothing_until_a_retention_is_given() {
 async fn a_shortened_retention_is_a_warning_with_its_cost_and_can_be_undone() {
     let scenario = twenty_days_of_thirty().await;
     scenario.ok(&["run", "--retention", "15d"]).await;
-    let warning = "inbox: the retention was shortened from 30 days to 15 days, which costs 5 days";
+    let warning = "inbox: the retention was shortened from 30 days to 15 days, which costs 2 days";
     assert_eq!(scenario.problems().await, [warning]);
     let service = scenario.inboxd(&["serve"]).start();
     let detail = service.wait_for_verdict("warning").await["problems"][0]["detail"].to_string();
-    assert!(detail.contains("2027-03-01 to 2027-03-05"), "{detail}");
+    assert!(detail.contains("2027-03-01 to 2027-03-02"), "{detail}");
     drop(service);
 
     scenario.follow_remedy().await;
@@ -186,7 +188,8 @@ async fn a_dump_without_data_becomes_a_working_inbox() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     let schema = scenario.app.dump(&["--schema-only"]).await;
-    let empty = "drop schema inboxd, public cascade; create schema public authorization app";
+    let empty = "drop schema inboxd, inboxd_partitions, public cascade; create schema public \
+     authorization app";
     scenario.admin.execute(empty).await;
     scenario.app.psql(&schema).await.unwrap();
     scenario.ok(&["init"]).await;
@@ -203,7 +206,7 @@ async fn nothing_is_planned_for_a_table_that_does_not_fit() {
         ("by_topic", "(like inbox) partition by range (topic)"),
         (
             "archive",
-            "(like inbox including all) partition by range (processed_at)",
+            "(like inbox including all) partition by range (inbox_day)",
         ),
     ] {
         scenario
@@ -269,12 +272,14 @@ async fn keywords_and_odd_characters_in_names_change_nothing() {
             .await;
         assert_eq!(attempt(&scenario.app, &insert(name)).await, Ok(1));
     }
-    scenario.skip_days(3);
+    scenario.live_days(2).await;
+    scenario.skip_days(1);
     scenario
         .admin
         .psql(&scenario.ok(&["plan", "--sql"]).await.stdout)
         .await
         .unwrap();
+    scenario.run().await;
     scenario.skip_days(1);
     let run = scenario
         .inboxd_as("postgres", &["run", "--json"])
@@ -288,4 +293,17 @@ async fn keywords_and_odd_characters_in_names_change_nothing() {
     for name in names {
         assert_eq!(attempt(&scenario.app, &insert(name)).await, Ok(0));
     }
+}
+
+#[tokio::test]
+async fn a_run_fails_if_it_cannot_store_a_setting() {
+    let scenario = Scenario::inbox().await;
+    let run = scenario
+        .inboxd(&["run", "--retention=30d", "--consumer-roles=typo"])
+        .run()
+        .await;
+    assert!(
+        run.code == Some(1) && run.stdout.contains("typo"),
+        "{run:?}"
+    );
 }

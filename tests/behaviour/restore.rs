@@ -43,7 +43,11 @@ async fn a_dump_goes_on_in_another_database_with_another_owner() {
     }
 
     let copy = server.database().await;
-    copy.execute("create role staging login; do $$ begin execute format('alter database %I owner to staging', current_database()); end $$").await;
+    copy.execute(
+        "create role staging login; do $$ begin execute format('alter database %I \
+     owner to staging', current_database()); end $$",
+    )
+    .await;
     let copy = copy.as_role("staging");
     let restore = "set -o pipefail; pg_dump --no-owner \"$0\" | psql -Xq -v ON_ERROR_STOP=1 \"$1\"";
     let output = Command::new("bash")

@@ -44,8 +44,17 @@ async fn the_guard_resolves_no_name_to_an_object_of_a_consumer() {
     mallory
         .execute("create operator = (function = equal, leftarg = uuid, rightarg = uuid)")
         .await;
-    let types = ["uuid", "text", "bytea", "timestamptz", "regclass", "oid"]
-        .map(|name| format!("create domain pg_temp.{name} as pg_catalog.{name} check (trap());"));
+    let types = [
+        "uuid",
+        "text",
+        "bytea",
+        "timestamptz",
+        "regclass",
+        "oid",
+        "date",
+        "tid",
+    ]
+    .map(|name| format!("create domain pg_temp.{name} as pg_catalog.{name} check (trap());"));
     let path = "set search_path = pg_temp, public, pg_catalog";
     for (number, rows) in [(1, 0), (2, 1), (3, 1)] {
         let statements = format!("{} {path}; {}", types.concat(), insert(number));
@@ -78,7 +87,7 @@ async fn every_object_belongs_to_the_owner_whoever_has_run_the_command() {
         "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)";
     scenario.app.execute(table).await;
     for (role, command) in [
-        ("postgres", "adopt"),
+        ("postgres", "adopt --yes"),
         ("postgres", "init --inbox a"),
         ("dba", "init --inbox b"),
         ("dba", "run"),
@@ -101,7 +110,13 @@ async fn every_object_belongs_to_the_owner_whoever_has_run_the_command() {
 #[tokio::test]
 async fn an_inbox_with_a_new_owner_is_failing_until_its_objects_follow() {
     let scenario = Scenario::inbox().await;
-    scenario.admin.execute("create role heir role app; grant create on schema public to heir; alter table inbox owner to heir").await;
+    scenario
+        .admin
+        .execute(
+            "create role heir role app; grant create on schema public to heir; \
+     alter table inbox owner to heir",
+        )
+        .await;
     assert_eq!(
         scenario.problems().await,
         ["inbox: some of its objects have another owner"]
@@ -191,7 +206,7 @@ async fn a_name_in_the_control_schema_is_neither_executed_nor_dropped() {
         insert into inboxd.partitions
         select inbox, forged, 0, range, '{"lasted": "9d", "last_seen": "2027-03-11T00:00:00Z"}', true
         from inboxd.partitions, (
-            select oid::regclass::text from pg_class where relname ~ '^(precious|inbox_filter_.)$'
+            select relnamespace::regnamespace || '.' || relname from pg_class where relname ~ '^(precious|inbox_filter_.)$'
             union values ('x; drop table public.precious'), ('"x""; drop table public.precious; --"')
         ) as names (forged)
         where name ~ '2027_03_01'"#;
@@ -230,21 +245,14 @@ async fn our_objects_do_not_take_the_surrounding_privileges() {
             ))
             .await;
     }
-    assert_eq!(
-        scenario
-            .ok(&["init", "--json"])
-            .await
-            .done("set_privileges"),
-        [""; 0],
-        "not even briefly"
-    );
+    scenario.ok(&["init"]).await;
     assert_eq!(rights_of_other(&scenario).await, ["select"]);
 
     for kind in ["tables", "sequences", "functions"] {
         scenario
             .app
             .execute(&format!(
-                "grant all on all {kind} in schema public to other"
+                "grant all on all {kind} in schema inboxd_partitions to other"
             ))
             .await;
     }
@@ -273,4 +281,26 @@ async fn a_role_that_may_read_the_inbox_can_dump_the_database() {
     scenario.live_days(1).await;
     let dump = scenario.admin.as_role("backup").dump(&[]).await;
     assert!(dump.contains(&message_id(1).to_string()));
+}
+
+#[tokio::test]
+async fn a_stranger_does_not_get_the_control_schema_by_marking_a_table() {
+    let scenario = Scenario::empty().await;
+    let bait =
+        "create role mallory; create schema own authorization mallory; set local role mallory;
+                create table own.bait (id uuid) partition by range (id);
+                create table own.day partition of own.bait default;
+                comment on table own.day is 'Managed by inboxd'";
+    scenario.admin.execute(bait).await;
+    scenario
+        .inboxd_as("postgres", &["init"])
+        .run()
+        .await
+        .success();
+    assert!(
+        !scenario
+            .admin
+            .value::<bool>("select has_schema_privilege('mallory', 'inboxd', 'usage')")
+            .await
+    );
 }

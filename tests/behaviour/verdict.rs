@@ -1,5 +1,5 @@
-//! One verdict everywhere: the page, health, status, metrics, the program and its exit code agree on states that are made
-//! for real.
+//! One verdict everywhere: the page, health, status, metrics, the program and its exit code agree
+//! on states that are made for real.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use serde_json::Value;
 use crate::support::{Database, Server, Service, database, eventually, inboxd};
 
 /// An expired day is removed at once, and the schedule repairs nothing before the night.
-const CONFIG: &str = "schedule.cron = '0 3 * * *'\n[[inbox]]\ntable = 'inbox'\nretention = '1d'\nremoval_delay = '0s'";
+const CONFIG: &str = "schedule.cron = '0 3 * * *'\n[[inbox]]\ntable = 'inbox'\nretention = \
+ '1d'\nremoval_delay = '0s'";
 
 /// The longest time from a cause to the verdict, and from the cure to its end.
 const DELAY: Duration = Duration::from_secs(20);
@@ -119,7 +120,8 @@ impl Faces {
 /// The name of the partition for a day relative to today.
 async fn partition(database: &Database, days: i32) -> String {
     let query = format!(
-        "select 'inbox_' || to_char(now() at time zone 'UTC' + interval '{days} days', 'YYYY_MM_DD')"
+        "select 'inbox_' || to_char(now() at time zone 'UTC' + interval '{days} days', \
+         'YYYY_MM_DD')"
     );
     database.value(&query).await
 }
@@ -151,14 +153,9 @@ async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
         faces.service.log()
     );
 
-    // Consumers fill the new column. The first row of a new partition cannot.
-    database
-        .execute("alter table inbox add payload jsonb not null default '1'")
-        .await;
-    database
-        .execute("alter table inbox alter payload drop default")
-        .await;
-    database.execute(&format!("drop table {fourth}")).await;
+    let in_the_way =
+        format!("drop table {fourth}; create view inboxd_partitions.{fourth} as select");
+    database.execute(&in_the_way).await;
     let day: String = database
         .value("select to_char(now() at time zone 'UTC' + interval '4 days', 'Dy FMDD Mon')")
         .await;
@@ -166,52 +163,14 @@ async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
         .agree("warning", Some(&format!("inbox: no partition for {day}")))
         .await;
     assert!(
-        problem["detail"].as_str().unwrap().contains("\"payload\""),
-        "{problem}"
-    );
-
-    database
-        .execute("alter table inbox alter payload set default '1'")
-        .await;
-    faces
-        .service
-        .request("POST", "/v1/runs")
-        .send()
-        .await
-        .unwrap();
-    faces.agree("healthy", None).await;
-}
-
-#[tokio::test]
-async fn a_day_that_cannot_be_removed_is_a_warning_with_the_reason() {
-    let faces = Faces::start(database().await).await;
-    let expired = partition(&faces.database, -9).await;
-    faces
-        .database
-        .execute(&format!(
-            "create table {expired} partition of inbox for values
-                 from (date_trunc('day', now(), 'UTC') - interval '9 days') to (date_trunc('day', now(), 'UTC') - interval '8 days');
-             comment on table {expired} is 'Managed by inboxd';
-             create view report as table {expired}"
-        ))
-        .await;
-    faces
-        .service
-        .request("POST", "/v1/runs")
-        .send()
-        .await
-        .unwrap();
-    let problem = faces
-        .agree("warning", Some("inbox: an expired day cannot be removed"))
-        .await;
-    assert!(
         problem["detail"]
             .as_str()
             .unwrap()
-            .contains("view public.report depends on"),
+            .contains("already exists"),
         "{problem}"
     );
-    faces.database.execute("drop view report").await;
+
+    database.execute(&format!("drop view {fourth}")).await;
     faces
         .service
         .request("POST", "/v1/runs")
@@ -233,7 +192,7 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_advice_is_followe
     let problem = faces
         .agree(
             "failing",
-            Some("inbox: a partition has no unique key on message_id"),
+            Some("inbox: a partition has no unique index on the key"),
         )
         .await;
     let statement = problem["remedy"]
@@ -426,7 +385,8 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
     database
         .execute(&format!(
             "create table {yesterday} partition of inbox for values
-                 from (date_trunc('day', now(), 'UTC') - interval '1 day') to (date_trunc('day', now(), 'UTC'));
+                 from (date_trunc('day', now(), 'UTC') - interval '1 day') to \
+                 (date_trunc('day', now(), 'UTC'));
              alter table {yesterday} add primary key (message_id)"
         ))
         .await;

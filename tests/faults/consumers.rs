@@ -1,4 +1,5 @@
-//! Consumers that live through every fault. They acknowledge a message only after its transaction was committed.
+//! Consumers that live through every fault. They acknowledge a message only after its transaction
+//! was committed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,8 +14,11 @@ use crate::messages::Messages;
 use crate::support::Database;
 use crate::support::consumer::{Style, code, process};
 
-/// What every consumer must cope with: a lost session, a server that stops or starts, a message in progress, a deadlock.
-const ALWAYS_ALLOWED: [&str; 7] = ["", "57P01", "57P02", "57P03", "55P03", "40P01", "57014"];
+/// What every consumer must cope with: a lost session, a server that stops or starts, a message in
+/// progress, a deadlock, a serialization failure.
+const ALWAYS_ALLOWED: [&str; 8] = [
+    "40001", "", "57P01", "57P02", "57P03", "55P03", "40P01", "57014",
+];
 
 /// SQLSTATEs that the current faults explain.
 pub(crate) type Allowed = Arc<Mutex<Vec<&'static str>>>;
@@ -71,7 +75,12 @@ async fn deliver(
         None => connection.insert(database.options.connect().await?),
     };
     let mut transaction = connection.begin().await?;
-    sqlx::raw_sql("set local lock_timeout = '200ms'")
+    let isolation = ["read committed", "repeatable read", "serializable"]
+        .choose(random)
+        .unwrap();
+    let begin =
+        format!("set transaction isolation level {isolation}; set local lock_timeout = '200ms'");
+    sqlx::raw_sql(sqlx::AssertSqlSafe(begin))
         .execute(&mut *transaction)
         .await?;
     let new = process(&mut transaction, style, ids).await?;

@@ -56,15 +56,6 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
             standing("a long reader", Some(session), Undo::Nothing)
         }
         1 if partitions.contains_key(&today) => {
-            // After a wrong clock, a pause keeps today closed.
-            if !world
-                .admin
-                .value::<bool>(r#"select substring(description from '"first_open":"(.*?)"')::timestamptz <= now()
-                       from pg_description where description ~ 'first_open'"#)
-                .await
-            {
-                return None;
-            }
             // The closing of a day waits for it.
             let insert = "insert into inbox (message_id, topic) values (gen_random_uuid(), 'slow')";
             end_after(Duration::from_secs(2), transaction(world, insert).await);
@@ -76,20 +67,15 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
             end_after(Duration::from_secs(3), transaction(world, lock).await);
             None
         }
-        // The partitions outlast it.
-        3 if partitions.contains_key(&format!(
-            "inbox_{}",
-            (world.now + TimeDelta::days(5)).format("%Y_%m_%d")
-        )) =>
-        {
+        3 => {
             world
                 .admin
-                .execute("revoke create on schema public from inboxd")
+                .execute("revoke create on schema inboxd_partitions from inboxd")
                 .await;
             standing(
                 "a revoked right",
                 None,
-                Undo::Sql("grant create on schema public to inboxd".into()),
+                Undo::Sql("grant create on schema inboxd_partitions to inboxd".into()),
             )
         }
         4 => {
@@ -180,7 +166,6 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
 /// The clocks are wrong during one run, and right again.
 async fn wrong_clock(world: &mut World, by: TimeDelta) {
     for time in [world.now + by, world.now] {
-        world.allowed.lock().unwrap().extend(["23514", "IX002"]);
         world.show(time);
         world.run().await;
     }

@@ -1,8 +1,9 @@
-//! The fault harness: the real program, consumers and an operator live through days of a stepped clock while servers,
-//! sessions and runs are killed, tables are locked, and people make mistakes.
+//! The fault harness: the real program, consumers and an operator live through days of a stepped
+//! clock while servers, sessions and runs are killed, tables are locked, and people make mistakes.
 //!
-//! `cargo test --test faults -- --seeds 20 --days 60`. A seed decides what happens when. Add `--from 7` to start with
-//! seed 7. What must never happen is checked throughout, and a violation ends the program with the seed's history.
+//! `cargo test --test faults -- --seeds 20 --days 60`. A seed decides what happens when. Add
+//! `--from 7` to start with seed 7. What must never happen is checked throughout, and a violation
+//! ends the program with the seed's history.
 
 #![allow(
     clippy::unwrap_used,

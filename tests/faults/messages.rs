@@ -6,7 +6,8 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use uuid::Uuid;
 
-/// Every message is delivered again within this time, which is shorter than the retention of 7 days.
+/// Every message is delivered again within this time, which is shorter than the retention of 7
+/// days.
 const REDELIVERED_FOR_DAYS: i64 = 6;
 
 #[derive(Default)]
@@ -14,13 +15,15 @@ pub(crate) struct Messages {
     pub(crate) today: i64,
     /// Deliveries that were not acknowledged.
     pending: VecDeque<Uuid>,
-    /// Messages whose transaction may have been committed. They come again first, while the inbox remembers them.
+    /// Messages whose transaction may have been committed. They come again first, while the inbox
+    /// remembers them.
     in_doubt: BTreeSet<Uuid>,
     /// Processed messages with their day, from the oldest on.
     processed: VecDeque<(i64, Uuid)>,
     /// All messages that were ever processed.
     done: BTreeSet<Uuid>,
-    /// Messages that may be processed twice, because a person removed what the inbox knew about them.
+    /// Messages that may be processed twice, because a person removed what the inbox knew about
+    /// them.
     pub(crate) forgotten: BTreeSet<Uuid>,
     pub(crate) created: usize,
     pub(crate) acknowledged: usize,
@@ -58,7 +61,8 @@ impl Messages {
         self.done.extend(new);
     }
 
-    /// The messages come again later. Copies of processed ones do not, because that may be after their retention.
+    /// The messages come again later. Copies of processed ones do not, because that may be after
+    /// their retention.
     pub(crate) fn reject(&mut self, ids: Vec<Uuid>, may_be_committed: bool) {
         if may_be_committed {
             self.in_doubt.extend(&ids);

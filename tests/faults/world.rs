@@ -1,4 +1,5 @@
-//! A server, an inbox and its consumers under one clock, the runs of maintenance, and what must never happen.
+//! A server, an inbox and its consumers under one clock, the runs of maintenance, and what must
+//! never happen.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -32,7 +33,8 @@ const CONSUMERS: u64 = 4;
 
 pub(crate) struct World {
     pub(crate) server: Server,
-    /// The clock of the hosts on which inboxd runs. It agrees with the server's unless a fault separates them.
+    /// The clock of the hosts on which inboxd runs. It agrees with the server's unless a fault
+    /// separates them.
     pub(crate) host_clock: Clock,
     pub(crate) host_clock_error: TimeDelta,
     /// The database for a superuser, and for the role of inboxd.
@@ -66,7 +68,10 @@ impl World {
                      grant create on schema public to inboxd; grant pg_signal_backend to inboxd";
         admin.execute(roles).await;
         admin
-            .execute("do $$ begin execute format('grant create on database %I to inboxd', current_database()); end $$")
+            .execute(
+                "do $$ begin execute format('grant create on database %I to inboxd', \
+             current_database()); end $$",
+            )
             .await;
         let (service, consumer) = (admin.as_role("inboxd"), admin.as_role("consumer"));
         inboxd(&service, &["init", "--retention", "8d"])
@@ -75,7 +80,8 @@ impl World {
             .await
             .success();
         create_work(&admin).await;
-        let grants = "grant select, insert on inbox, work to consumer; grant usage on sequence work_number_seq to consumer";
+        let grants = "grant select, insert on inbox, work to consumer; grant usage on sequence \
+         work_number_seq to consumer";
         admin.execute(grants).await;
 
         let (messages, allowed) = (Arc::<Mutex<Messages>>::default(), Allowed::default());
@@ -112,7 +118,8 @@ impl World {
         }
     }
 
-    /// Lives through days with faults, then through quiet ones, after which everything must be as if nothing had happened.
+    /// Lives through days with faults, then through quiet ones, after which everything must be as
+    /// if nothing had happened.
     pub(crate) async fn live(mut self, days: i64) {
         let mut standing: Vec<Standing> = Vec::new();
         for day in 1..=days {
@@ -141,7 +148,7 @@ impl World {
         if self.held.is_some() {
             self.hold_or_release().await;
         }
-        for day in days + 1..=days + 10 {
+        for day in days + 1..=days + 12 {
             self.begin_day(day);
             for time in [TimeDelta::minutes(90), TimeDelta::hours(13)] {
                 self.set_clocks(self.midnight() + time);
@@ -254,7 +261,8 @@ impl World {
                 self.note(format!(
                     "  the sessions of a run are terminated after {delay:?}"
                 ));
-                let terminate = "select pg_terminate_backend(pid) from pg_stat_activity where application_name <> ''
+                let terminate = "select pg_terminate_backend(pid) from pg_stat_activity where \
+                 application_name <> ''
                                  and application_name <> 'consumer'";
                 self.admin.execute(terminate).await;
             }
@@ -280,7 +288,8 @@ impl World {
     async fn check(&mut self) {
         let mut partitions = partitions(&self.admin).await;
         // A detach that was begun is ended also while the clocks differ.
-        let leaving = "select coalesce(max(inhrelid::regclass::text), '') from pg_inherits where inhdetachpending";
+        let leaving = "select coalesce(max(inhrelid::regclass::text), '') from pg_inherits \
+         where inhdetachpending";
         partitions.remove(&self.admin.value::<String>(leaving).await);
         let delay = if self.leapt {
             TimeDelta::zero()
@@ -318,8 +327,8 @@ impl World {
         }
     }
 
-    /// A person removes a partition with this statement, unless a transaction is in the way. What the partition holds may
-    /// be processed again.
+    /// A person removes a partition with this statement, unless a transaction is in the way. What
+    /// the partition holds may be processed again.
     pub(crate) async fn remove_by_hand(&mut self, name: &str, statement: &str) {
         let mut session = self.admin.connect().await;
         let lock =
@@ -375,7 +384,9 @@ impl World {
             "messages were lost"
         );
         let first = *partitions(&self.admin).await.values().min().unwrap();
-        let expected = self.now - RETENTION - REMOVAL_DELAY - TimeDelta::days(1);
+        // A day that was closed by a clock far ahead is kept for that much longer.
+        let margin = TimeDelta::days(if self.leapt { 50 } else { 1 });
+        let expected = self.now - RETENTION - REMOVAL_DELAY - margin;
         assert!(
             first >= expected,
             "a partition that ended on {first} was not removed"

@@ -18,7 +18,7 @@ image:
   tag: ""
   pullSecrets: []
 
-# One is enough: if it is away, inserts go on for a week. With more, one at a time does the work.
+# One is enough: if it is away, inserts go on. With more, one at a time does the work.
 replicas: 1
 
 resources:

@@ -1,4 +1,5 @@
-//! The loop that every broker shares: take a delivery, process it, settle it. Nothing is acknowledged before its commit.
+//! The loop that every broker shares: take a delivery, process it, settle it. Nothing is
+//! acknowledged before its commit.
 
 use std::{
     any::Any,
@@ -23,7 +24,8 @@ use crate::consumer::{
 /// The longest wait for a broker's answer to an acknowledgement, and for a source to close.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time to finish the deliveries in progress after the shutdown. Kubernetes kills a process after 30 seconds.
+/// The time to finish the deliveries in progress after the shutdown. Kubernetes kills a process
+/// after 30 seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Processes the messages of a broker. [The module](super) lists the rules.
@@ -62,7 +64,8 @@ enum Settlement {
 }
 
 impl Consumer {
-    /// A consumer with the defaults. The pool should have a connection for each delivery that is processed at the same time.
+    /// A consumer with the defaults. The pool should have a connection for each delivery that is
+    /// processed at the same time.
     #[must_use]
     pub fn new(inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
@@ -75,14 +78,16 @@ impl Consumer {
         }
     }
 
-    /// How many deliveries are processed at the same time. The default is 10. Only 1 keeps the broker's order.
+    /// How many deliveries are processed at the same time. The default is 10. Only 1 keeps the
+    /// broker's order.
     #[must_use]
     pub fn with_concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency.max(1);
         self
     }
 
-    /// How often a handler may fail before its message is dead-lettered. The default is 8, which takes about 20 seconds.
+    /// How often a handler may fail before its message is dead-lettered. The default is 8, which
+    /// takes about 20 seconds.
     #[must_use]
     pub fn with_attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts;
@@ -96,10 +101,12 @@ impl Consumer {
         self
     }
 
-    /// Processes messages until `shutdown` completes or the source ends, then finishes those in progress.
+    /// Processes messages until `shutdown` completes or the source ends, then finishes those in
+    /// progress.
     ///
-    /// The handler runs in the transaction that records the message. If it fails, panics or takes too long, its work is rolled
-    /// back and it runs again later. All handlers share the task that awaits this method, so they must not block.
+    /// The handler runs in the transaction that records the message. If it fails, panics or takes
+    /// too long, its work is rolled back and it runs again later. All handlers share the task that
+    /// awaits this method, so they must not block.
     pub async fn run<S: Source, F: Future<Output = Result<(), BoxError>>>(
         &self,
         mut source: S,
@@ -121,7 +128,8 @@ impl Consumer {
         };
         tokio::select! {
             () = handling => {}
-            () = too_late => tracing::warn!("deliveries in progress are rolled back, because the shutdown took too long"),
+            () = too_late => tracing::warn!("deliveries in progress are rolled back, because \
+             the shutdown took too long"),
         }
         if timeout(BROKER_TIMEOUT, source.close()).await.is_err() {
             tracing::warn!("timed out while disconnecting from the broker");
@@ -169,7 +177,8 @@ impl Consumer {
             if let Err(error) =
                 acknowledged.unwrap_or_else(|_| Err("the broker does not answer".into()))
             {
-                tracing::warn!(topic = delivery.topic, %error, "a processed message will be delivered again");
+                tracing::warn!(topic = delivery.topic, %error, "a processed message will be \
+                 delivered again");
             }
         }
     }
@@ -206,7 +215,8 @@ impl Consumer {
             if error.disposition() == Disposition::Reject || failures >= self.attempts {
                 return Settlement::DeadLetter(error.to_string());
             }
-            tracing::warn!(message_id = %id, topic = message.topic, %error, failures, "a message is tried again later");
+            tracing::warn!(message_id = %id, topic = message.topic, %error, failures,
+                "a message is tried again later");
             let pause = sleep(backoff::after_failures(attempts));
             if stopping.run_until_cancelled(pause).await.is_none() {
                 return Settlement::Keep;
@@ -214,11 +224,13 @@ impl Consumer {
         }
     }
 
-    /// Whether an error counts against the message. Database outages and collisions with other transactions do not count.
+    /// Whether an error counts against the message. Database outages and collisions with other
+    /// transactions do not count.
     async fn is_failure(&self, error: &Error, handler_ran: bool) -> bool {
         let may_be = match error.kind() {
             ErrorKind::Database => true,
-            // A connection may be lost because of the work itself, which must not be repeated for ever.
+            // A connection may be lost because of the work itself, which must not be repeated for
+            // ever.
             ErrorKind::Handler
             | ErrorKind::RolledBack
             | ErrorKind::Unavailable
@@ -245,7 +257,8 @@ impl Consumer {
                 return Settlement::Ack;
             };
             failures += 1;
-            tracing::error!(topic = delivery.topic, %error, failures, "a message cannot be dead-lettered yet");
+            tracing::error!(topic = delivery.topic, %error, failures,
+                "a message cannot be dead-lettered yet");
             let pause = sleep(backoff::after_failures(failures));
             if stopping.run_until_cancelled(pause).await.is_none() {
                 return Settlement::Keep;

@@ -7,7 +7,8 @@ use crate::consumer::MessageId;
 
 type Find = dyn Fn(&Delivery) -> Option<MessageId> + Send + Sync;
 
-/// Finds the id of a delivered message. A UUID is taken as it is, other text becomes [`MessageId::from_name`].
+/// Finds the id of a delivered message. A UUID is taken as it is, other text becomes
+/// [`MessageId::from_name`].
 ///
 /// # Examples
 /// ```
@@ -39,8 +40,9 @@ impl IdSource {
 
     /// The place of the message in the log of Kafka or JetStream.
     ///
-    /// It recognizes what the broker delivers again, but not what the producer sent twice. In Kafka, the messages of a topic
-    /// that was deleted and created again have the ids of the old ones, and are skipped.
+    /// It recognizes what the broker delivers again, but not what the producer sent twice. In
+    /// Kafka, the messages of a topic that was deleted and created again have the ids of the old
+    /// ones, and are skipped.
     #[must_use]
     pub fn position() -> Self {
         Self::custom(|delivery| read(delivery.position.as_deref()?))

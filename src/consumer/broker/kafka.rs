@@ -1,24 +1,27 @@
 //! Kafka: a member of a consumer group, on a thread of its own.
 //!
-//! The thread polls whatever the handlers do, so that a slow one does not cost the member its partitions. It hands librdkafka
-//! the offsets before which every message is settled, and librdkafka commits only those, while the partition is assigned.
+//! The thread polls whatever the handlers do, so that a slow one does not cost the member its
+//! partitions. It hands librdkafka the offsets before which every message is settled, and
+//! librdkafka commits only those, while the partition is assigned.
+
+mod offsets;
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
 };
 
 use rdkafka::{
-    ClientConfig, ClientContext, Offset, TopicPartitionList,
-    consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance},
+    ClientConfig, Offset, TopicPartitionList,
+    consumer::{BaseConsumer, CommitMode, Consumer},
     error::KafkaError,
     message::{Header, Headers, Message, OwnedHeaders, OwnedMessage},
     producer::{FutureProducer, FutureRecord},
 };
 use tokio::sync::{mpsc, oneshot};
 
+use self::offsets::{Group, Offsets};
 use super::{BoxError, Delivery, REASON_HEADER, Receipt, Source};
 
 /// The messages that wait for a handler, beside those that librdkafka has fetched.
@@ -30,8 +33,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A topic of Kafka, consumed as a member of a group.
 ///
-/// After a crash, up to a second of messages is delivered again, as duplicates. The client is librdkafka; add `rdkafka` to your own
-/// dependencies to enable its features, such as `ssl` or `zstd`.
+/// After a crash, up to a second of messages is delivered again, as duplicates. The client is
+/// librdkafka; add `rdkafka` to your own dependencies to enable its features, such as `ssl` or
+/// `zstd`.
 pub struct KafkaSource {
     config: ClientConfig,
     topic: String,
@@ -58,8 +62,8 @@ pub struct KafkaReceipt {
 }
 
 impl KafkaSource {
-    /// An existing topic. The settings are those of librdkafka; `bootstrap.servers` and `group.id` are required. Messages that
-    /// cannot be processed go to `dead_letter_topic`.
+    /// An existing topic. The settings are those of librdkafka; `bootstrap.servers` and `group.id`
+    /// are required. Messages that cannot be processed go to `dead_letter_topic`.
     ///
     /// # Errors
     /// If librdkafka refuses the settings.
@@ -205,7 +209,8 @@ fn consume(consumer: &BaseConsumer<Group>, messages: &mpsc::Sender<(OwnedMessage
                 if was_truncated {
                     commit_back(consumer, &message, offsets.lock().position());
                 }
-                // There is a place, unless a partition that was just assigned brings messages in spite of the pause.
+                // There is a place, unless a partition that was just assigned brings messages in
+                // spite of the pause.
                 let _ = messages.blocking_send((message, offsets));
             }
             Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => {
@@ -239,8 +244,9 @@ fn consume(consumer: &BaseConsumer<Group>, messages: &mpsc::Sender<(OwnedMessage
     }
 }
 
-/// Waits until the buffer has a place, but not for long: the member must poll to stay in its group. Then the partitions are paused.
-/// That is the last resort, because librdkafka discards what it has fetched of a paused partition.
+/// Waits until the buffer has a place, but not for long: the member must poll to stay in its group.
+/// Then the partitions are paused. That is the last resort, because librdkafka discards what it has
+/// fetched of a paused partition.
 fn has_place<T>(messages: &mpsc::Sender<T>) -> bool {
     let start = Instant::now();
     while messages.capacity() == 0 && !messages.is_closed() {
@@ -252,8 +258,9 @@ fn has_place<T>(messages: &mpsc::Sender<T>) -> bool {
     true
 }
 
-/// Tells the group that the log of a partition was cut, by an unclean election or because the topic was created again. librdkafka
-/// itself commits only forward, and after a restart the group would skip what is new before its old offset.
+/// Tells the group that the log of a partition was cut, by an unclean election or because the topic
+/// was created again. librdkafka itself commits only forward, and after a restart the group would
+/// skip what is new before its old offset.
 fn commit_back(consumer: &BaseConsumer<Group>, message: &OwnedMessage, offset: i64) {
     let (topic, partition) = (message.topic(), message.partition());
     tracing::warn!(
@@ -269,171 +276,12 @@ fn commit_back(consumer: &BaseConsumer<Group>, message: &OwnedMessage, offset: i
     }
 }
 
-/// Commits the last offsets and returns the partitions to the group, so that others need not wait for a timeout.
+/// Commits the last offsets and returns the partitions to the group, so that others need not wait
+/// for a timeout.
 fn leave(consumer: &BaseConsumer<Group>) {
     consumer.unsubscribe();
     let start = Instant::now();
     while !consumer.context().partitions().is_empty() && start.elapsed() < LEAVE_TIMEOUT {
         drop(consumer.poll(POLL_TIMEOUT));
-    }
-}
-
-/// The partitions that the group assigned to this member, as far as they have delivered messages.
-struct Group {
-    topic: String,
-    partitions: Mutex<HashMap<i32, Arc<Offsets>>>,
-}
-
-/// What is known of a partition from its assignment until it is revoked.
-struct Offsets(Mutex<Range>);
-
-struct Range {
-    /// What was received before the log was cut at `start`.
-    earlier: Option<Arc<Offsets>>,
-    start: i64,
-    /// Received, and not settled yet.
-    unsettled: BTreeSet<i64>,
-    /// Behind the last message that was received.
-    end: i64,
-    /// What librdkafka was handed last.
-    stored: i64,
-}
-
-impl Offsets {
-    fn lock(&self) -> MutexGuard<'_, Range> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Range {
-    /// The offset before which every message is settled that is still in the log.
-    fn position(&self) -> i64 {
-        let earlier = self
-            .earlier
-            .as_ref()
-            .map(|offsets| offsets.lock().position());
-        let own = self.unsettled.first().copied().unwrap_or(self.end);
-        earlier.filter(|offset| *offset < self.start).unwrap_or(own)
-    }
-}
-
-impl Group {
-    fn partitions(&self) -> MutexGuard<'_, HashMap<i32, Arc<Offsets>>> {
-        self.partitions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records a received message. Returns `true` if its offset is lower than an earlier one, which means that the log was
-    /// truncated there.
-    fn receive(&self, partition: i32, offset: i64) -> (Arc<Offsets>, bool) {
-        let mut partitions = self.partitions();
-        let earlier = partitions.get(&partition).cloned();
-        let was_truncated = earlier
-            .as_ref()
-            .is_some_and(|offsets| offset < offsets.lock().end);
-        if earlier.is_none() || was_truncated {
-            let mut range = Range {
-                earlier,
-                start: offset,
-                unsettled: BTreeSet::new(),
-                end: offset,
-                stored: offset,
-            };
-            range.stored = range.position();
-            partitions.insert(partition, Arc::new(Offsets(Mutex::new(range))));
-        }
-        let offsets = Arc::clone(&partitions[&partition]);
-        let mut range = offsets.lock();
-        range.unsettled.insert(offset);
-        range.end = offset + 1;
-        drop(range);
-        (offsets, was_truncated)
-    }
-
-    /// The partitions of which more is settled without a gap than before, with the offset that follows.
-    fn settled(&self, is_included: impl Fn(i32) -> bool) -> Vec<(i32, i64)> {
-        let advance = |(partition, offsets): (&i32, &Arc<Offsets>)| {
-            let mut range = offsets.lock();
-            let position = range.position();
-            let before = std::mem::replace(&mut range.stored, position);
-            (position != before).then_some((*partition, position))
-        };
-        let partitions = self.partitions();
-        let included = partitions
-            .iter()
-            .filter(|(partition, _)| is_included(**partition));
-        included.filter_map(advance).collect()
-    }
-
-    /// Hands librdkafka the offsets that it may commit.
-    fn store_offsets(&self, consumer: &BaseConsumer<Self>, is_included: impl Fn(i32) -> bool) {
-        for (partition, offset) in self.settled(is_included) {
-            if let Err(error) = consumer.store_offset(&self.topic, partition, offset - 1) {
-                tracing::warn!(%error, partition, offset, "the offset will not be committed");
-            }
-        }
-    }
-}
-
-impl ClientContext for Group {}
-
-impl ConsumerContext for Group {
-    fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        let Rebalance::Revoke(revoked) = rebalance else {
-            return;
-        };
-        // A partition that comes back later would still be paused.
-        if let Err(error) = consumer.resume(revoked) {
-            tracing::warn!(%error, "revoked partitions stay paused");
-        }
-        let revoked: BTreeSet<i32> = revoked
-            .elements()
-            .iter()
-            .map(|element| element.partition())
-            .collect();
-        self.store_offsets(consumer, |partition| revoked.contains(&partition));
-        self.partitions()
-            .retain(|partition, _| !revoked.contains(partition));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn group() -> Group {
-        Group {
-            topic: "orders".to_owned(),
-            partitions: Mutex::default(),
-        }
-    }
-
-    #[test]
-    fn an_offset_is_committed_once_everything_before_it_is_settled() {
-        let group = group();
-        let [offsets, ..] = [4, 5, 6, 9].map(|offset| group.receive(0, offset).0);
-        for (settled, committed) in [(5, None), (9, None), (4, Some(6)), (6, Some(10))] {
-            offsets.lock().unsettled.remove(&settled);
-            let expected: Vec<_> = committed.map(|offset| (0, offset)).into_iter().collect();
-            assert_eq!(group.settled(|_| true), expected, "after {settled}");
-        }
-    }
-
-    #[test]
-    fn a_log_that_was_truncated_is_followed_from_there() {
-        let group = group();
-        let (old, _) = group.receive(0, 5);
-        assert!(!group.receive(0, 100).1);
-        let (new, was_truncated) = group.receive(0, 7);
-        assert!(was_truncated);
-        new.lock().unsettled.clear();
-        assert_eq!(
-            group.settled(|_| true),
-            [],
-            "5 is still in the log, and not settled"
-        );
-        old.lock().unsettled.remove(&5);
-        assert_eq!(group.settled(|_| true), [(0, 8)]);
     }
 }

@@ -3,12 +3,13 @@
 //! [`Consumer`] applies the same rules to every delivery:
 //!
 //! 1. A message is acknowledged only after its work is committed, or if it is a duplicate.
-//! 2. A message that cannot be processed yet stays with this consumer, which tries again after a growing, random pause. It is
-//!    not returned to the broker, so it uses up no delivery limit.
-//! 3. A message without an id, one that is too old, and one whose handler failed in every attempt are sent to the source's
-//!    dead-letter queue with the reason, and acknowledged after the broker confirmed that.
-//! 4. While the database is away, or no message can be inserted, nothing counts as a failed attempt. The consumer takes no
-//!    further deliveries once it holds as many as it may work on.
+//! 2. A message that cannot be processed yet stays with this consumer, which tries again after a
+//!    growing, random pause. It is not returned to the broker, so it uses up no delivery limit.
+//! 3. A message without an id, one that is too old, and one whose handler failed in every attempt
+//!    are sent to the source's dead-letter queue with the reason, and acknowledged after the broker
+//!    confirmed that.
+//! 4. While the database is away, or no message can be inserted, nothing counts as a failed
+//!    attempt. The consumer takes no further deliveries once it holds as many as it may work on.
 //! 5. An acknowledgement that gets lost does no harm: the next delivery is a duplicate.
 
 mod consumer;
@@ -47,7 +48,8 @@ pub struct Delivery {
     pub headers: Vec<(String, String)>,
     /// The broker's own property for an id: `message-id` of AMQP, or `Nats-Msg-Id`. Kafka has none.
     pub id_property: Option<String>,
-    /// The place of the message in the broker's log, which is the same for every delivery. RabbitMQ has none.
+    /// The place of the message in the broker's log, which is the same for every delivery. RabbitMQ
+    /// has none.
     pub position: Option<String>,
 }
 
@@ -93,7 +95,8 @@ pub trait Receipt: Send + Sync {
     /// If the broker may not know it. It will deliver the message again, as a duplicate.
     fn ack(self) -> impl Future<Output = Result<(), BoxError>> + Send;
 
-    /// Copies the message to the dead-letter queue, with the reason in [`REASON_HEADER`]. It is acknowledged afterwards.
+    /// Copies the message to the dead-letter queue, with the reason in [`REASON_HEADER`]. It is
+    /// acknowledged afterwards.
     ///
     /// # Errors
     /// If the broker did not confirm that it stored the copy.
@@ -103,7 +106,8 @@ pub trait Receipt: Send + Sync {
         reason: &str,
     ) -> impl Future<Output = Result<(), BoxError>> + Send;
 
-    /// How often the broker expects to hear that the delivery is still worked on. `None` if it does not.
+    /// How often the broker expects to hear that the delivery is still worked on. `None` if it does
+    /// not.
     fn progress_interval(&self) -> Option<Duration> {
         None
     }

@@ -20,8 +20,8 @@ const PULL_EXPIRES: Duration = Duration::from_secs(5);
 
 /// A consumer of a JetStream stream.
 ///
-/// The server hears three times in its `ack_wait` that a delivery is still worked on. Set no `max_deliver` on the consumer, after
-/// which the server would drop messages.
+/// The server hears three times in its `ack_wait` that a delivery is still worked on. Set no
+/// `max_deliver` on the consumer, after which the server would drop messages.
 pub struct NatsSource {
     context: jetstream::Context,
     stream: String,
@@ -45,8 +45,8 @@ pub struct NatsReceipt {
 }
 
 impl NatsSource {
-    /// An existing consumer of an existing stream. Messages that cannot be processed are published to `dead_letter_subject`, which
-    /// must belong to a stream as well.
+    /// An existing consumer of an existing stream. Messages that cannot be processed are published
+    /// to `dead_letter_subject`, which must belong to a stream as well.
     pub fn new(
         context: jetstream::Context,
         stream: impl Into<String>,
@@ -151,7 +151,8 @@ impl Receipt for NatsReceipt {
         let mut headers = self.message.headers.clone().unwrap_or_default();
         headers.insert(REASON_HEADER, one_line(reason));
         if let Some(id) = &delivery.id_property {
-            // The same id would be a duplicate in the stream of the original, which the server drops.
+            // The same id would be a duplicate in the stream of the original, which the server
+            // drops.
             headers.insert(ID_HEADER, format!("{id} dead letter"));
         }
         let payload = delivery.payload.clone().into();

@@ -15,13 +15,15 @@ use lapin::{
 
 use super::{BoxError, Delivery, REASON_HEADER, Receipt, Source};
 
-/// The longest wait for a connection. Without it, the client waits for ever for a broker that does not answer.
+/// The longest wait for a connection. Without it, the client waits for ever for a broker that does
+/// not answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A queue of RabbitMQ.
 ///
-/// The broker closes the channel of a consumer that works on a delivery for longer than its `consumer_timeout`, 30 minutes by
-/// default, and delivers the message again. Keep [`Consumer::with_timeout`](super::Consumer::with_timeout) below it.
+/// The broker closes the channel of a consumer that works on a delivery for longer than its
+/// `consumer_timeout`, 30 minutes by default, and delivers the message again. Keep
+/// [`Consumer::with_timeout`](super::Consumer::with_timeout) below it.
 pub struct RabbitSource {
     uri: String,
     queue: String,
@@ -37,8 +39,8 @@ pub struct RabbitReceipt {
 }
 
 impl RabbitSource {
-    /// An existing queue of the broker at `uri`, such as `amqp://user:password@host:5672/%2f`. Messages that cannot be processed
-    /// go to `dead_letter_queue`, which must exist as well.
+    /// An existing queue of the broker at `uri`, such as `amqp://user:password@host:5672/%2f`.
+    /// Messages that cannot be processed go to `dead_letter_queue`, which must exist as well.
     pub fn new(
         uri: impl Into<String>,
         queue: impl Into<String>,
@@ -125,7 +127,8 @@ impl Receipt for RabbitReceipt {
 
     async fn dead_letter(&self, delivery: &Delivery, reason: &str) -> Result<(), BoxError> {
         if !self.connection.status().connected() {
-            // The broker delivers the message again. The acknowledgement will fail, which ends this delivery.
+            // The broker delivers the message again. The acknowledgement will fail, which ends this
+            // delivery.
             return Ok(());
         }
         // A channel of its own, because the broker closes it if the queue does not exist.
@@ -186,8 +189,8 @@ fn delivery(inner: &Inner, payload: Vec<u8>) -> Delivery {
     }
 }
 
-/// The properties of the message and the reason. Without its expiration, after which the copy would be lost, and its user, who
-/// is not the one that publishes the copy.
+/// The properties of the message and the reason. Without its expiration, after which the copy would
+/// be lost, and its user, who is not the one that publishes the copy.
 fn dead_letter_properties(own: &BasicProperties, reason: &str) -> BasicProperties {
     let mut headers = own.headers().clone().unwrap_or_default();
     headers.insert(REASON_HEADER.into(), AMQPValue::LongString(reason.into()));

@@ -1,19 +1,39 @@
 //! `inboxd adopt`: makes an inbox of a table that is in use. Consumers go on inserting meanwhile.
 //!
-//! Progress is read from the catalog, so an interrupted adoption can be run again or taken back.
+//! Progress is read from the catalog, so an interrupted adoption can be run again or undone. It
+//! can also stay as it is: the table works as before until the last step.
 
-mod steps;
+mod choose_key;
+mod facts;
+mod refusals;
+mod step;
+mod switch;
+mod undo;
+mod upgrade;
+mod warnings;
 
 use std::time::Duration;
 
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
 
-use self::steps::{Adoptable, AdoptionStep};
-use super::{apply::execute_with_retries, init::install_control_schema};
+pub(crate) use self::step::AdoptionStep;
+use self::{
+    choose_key::choose_key,
+    facts::{Definitions, Source},
+    switch::Switch,
+};
+use super::apply::execute_with_retries;
 use crate::{
-    inbox::{QualifiedName, Settings, Table},
-    postgres::{DbError, ErrorKind, Role, Session, Store, catalog, lock, sql},
+    inbox::{
+        Day, Identifier, Inbox, Key, MARKER, PartitionBy, Policy, QualifiedName, Relation,
+        Settings, StoredPolicy, Table, UniqueIndex, fit,
+    },
+    postgres::{
+        DbError, ErrorKind, Part, Role, Script, Session, Store, catalog, ddl, keep_while, lock,
+        schemas, sql, store::inboxes,
+    },
 };
 
 /// Inserts wait together with an exclusive lock, so each wait is short and repeated.
@@ -21,32 +41,60 @@ const LOCK_RETRIES: usize = 50;
 
 pub(crate) struct Adoption {
     pub(crate) name: QualifiedName,
+    /// Empty if the key is to be read from the table.
+    pub(crate) key: Vec<Identifier>,
     pub(crate) settings: Settings,
     /// The longest that inserts wait at a time.
     pub(crate) lock_timeout: Duration,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(crate) struct AdoptionPlan {
-    /// What must be changed by hand first, each with its remedy.
-    pub(crate) obstacles: Vec<String>,
+    pub(crate) key: Vec<Identifier>,
+    pub(crate) bytes: i64,
+    pub(crate) warnings: Vec<String>,
     /// Empty if the table is an inbox already.
     pub(crate) steps: Vec<AdoptionStep>,
-    #[serde(skip)]
-    table: Table,
 }
 
 impl Adoption {
+    /// Decides, and changes nothing. The error has all reasons for a refusal.
     pub(crate) async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan, DbError> {
         let table = catalog::table(session, &self.name).await?;
-        let (obstacles, steps) = Adoptable::read(session, &table)
-            .await?
-            .plan(session, &table, self)
-            .await?;
+        if let Ok((partition_by, key)) = fit(&table, self.settings.partition_by) {
+            if !self.key.is_empty()
+                && (self.key.len() != key.columns.len() || !key.is_within(&self.key))
+            {
+                return Err(DbError::refused(
+                    format!("the key of {} is {key}, and cannot be changed", self.name),
+                    "Leave out --key",
+                ));
+            }
+            return self.plan_to_manage(session, table, partition_by, key).await;
+        }
+        let source = Source::read(session, &table).await?;
+        let inbox = self.describe(&table, &source, self.decide(&table, &source)?);
+        schemas::require_free_names(session, &inbox).await?;
+        let mut steps = prepare(session, &inbox).await?;
+        let definitions = Definitions::read(session, &table).await?;
+        let today = Day::containing(catalog::server_state(session).await?.now);
+        steps.extend(
+            Switch {
+                table: &table,
+                inbox: &inbox,
+                source: &source,
+                definitions,
+                today,
+                lock_timeout: self.lock_timeout,
+            }
+            .steps(),
+        );
+        let warnings = warnings::collect(session, &inbox, &source).await;
         Ok(AdoptionPlan {
-            obstacles,
+            key: inbox.key.names(),
+            bytes: source.bytes,
+            warnings,
             steps,
-            table,
         })
     }
 
@@ -56,66 +104,199 @@ impl Adoption {
         mut session: Session,
         progress: impl Fn(&str),
     ) -> Result<(), DbError> {
-        lock::acquire_run_lock(&mut session, &CancellationToken::new()).await?;
-        // A killed process's statement then ends soon. Not every platform has this setting.
-        let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
-        let _ = session.fetch_value::<String>(&Role::Login, check).await;
-        loop {
-            let AdoptionPlan {
-                obstacles,
-                mut steps,
-                table,
-            } = self.plan(&mut session).await?;
-            if !obstacles.is_empty() {
-                let error = DbError::refused(obstacles.join("; "), "Then run `inboxd adopt` again");
-                return Err(error.context(format!("adopt {}", self.name)));
-            }
-            install_control_schema(&mut session, std::slice::from_ref(&table)).await?;
-            Store::open(&mut session)
-                .await?
-                .share_with(&[&table])
-                .await?;
-            match steps.len() {
-                0 => return Ok(()),
-                1 => {}
-                // The last step is planned again: partitions may be added while an index is built.
-                _ => drop(steps.pop()),
-            }
-            for step in &steps {
-                progress(&step.title);
-                take(&mut session, &table, step).await?;
-            }
-        }
-    }
-
-    /// Takes back what an adoption did before its last step. The valid indexes stay.
-    pub(crate) async fn abandon(&self, session: &mut Session) -> Result<(), DbError> {
-        // The server may still be executing a statement of the process that was interrupted.
-        lock::acquire_run_lock(session, &CancellationToken::new()).await?;
-        let table = catalog::table(session, &self.name).await?;
-        if table.is_managed() {
-            return Err(DbError::refused(
-                "the adoption is complete",
-                "`inboxd unmanage` hands the table back",
-            ));
-        }
-        for step in Adoptable::read(session, &table)
-            .await?
-            .steps_back(&table, self)
-        {
-            take(session, &table, &step).await?;
+        let table = self.lock(&mut session).await?;
+        Store::install(&mut session, &[&table]).await?;
+        // Each step is planned again, because the table may have changed during the last one.
+        while let Some(step) = self.plan(&mut session).await?.steps.first() {
+            progress(&step.title);
+            take(&mut session, &table, step).await?;
         }
         Ok(())
     }
+
+    pub(crate) async fn undo(&self, mut session: Session) -> Result<(), DbError> {
+        let table = self.lock(&mut session).await?;
+        let step = undo::plan(&mut session, &table, self.lock_timeout).await?;
+        take(&mut session, &table, &step).await
+    }
+
+    /// Waits for runs, and for a statement of an adoption that was interrupted.
+    async fn lock(&self, session: &mut Session) -> Result<Table, DbError> {
+        lock::acquire_run_lock(session, &CancellationToken::new()).await?;
+        // A killed process's statement then ends soon. Not every platform has this setting.
+        let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
+        let _ = session.fetch_value::<String>(&Role::Login, check).await;
+        catalog::table(session, &self.name).await
+    }
+
+    /// The key of a table that can be adopted.
+    fn decide(&self, table: &Table, source: &Source) -> Result<Key, DbError> {
+        let mut reasons = refusals::of_table(table, source);
+        let key = choose_key(table, source, &self.key).map_err(|reason| reasons.push(reason));
+        if let Ok(key) = &key {
+            reasons.extend(match self.settings.partition_by {
+                Some(PartitionBy::MessageId) => refusals::of_uuid_key(key, source),
+                _ => refusals::of_publication(key, source),
+            });
+        }
+        key.ok().filter(|_| reasons.is_empty()).ok_or_else(|| {
+            let reasons: String = reasons
+                .iter()
+                .map(|reason| format!("\n  - {reason}."))
+                .collect();
+            DbError::new(
+                ErrorKind::Refused,
+                format!("{} cannot be adopted:{reasons}", self.name),
+            )
+        })
+    }
+
+    /// The inbox as it will be, with the old table as its only partition.
+    fn describe(&self, table: &Table, source: &Source, key: Key) -> Inbox {
+        // Version 0.2 had its policy in a file, which may have been forgotten.
+        let mut policy = if table.is_managed() {
+            Policy::unknown()
+        } else {
+            Policy::default()
+        };
+        let mut settings = self.settings.clone();
+        if let Some(function) = source.day_function() {
+            policy.partition_schema = Identifier(function.schema);
+            settings.partition_schema = None;
+        }
+        let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
+        let mut inbox = Inbox::planned(
+            Table {
+                guard: None,
+                partitions: Vec::new(),
+                ..table.clone()
+            },
+            key,
+            stored,
+            settings,
+        );
+        let range_column = inbox
+            .table
+            .range_column
+            .as_ref()
+            .and_then(|name| source.column(name));
+        inbox.table.policy_comment = range_column.and_then(|column| column.comment.clone());
+
+        let newest = source
+            .leaves
+            .last()
+            .into_iter()
+            .flat_map(|leaf| &leaf.indexes);
+        let unique = newest.filter(|index| {
+            source
+                .unique_indexes
+                .iter()
+                .any(|unique| unique.name == index.name)
+        });
+        let old = Relation {
+            bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
+            is_partitioned: source.is_partitioned,
+            unique_indexes: unique
+                .map(|index| UniqueIndex {
+                    name: index.name.clone(),
+                    columns: index.columns.clone(),
+                    is_plain: true,
+                })
+                .collect(),
+            ..Relation::default()
+        };
+        inbox.stored.other_keys = inbox.key.other_indexes(&old).count();
+        inbox.table.partitions.push(old);
+        inbox
+    }
+
+    /// For a table that has the shape of an inbox: one that was handed back, or that the user has
+    /// partitioned by UUIDv7 ids.
+    async fn plan_to_manage(
+        &self,
+        session: &mut Session,
+        table: Table,
+        partition_by: PartitionBy,
+        key: Key,
+    ) -> Result<AdoptionPlan, DbError> {
+        let mut plan = AdoptionPlan {
+            key: key.names(),
+            ..AdoptionPlan::default()
+        };
+        if table.is_managed() {
+            return Ok(plan);
+        }
+        let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
+        stored.other_keys = key.count_other_keys(&table);
+        let inbox = Inbox::planned(
+            table,
+            key,
+            stored,
+            Settings {
+                partition_by: Some(partition_by),
+                ..self.settings.clone()
+            },
+        );
+        let mut statements = ddl::store_policy(&inbox);
+        for day in inbox
+            .table
+            .partitions
+            .iter()
+            .filter(|day| day.range().is_some())
+        {
+            statements.push(sql!(
+                "comment on table {day} is {MARKER}",
+                day = day.name,
+                MARKER
+            ));
+            plan.bytes += day.bytes;
+        }
+        statements.extend([inboxes::delete(&self.name), inboxes::save(&inbox.stored)]);
+        plan.warnings = vec![
+            warnings::expiry(&inbox),
+            "The comments of its partitions are replaced.".into(),
+        ];
+        plan.steps = prepare(session, &inbox).await?;
+        plan.steps.push(AdoptionStep::online(
+            "manage the table and its partitions",
+            &inbox.table,
+            Part::Transaction(statements),
+        ));
+        Ok(plan)
+    }
+}
+
+/// Checks the settings and the rights that later steps need, and plans the partitions' schema.
+async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>, DbError> {
+    if let Some(condition) = &inbox.policy().keep_while {
+        let validate = vec![keep_while::validate(inbox.name(), condition)];
+        let script = Script::transaction(Role::owner(&inbox.table.owner), validate);
+        session
+            .execute(&script)
+            .await
+            .map_err(|error| error.context("keep_while"))?;
+    }
+    for role in &inbox.policy().consumer_roles {
+        catalog::may_create_in(session, role, &inbox.name().schema)
+            .await
+            .map_err(|error| error.context("consumer_roles"))?;
+    }
+    let title = format!("create the schema {}", inbox.policy().partition_schema);
+    let script = schemas::create_for(session, inbox).await?;
+    Ok(Vec::from_iter(script.map(|script| AdoptionStep {
+        title,
+        is_exclusive: false,
+        script,
+    })))
 }
 
 async fn take(session: &mut Session, table: &Table, step: &AdoptionStep) -> Result<(), DbError> {
-    let result = execute_with_retries(session, &step.script, table, LOCK_RETRIES).await;
+    let retries = if step.is_exclusive { LOCK_RETRIES } else { 0 };
+    let result = execute_with_retries(session, &step.script, table, retries).await;
     result.map_err(|error| match error.kind {
-        ErrorKind::InvalidData => error.context(&step.title).with_hint(
-            "Delete or change the row that repeats a message, has no message_id, or has a time in \
-             the future. Then run `inboxd adopt` again",
-        ),
+        ErrorKind::Busy => error
+            .context(&step.title)
+            .with_hint("Try again later, or allow a longer --lock-timeout"),
         _ => error.context(&step.title),
     })
 }
@@ -128,7 +309,7 @@ pub(crate) async fn index_progress(session: &mut Session) -> Result<Option<Strin
              / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
            'session ' || nullif(current_locker_pid, 0))
          from pg_stat_progress_create_index join pg_stat_activity using (pid)
-         where application_name = 'inboxd'"
+         where application_name = 'inboxd' and pg_stat_activity.datname = current_database()"
     );
     session.fetch_value(&Role::Login, query).await
 }

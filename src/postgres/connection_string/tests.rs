@@ -11,6 +11,10 @@ fn parse(text: &str) -> Result<ConnectionString, String> {
 #[test]
 fn hosts_and_database_are_read_as_libpq_reads_them() {
     for (text, expected) in [
+        (
+            "postgres://a:b?c@h/db?application_name=a@b&ssl=true",
+            "db at h:7",
+        ),
         ("postgres://a@h/db", "db at h:7"),
         (
             "postgresql://h1:1,h2,[::1]:3/db",

@@ -1,42 +1,30 @@
-//! Closes past days, and opens them again. Both change the guard twice, with a wait between.
-
-use chrono::{DateTime, Utc};
+//! Closes past days. Each of the three changes waits for the writers that may not know the last.
 
 use super::Guard;
 use crate::{
-    inbox::{Bound, QualifiedName},
+    inbox::{Bound, Day, GuardState, Inbox},
     postgres::{DbError, Session},
 };
 
-/// Refuses rows before an instant, and builds a filter with all messages until then.
 pub(crate) async fn close_before(
     session: &mut Session,
-    inbox: &QualifiedName,
-    until: DateTime<Utc>,
+    inbox: &Inbox,
+    day: Day,
 ) -> Result<(), DbError> {
-    let mut guard = Guard::load(session, inbox).await?;
+    let mut guard = Guard::load(session, inbox.name()).await?;
     guard
-        .change(session, |state| state.refuse_before(until))
+        .change(session, |state| state.avoid_before(day))
         .await?;
-    guard.wait_for_old_writers(session).await?;
+    guard.wait_for_writers(session).await?;
+    guard.change(session, GuardState::refuse_avoided).await?;
+    guard.wait_for_writers(session).await?;
     guard.drop_old_filters(session).await?;
-    // Somebody may have attached a partition during the wait.
-    Guard::load(session, inbox)
-        .await?
-        .build_filter(session, until)
-        .await
-}
 
-/// Searches all partitions from a bound on, and accepts rows there.
-pub(crate) async fn reopen(
-    session: &mut Session,
-    inbox: &QualifiedName,
-    from: Bound,
-) -> Result<(), DbError> {
-    let mut guard = Guard::load(session, inbox).await?;
-    guard
-        .change(session, |state| state.search_from(from))
-        .await?;
-    guard.wait_for_old_writers(session).await?;
-    guard.change(session, |state| state.accept_from(from)).await
+    // Somebody may have attached a partition during the waits.
+    let guard = Guard::load(session, inbox.name()).await?;
+    let oldest = inbox
+        .partitions
+        .first()
+        .map_or(Bound::Min, |day| day.range.from);
+    guard.build_filter(session, oldest).await
 }

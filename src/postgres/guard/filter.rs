@@ -2,14 +2,14 @@
 //!
 //! A filter never changes. Its successor is usually a copy with the days that were closed since.
 
-use std::time::Duration;
-
-use chrono::{DateTime, Utc};
-
 use super::Guard;
 use crate::{
-    inbox::{Bound, Filter, MARKER, QualifiedName},
-    postgres::{DbError, ErrorKind, Script, Session, Sql, ddl, privileges, sql, sql_file},
+    clock,
+    inbox::{Bound, Filter, MARKER},
+    postgres::{
+        DbError, ErrorKind, Script, Session, Sql, ToSql, catalog, ddl, key, privileges,
+        script::SCAN_TIMEOUT, sql, sql_file,
+    },
 };
 
 /// A filter that is built from scratch has between this and half as many messages in each bucket.
@@ -18,70 +18,51 @@ const BUCKET_SIZE: i64 = 128;
 /// A fuller copy is not made. Building from scratch leaves out the messages of removed days.
 const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
 
-const BUILD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-
 impl Guard {
-    /// Builds and installs the filter for all messages before an instant. Nothing may add one.
+    /// Builds and installs the filter for the closed days. No transaction may still add to them.
     pub(super) async fn build_filter(
         mut self,
         session: &mut Session,
-        until: DateTime<Utc>,
+        oldest: Bound,
     ) -> Result<(), DbError> {
-        let last = self.state.filter.clone();
-        let number = self.free_filter_number(session).await?;
-        let (base, from, buckets) = if self.can_copy_filter(session, until).await? {
-            (last.number, last.until, last.buckets)
-        } else {
-            // The new filter is its own empty base.
-            (
-                number,
-                Bound::Min,
-                self.count_buckets(session, until).await?,
-            )
-        };
-        let mut statements = self.create_filter(number);
-        statements.push(sql!(
-            sql_file!("templates/filter"),
-            filter = self.filter(number),
-            base = self.filter(base),
-            inbox = self.table.name,
-            seed = self.state.seed,
-            last_bucket = buckets - 1,
-            from,
-            until,
-        ));
+        let base = self.filter_to_copy(session).await?;
         let attached = self
             .table
             .partitions
             .iter()
             .filter(|day| !day.is_detach_pending);
-        let attachments = attached.map(|day| day.attachment.clone()).collect();
         let filter = Filter {
-            number,
-            buckets,
-            until: Bound::At(until),
-            attachments,
+            attachments: attached.map(|day| day.attachment.clone()).collect(),
+            number: self.free_filter_number(),
+            until: self.state.closed_before,
+            buckets: match &base {
+                Some(base) => base.buckets,
+                None => self.count_buckets(session).await?,
+            },
+            latest_day: match &self.state.filter {
+                Some(last) => last.latest_day,
+                None => self.recount_latest_day(session).await?,
+            },
         };
-        statements.extend(
-            self.save(
-                self.state
-                    .clone()
-                    .use_filter(filter, &self.table.partitions),
-            ),
-        );
-        let script = Script::transaction(self.role(), statements);
-        session
-            .execute(&Script {
-                statement_timeout: BUILD_TIMEOUT,
-                ..script
-            })
-            .await
+        let mut statements = self.create_filter(&filter, base.as_ref());
+        // Retention counts from this time, so a clock that is behind must not decide it.
+        let now = catalog::server_state(session).await?.now.max(clock::now());
+        statements.extend(self.save(self.state.clone().use_filter(filter, now, oldest)));
+        session.execute(&self.scan(statements)).await
     }
 
     /// Drops the filters before the current one. One that a dump uses stays until the next time.
     pub(super) async fn drop_old_filters(&self, session: &mut Session) -> Result<(), DbError> {
-        let current = self.filter(self.state.filter.number);
-        for old in self.filters().into_iter().filter(|name| **name != current) {
+        let current = self
+            .state
+            .filter
+            .as_ref()
+            .map(|filter| self.names.filter(filter.number));
+        for old in self
+            .table
+            .filters()
+            .filter(|name| Some(*name) != current.as_ref())
+        {
             match session
                 .execute(&Script::transaction(self.role(), ddl::drop_table(old)))
                 .await
@@ -93,8 +74,16 @@ impl Guard {
         Ok(())
     }
 
-    pub(super) fn create_filter(&self, number: u32) -> Vec<Sql> {
-        let filter = self.filter(number);
+    /// The table of a filter, or a query without rows.
+    pub(super) fn filter_source(&self, filter: Option<&Filter>) -> Sql {
+        match filter {
+            Some(filter) => self.names.filter(filter.number).to_sql(),
+            None => sql!("(select 0 as bucket, null::pg_catalog.bytea as fingerprints limit 0)"),
+        }
+    }
+
+    fn create_filter(&self, new: &Filter, base: Option<&Filter>) -> Vec<Sql> {
+        let filter = self.names.filter(new.number);
         let comment = format!("{MARKER}: the fingerprints of past messages");
         let create = vec![
             sql!(
@@ -106,49 +95,45 @@ impl Guard {
                 filter
             ),
             sql!("comment on table {filter} is {comment}", filter, comment),
+            sql!(
+                sql_file!("templates/filter"),
+                filter,
+                base = self.filter_source(base),
+                inbox = self.table.name,
+                hash = key::hash(
+                    &self.key,
+                    &key::fields(&self.key, "stored"),
+                    self.state.seed
+                ),
+                last_bucket = new.buckets - 1,
+                from = first_day_after(base),
+                until = new.until,
+            ),
         ];
-        [
-            create,
-            privileges::restrict(&self.table, vec![&filter], Vec::new()),
-        ]
-        .concat()
+        [create, privileges::restrict(&self.table, vec![&filter])].concat()
     }
 
-    /// The first number from the current one on whose name is free.
-    pub(super) async fn free_filter_number(&self, session: &mut Session) -> Result<u32, DbError> {
-        let mut number = self.state.filter.number;
-        loop {
-            let name = self.filter(number).quoted();
-            let is_free = sql!(
-                "select to_regclass({name}) is null and to_regtype({name}) is null",
-                name
-            );
-            if session.fetch_value(&self.role(), is_free).await? {
-                return Ok(number);
-            }
-            number += 1;
-        }
-    }
-
-    fn filters(&self) -> Vec<&QualifiedName> {
+    fn free_filter_number(&self) -> u32 {
         let relations = self.table.guard.iter().flat_map(|guard| &guard.relations);
-        let ours =
-            relations.filter(|table| table.is_marked() && table.owner == self.table.owner.name);
-        ours.map(|table| &table.name)
-            .filter(|name| **name != self.sequence())
-            .collect()
+        let is_free = |number: &u32| {
+            relations
+                .clone()
+                .all(|found| found.name != self.names.filter(*number))
+        };
+        let last = self.state.filter.as_ref().map_or(0, |filter| filter.number);
+        (last + 1..).find(is_free).unwrap_or_default()
     }
 
-    /// Whether the last filter is whole, and has room for the messages since.
-    async fn can_copy_filter(
-        &self,
-        session: &mut Session,
-        until: DateTime<Utc>,
-    ) -> Result<bool, DbError> {
-        let last = &self.state.filter;
-        let filter = self.filter(last.number);
-        if !last.is_complete(&self.table.partitions) || !self.filters().contains(&&filter) {
-            return Ok(false);
+    /// The last filter, if it is whole and has room for the messages since.
+    async fn filter_to_copy(&self, session: &mut Session) -> Result<Option<Filter>, DbError> {
+        let Some(last) = &self.state.filter else {
+            return Ok(None);
+        };
+        let filter = self.names.filter(last.number);
+        if self.table.partitions.iter().any(|day| last.misses(day))
+            || self.table.filters().all(|found| *found != filter)
+        {
+            return Ok(None);
         }
         let query = sql!(
             "select to_json(
@@ -156,23 +141,22 @@ impl Guard {
              ) from {filter}",
             buckets = last.buckets,
             room = last.buckets * FULL_BUCKET_SIZE,
-            new = self.count_messages(last.until, until),
+            new = self.count_messages(Some(last)),
             filter,
         );
-        session.fetch_json(&self.role(), query, BUILD_TIMEOUT).await
+        let has_room: bool = session
+            .fetch_json(&self.role(), query, SCAN_TIMEOUT)
+            .await?;
+        Ok(has_room.then(|| last.clone()))
     }
 
-    async fn count_buckets(
-        &self,
-        session: &mut Session,
-        until: DateTime<Utc>,
-    ) -> Result<i64, DbError> {
+    async fn count_buckets(&self, session: &mut Session) -> Result<i64, DbError> {
         let query = sql!(
             "select to_json(({count}))",
-            count = self.count_messages(Bound::Min, until)
+            count = self.count_messages(None)
         );
         let messages: i64 = session
-            .fetch_json(&self.role(), query, BUILD_TIMEOUT)
+            .fetch_json(&self.role(), query, SCAN_TIMEOUT)
             .await?;
         Ok((messages / BUCKET_SIZE + 1)
             .unsigned_abs()
@@ -180,12 +164,39 @@ impl Guard {
             .cast_signed())
     }
 
-    fn count_messages(&self, from: Bound, until: DateTime<Utc>) -> Sql {
+    /// Counts the closed messages that `base` does not have.
+    fn count_messages(&self, base: Option<&Filter>) -> Sql {
         sql!(
-            "select count(*) from {inbox} where processed_at >= {from} and processed_at < {until}",
+            "select count(*) from {inbox} where inbox_day >= {from} and inbox_day < {until}",
             inbox = self.table.name,
-            from,
-            until,
+            from = first_day_after(base),
+            until = self.state.closed_before,
         )
     }
+
+    /// The end of a reset: the sequence covers all rows before the guard relies on it again.
+    /// Returns the latest day after the first open one that has rows, or 0.
+    async fn recount_latest_day(&self, session: &mut Session) -> Result<i64, DbError> {
+        session
+            .execute(&self.scan(vec![self.raise_latest_day()]))
+            .await?;
+        let query = sql!(
+            "select to_json(coalesce(max(inbox_day) - date 'epoch', 0))
+             from {inbox} where inbox_day > {closed_before}",
+            inbox = self.table.name,
+            closed_before = self.state.closed_before,
+        );
+        session.fetch_json(&self.role(), query, SCAN_TIMEOUT).await
+    }
+
+    fn scan(&self, statements: Vec<Sql>) -> Script {
+        Script {
+            statement_timeout: SCAN_TIMEOUT,
+            ..Script::transaction(self.role(), statements)
+        }
+    }
+}
+
+fn first_day_after(filter: Option<&Filter>) -> Sql {
+    filter.map_or(sql!("'-infinity'"), |filter| filter.until.to_sql())
 }

@@ -1,35 +1,49 @@
 //! The guard in the database. [`GuardState`] has its transitions, and `sql/templates/guard.sql`
-//! its function. State and function always change in one transaction.
+//! its functions. State and functions always change in one transaction.
 
 mod closing;
 mod filter;
 mod install;
+mod opening;
+mod reset;
 mod writers;
 
-use chrono::{DateTime, Utc};
-
 pub(crate) use self::{
-    closing::{close_before, reopen},
-    install::{follow_rename, install},
+    closing::close_before,
+    install::{create, create_day_function, follow_rename, reinstall, triggers},
+    opening::{open, open_by_hand},
+    reset::reset,
 };
-use super::{DbError, Role, Script, Session, Sql, catalog, sql, sql_file};
-use crate::inbox::{Defect, GuardState, QualifiedName, Table, marker};
+use super::{
+    DbError, Role, Script, Session, Sql, ToSql, catalog, key, lock::SEQUENCE_LOCKS, sql, sql_file,
+};
+use crate::inbox::{Defect, GuardState, Inbox, Key, ObjectNames, QualifiedName, Table, marker};
 
-pub(crate) struct Guard {
+struct Guard {
     table: Table,
-    /// The start of the names of its objects. It stays when the inbox is renamed.
-    prefix: QualifiedName,
+    key: Key,
+    names: ObjectNames,
     state: GuardState,
 }
 
 impl Guard {
+    fn new(inbox: &Inbox, state: GuardState) -> Self {
+        Self {
+            table: inbox.table.clone(),
+            key: inbox.key.clone(),
+            names: inbox.object_names(),
+            state,
+        }
+    }
+
     /// Reads the guard as it is now. Earlier steps of a run may have changed it.
     async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self, DbError> {
         let table = catalog::table(session, inbox).await?;
-        match (prefix(&table), GuardState::of(&table)) {
-            (Some(prefix), Some(state)) => Ok(Self {
+        match (&table.guard, Key::of(&table), GuardState::of(&table)) {
+            (Some(facts), Some(key), Some(state)) => Ok(Self {
+                names: facts.names.clone(),
                 table,
-                prefix,
+                key,
                 state,
             }),
             _ => Err(DbError::refused(
@@ -37,19 +51,6 @@ impl Guard {
                 "Run `inboxd init`",
             )),
         }
-    }
-
-    fn function(&self) -> QualifiedName {
-        self.prefix.with_suffix("guard")
-    }
-
-    /// The sequence with the latest day that any transaction has inserted into.
-    fn sequence(&self) -> QualifiedName {
-        self.prefix.with_suffix("latest")
-    }
-
-    fn filter(&self, number: u32) -> QualifiedName {
-        self.prefix.with_suffix(&format!("filter_{number}"))
     }
 
     fn role(&self) -> Role {
@@ -71,51 +72,74 @@ impl Guard {
             .await
     }
 
-    /// The statements that install a state. Open transactions may go on with the older function.
+    /// The statements that install a state. Open transactions may go on with the older functions.
     fn save(&mut self, state: GuardState) -> Vec<Sql> {
+        let signature = GuardState::signature(&self.table, &self.key, &self.names.prefix.schema);
         self.state = GuardState {
-            table: self.table.name.clone(),
-            old_writers: None,
+            // With another type, the key has other hashes than those in the filter.
+            filter: state.filter.filter(|_| state.signature == signature),
+            signature,
+            old_transactions: None,
             ..state
         };
+        vec![self.functions(), self.comment()]
+    }
+
+    fn functions(&self) -> Sql {
         let GuardState {
             seed,
-            first_open,
-            fast_until,
+            open,
+            closed_before,
+            known_days,
             filter,
             ..
         } = &self.state;
-        let function = sql!(
+        let (filter, new) = (filter.as_ref(), key::fields(&self.key, "new"));
+        let until = filter.map(|filter| filter.until);
+        let fast_day = until.filter(|day| day == closed_before);
+        sql!(
             sql_file!("templates/guard"),
-            guard = self.function(),
+            guard = self.names.guard(),
+            day_function = self.names.day_function(),
             inbox = self.table.name,
-            latest = self.sequence().quoted(),
-            filter = self.filter(filter.number),
-            last_bucket = filter.buckets - 1,
-            filter_until = filter.until,
-            fast_day = filter.until.instant().map(day_number),
-            seed,
-            first_open,
-            fast_until,
-        );
-        vec![function, self.comment()]
+            name = self.table.name.quoted(),
+            hash = key::hash(&self.key, &new, *seed),
+            same_key = key::matches(&self.key, &new),
+            conflict_target = format!("({})", self.key.names().to_sql()),
+            first_open = open.first_open,
+            last_day = open.last_day,
+            closed_before,
+            days = known_days,
+            last_known_day = known_days.last(),
+            has_keyless_day = self.table.partitions.iter().any(|day| day.is_partitioned),
+            latest = self.names.sequence().quoted(),
+            sequence_locks = SEQUENCE_LOCKS,
+            filter = self.filter_source(filter),
+            last_bucket = filter.map_or(0, |filter| filter.buckets - 1),
+            filter_until = until.unwrap_or(*closed_before),
+            yesterday = until
+                .map(|day| day.plus(-1))
+                .filter(|day| known_days.contains(day)),
+            fast_day,
+            fast_day_number = fast_day.map(|day| day.number()),
+        )
     }
 
     fn comment(&self) -> Sql {
         sql!(
             "comment on function {guard}() is {state}",
-            guard = self.function(),
+            guard = self.names.guard(),
             state = marker::encode(&self.state)
         )
     }
-}
 
-fn prefix(table: &Table) -> Option<QualifiedName> {
-    let function = &table.guard.as_ref()?.function;
-    Some(function.sibling(function.name.strip_suffix("_guard")?))
-}
-
-/// The value of the sequence for an instant.
-fn day_number(instant: DateTime<Utc>) -> i64 {
-    (instant - DateTime::UNIX_EPOCH).num_days()
+    fn raise_latest_day(&self) -> Sql {
+        sql!(
+            sql_file!("templates/raise_latest_day"),
+            inbox = self.table.name,
+            closed_before = self.state.closed_before,
+            latest = self.names.sequence().quoted(),
+            sequence_locks = SEQUENCE_LOCKS,
+        )
+    }
 }

@@ -1,80 +1,91 @@
 //! Waits for the transactions that may still use an older guard.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::Guard;
-use crate::postgres::{DbError, ErrorKind, Script, Session, sql, sql_file};
+use crate::postgres::{DbError, ErrorKind, Role, Script, Session, sql, sql_file};
 
 /// The next run goes on waiting for the same transactions, and not for newer ones.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// A row of `sql/catalog/writers.sql`.
 #[derive(Deserialize)]
-struct Writer {
+struct Lock {
     id: String,
     is_prepared: bool,
+    is_writer: bool,
+    is_active: bool,
 }
 
 impl Guard {
-    pub(super) async fn wait_for_old_writers(
+    pub(super) async fn wait_for_writers(&mut self, session: &mut Session) -> Result<(), DbError> {
+        let old = self.old_transactions(session).await?;
+        self.wait_for(session, old, |lock| lock.is_writer).await?;
+        // `prepare transaction` changes the id of a transaction.
+        let prepared = self.transactions(session, |lock| lock.is_prepared).await?;
+        self.wait_for(session, prepared, |lock| lock.is_writer)
+            .await
+    }
+
+    pub(super) async fn wait_for_active_sessions(
         &mut self,
         session: &mut Session,
     ) -> Result<(), DbError> {
-        if self.state.old_writers.is_none() {
-            let writers = self.writers(session).await?;
-            self.state.old_writers = Some(writers.into_iter().map(|writer| writer.id).collect());
+        let old = self.old_transactions(session).await?;
+        self.wait_for(session, old, |lock| lock.is_active).await
+    }
+
+    /// The transactions that were open at the first call after the last change.
+    async fn old_transactions(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<BTreeSet<String>, DbError> {
+        if self.state.old_transactions.is_none() {
+            self.state.old_transactions = Some(self.transactions(session, |_| true).await?);
             session
                 .execute(&Script::transaction(self.role(), vec![self.comment()]))
                 .await?;
         }
-        let deadline = Instant::now() + PATIENCE;
-        self.wait_for(
-            session,
-            self.state.old_writers.clone().unwrap_or_default(),
-            deadline,
-        )
-        .await?;
-        // `prepare transaction` changes the id of a transaction.
-        let prepared = self
-            .writers(session)
-            .await?
-            .into_iter()
-            .filter(|writer| writer.is_prepared);
-        let prepared = prepared.map(|writer| writer.id).collect();
-        self.wait_for(session, prepared, deadline).await
+        Ok(self.state.old_transactions.clone().unwrap_or_default())
     }
 
     async fn wait_for(
         &self,
         session: &mut Session,
-        ids: Vec<String>,
-        deadline: Instant,
+        ids: BTreeSet<String>,
+        matters: fn(&Lock) -> bool,
     ) -> Result<(), DbError> {
-        while !ids.is_empty()
-            && self
-                .writers(session)
-                .await?
-                .iter()
-                .any(|writer| ids.contains(&writer.id))
-        {
+        let deadline = Instant::now() + PATIENCE;
+        while !ids.is_empty() && !ids.is_disjoint(&self.transactions(session, matters).await?) {
             if Instant::now() > deadline {
-                let message = "a transaction that inserted messages is still open";
+                let message = "a transaction that uses the inbox is still open";
                 return Err(
                     DbError::new(ErrorKind::Busy, message).with_hint("The next run tries again")
                 );
             }
-            sleep(Duration::from_millis(50)).await;
+            sleep(Duration::from_millis(20)).await;
         }
         Ok(())
     }
 
-    async fn writers(&self, session: &mut Session) -> Result<Vec<Writer>, DbError> {
-        let query = sql!(
-            sql_file!("catalog/writers"),
-            inbox = self.table.name.quoted()
-        );
-        session.fetch_all(&self.role(), query).await
+    async fn transactions(
+        &self,
+        session: &mut Session,
+        matters: fn(&Lock) -> bool,
+    ) -> Result<BTreeSet<String>, DbError> {
+        let locks: Vec<Lock> = session
+            .fetch_all(
+                &Role::Login,
+                sql!(sql_file!("catalog/writers"), inbox = self.table.oid),
+            )
+            .await?;
+        Ok(locks
+            .into_iter()
+            .filter(matters)
+            .map(|lock| lock.id)
+            .collect())
     }
 }

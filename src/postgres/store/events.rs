@@ -25,7 +25,12 @@ pub(crate) struct Event {
 impl Store<'_> {
     /// The latest events, newest first.
     pub(crate) async fn events(&mut self, limit: u32) -> Result<Vec<Event>, DbError> {
-        self.read(sql!("select at, actor, description, reason from inboxd.events order by id desc limit {limit}", limit)).await
+        self.read(sql!(
+            "select at, actor, description, reason from inboxd.events order by id \
+         desc limit {limit}",
+            limit
+        ))
+        .await
     }
 }
 

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::Store;
 use crate::{
-    inbox::{QualifiedName, StoredPolicy},
+    inbox::{Policy, QualifiedName, StoredPolicy},
     postgres::{DbError, Sql, sql},
 };
 
@@ -16,9 +16,11 @@ struct Row {
 impl Store<'_> {
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>, DbError> {
         let mut rows: Vec<Row> = self.read(sql!("select policy from inboxd.inboxes")).await?;
-        // These names would reach a `grant`.
-        rows.iter_mut()
-            .for_each(|row| row.policy.policy.consumer_roles.clear());
+        // These names would reach a statement.
+        for Row { policy: stored } in &mut rows {
+            stored.policy.consumer_roles.clear();
+            stored.policy.partition_schema = Policy::default().partition_schema;
+        }
         Ok(rows
             .into_iter()
             .map(|row| row.policy)

@@ -9,7 +9,8 @@ use super::Store;
 use crate::{
     inbox::{Identifier, MARKER, Owner, Table},
     postgres::{
-        DbError, ErrorKind, Role, Script, Session, catalog::SET_ROLE_PRIVILEGE, sql, sql_file,
+        DbError, ErrorKind, Role, Script, Session, catalog::SET_ROLE_PRIVILEGE, privileges,
+        schemas, sql, sql_file,
     },
 };
 
@@ -28,7 +29,7 @@ impl ControlSchema {
     async fn read(session: &mut Session) -> Result<Option<Self>, DbError> {
         let query = sql!(
             sql_file!("catalog/control_schema"),
-            tables = TABLES.to_vec(),
+            tables = [&TABLES[..], &["audit"]].concat(),
             set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
         );
         let schema: Option<Self> = session.fetch_one(&Role::Login, query).await?;
@@ -66,6 +67,18 @@ impl<'a> Store<'a> {
                     role: Role::owner_or_login(&schema.owner),
                 });
             }
+            Some(ControlSchema {
+                version: None,
+                tables,
+                ..
+            }) if tables.iter().any(|name| name == "audit") => {
+                let error = DbError::new(
+                    ErrorKind::NotInitialized,
+                    "this database was set up by inboxd 0.2",
+                );
+                return Err(error
+                    .with_hint("Run `inboxd adopt` with --inbox and --retention for each inbox"));
+            }
             Some(_) => "the schema inboxd is incomplete, or that of an older version",
             None => "the schema inboxd does not exist",
         };
@@ -73,22 +86,14 @@ impl<'a> Store<'a> {
             .with_hint("Run `inboxd init` on this database"))
     }
 
-    /// Creates what is missing. A new schema belongs to `owner`, or else to the connected role.
-    pub(crate) async fn install(
-        session: &'a mut Session,
-        owner: Option<&Owner>,
-    ) -> Result<Self, DbError> {
-        let schema = ControlSchema::read(session).await?;
-        if !schema.as_ref().is_some_and(ControlSchema::is_complete) {
-            let role = schema
-                .as_ref()
-                .map(|schema| &schema.owner)
-                .or(owner)
-                .map_or(Role::Login, Role::owner);
-            let result = migrate(session, role, schema.is_none()).await;
-            result.map_err(|error| error.context("create the schema inboxd"))?;
+    /// Creates what is missing for these inboxes. A new schema belongs to the owner of the first.
+    pub(crate) async fn install(session: &mut Session, inboxes: &[&Table]) -> Result<(), DbError> {
+        match (ControlSchema::read(session).await?, inboxes.first()) {
+            (Some(schema), _) if !schema.is_complete() => migrate(session, &schema.owner).await?,
+            (None, Some(first)) => migrate(session, &first.owner).await?,
+            _ => {}
         }
-        Self::open(session).await
+        Store::open(session).await?.share_with(inboxes).await
     }
 
     /// The owner of the control schema, if this session can act as it.
@@ -134,9 +139,11 @@ impl<'a> Store<'a> {
     }
 }
 
-async fn migrate(session: &mut Session, role: Role, is_new: bool) -> Result<(), DbError> {
-    if is_new {
-        create_schema(session, &Identifier("inboxd".into()), &role).await?;
+async fn migrate(session: &mut Session, owner: &Owner) -> Result<(), DbError> {
+    if let Some(create) =
+        schemas::create(session, &Identifier("inboxd".into()), &owner.name).await?
+    {
+        session.execute(&create).await?;
     }
     let mut statements: Vec<_> = MIGRATIONS
         .iter()
@@ -144,31 +151,9 @@ async fn migrate(session: &mut Session, role: Role, is_new: bool) -> Result<(), 
         .collect();
     let comment = format!("{MARKER}: version {}", latest_version());
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
-    statements.push(sql!(sql_file!("templates/close_control_schema"), is_new));
-    session
-        .execute(&Script::transaction(role, statements))
-        .await
-}
-
-/// The owner may lack the right to create schemas, and the connected role may not inherit it.
-async fn create_schema(
-    session: &mut Session,
-    schema: &Identifier,
-    role: &Role,
-) -> Result<(), DbError> {
-    let create = sql!("create schema {schema}", schema);
-    match (
-        session
-            .execute(&Script::transaction(role.clone(), vec![create.clone()]))
-            .await,
-        role,
-    ) {
-        (Err(error), Role::Owner(owner)) if error.kind == ErrorKind::Refused => {
-            let create = sql!("{create} authorization {owner}", create, owner);
-            session
-                .execute(&Script::transaction(Role::Login, vec![create]))
-                .await
-        }
-        (result, _) => result,
-    }
+    statements.push(privileges::close_new_control_tables());
+    let result = session
+        .execute(&Script::transaction(Role::owner(owner), statements))
+        .await;
+    result.map_err(|error| error.context("create the schema inboxd"))
 }

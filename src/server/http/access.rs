@@ -184,7 +184,8 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     }
 }
 
-/// A web site can give its own name the address of this machine, but not change what the browser sends as `Host`.
+/// A web site can give its own name the address of this machine, but not change what the browser
+/// sends as `Host`.
 fn is_local_host(headers: &HeaderMap) -> bool {
     let host = headers
         .get(header::HOST)

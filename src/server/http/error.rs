@@ -1,4 +1,5 @@
-//! Errors as RFC 9457 problems, and the extractors that answer with them. The `type` is stable, the rest is for people.
+//! Errors as RFC 9457 problems, and the extractors that answer with them. The `type` is stable, the
+//! rest is for people.
 
 use axum::{
     Json,

@@ -1,28 +1,26 @@
-//! The state, the inboxes, their partitions and their messages.
+//! The state, the inboxes and their partitions.
 
 use std::sync::Arc;
 
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use uuid::Uuid;
 
 use super::{
     Api, ApiError,
     access::Actor,
-    error::{Body, Path, Query},
+    error::{Body, Path},
 };
 use crate::{
     health::snapshot::{InboxView, PartitionView, Snapshot},
     inbox::{Day, QualifiedName},
-    maintenance::{forget, hold},
-    postgres::messages::Message,
+    maintenance::hold,
 };
 
 /// A list.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Items<T> {
-    items: Vec<T>,
+    pub(super) items: Vec<T>,
 }
 
 /// Why something is done.
@@ -106,37 +104,6 @@ pub(super) async fn release_day(
 ) -> Result<StatusCode, ApiError> {
     let (mut slot, inbox) = api.inbox(&name).await?;
     hold::release(&mut slot.session, &inbox, day, &actor.audit("")).await?;
-    api.snapshots.refresh().await;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-/// A message that was processed.
-#[utoipa::path(
-    get, path = "/v1/inboxes/{name}/messages/{id}",
-    params(("name" = String, Path), ("id" = Uuid, Path)), responses((status = 200, body = Object))
-)]
-pub(super) async fn find_message(
-    State(api): State<Api>,
-    Path((name, id)): Path<(QualifiedName, Uuid)>,
-) -> Result<Json<Message>, ApiError> {
-    let (mut slot, inbox) = api.inbox(&name).await?;
-    Ok(Json(forget::find(&mut slot.session, &inbox, id).await?))
-}
-
-/// Forgets a message, so that its next delivery is processed again.
-#[utoipa::path(
-    delete, path = "/v1/inboxes/{name}/messages/{id}",
-    params(("name" = String, Path), ("id" = Uuid, Path), ("reason" = String, Query)),
-    responses((status = 204))
-)]
-pub(super) async fn forget_message(
-    State(api): State<Api>,
-    Extension(actor): Extension<Actor>,
-    Path((name, id)): Path<(QualifiedName, Uuid)>,
-    Query(Reason { reason }): Query<Reason>,
-) -> Result<StatusCode, ApiError> {
-    let (mut slot, inbox) = api.inbox(&name).await?;
-    forget::forget(&mut slot.session, &inbox, id, &actor.audit(&reason)).await?;
     api.snapshots.refresh().await;
     Ok(StatusCode::NO_CONTENT)
 }

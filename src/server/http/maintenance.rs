@@ -46,7 +46,8 @@ pub(super) async fn plan(
     Query(Horizon { days }): Query<Horizon>,
 ) -> Result<Json<Plan>, ApiError> {
     let (slot, observation) = api.observe().await?;
-    // A long forecast must not occupy a thread that maintenance needs. The slot limits their number.
+    // A long forecast must not occupy a thread that maintenance needs. The slot limits their
+    // number.
     let forecast = tokio::task::spawn_blocking(move || (preview(&observation, days, None), slot));
     let (steps, _) = forecast
         .await

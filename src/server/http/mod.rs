@@ -5,6 +5,7 @@ mod error;
 mod inboxes;
 mod listener;
 mod maintenance;
+mod messages;
 mod page;
 mod probes;
 
@@ -137,7 +138,7 @@ pub(super) fn router(api: Api, access: Access) -> Router {
         .routes(routes!(inboxes::read))
         .routes(routes!(inboxes::partitions))
         .routes(routes!(inboxes::hold_day, inboxes::release_day))
-        .routes(routes!(inboxes::find_message, inboxes::forget_message))
+        .routes(routes!(messages::find_message, messages::forget_message))
         .routes(routes!(maintenance::plan))
         .routes(routes!(maintenance::runs, maintenance::start_run))
         .routes(routes!(maintenance::read_run))

@@ -10,8 +10,10 @@ use super::{Api, ApiError};
 use crate::server::page;
 
 /// Nothing is loaded from elsewhere, and no other site can frame the page.
-const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-                               img-src data:; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
+const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+ connect-src 'self'; \
+                               img-src data:; form-action 'none'; frame-ancestors 'none'; \
+                               base-uri 'none'";
 
 type File = ([(HeaderName, &'static str); 1], &'static str);
 

@@ -1,4 +1,5 @@
-//! The page at `/`: the snapshot as HTML. It is complete without its script, which keeps it current and acts through the API.
+//! The page at `/`: the snapshot as HTML. It is complete without its script, which keeps it current
+//! and acts through the API.
 
 use std::cmp::Reverse;
 

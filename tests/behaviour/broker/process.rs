@@ -1,4 +1,5 @@
-//! Servers of brokers. They and their folders are gone once the test process has ended, however it ends.
+//! Servers of brokers. They and their folders are gone once the test process has ended, however it
+//! ends.
 
 use std::{
     net::TcpStream,
@@ -11,7 +12,8 @@ use tempfile::TempDir;
 
 use crate::support::PATIENCE;
 
-/// Runs until its standard input closes. Arguments: the process group to kill and the folder to remove.
+/// Runs until its standard input closes. Arguments: the process group to kill and the folder to
+/// remove.
 const CLEANUP: &str = r#"trap "" INT TERM HUP; read -r _; kill -s KILL -- "-$1"; rm -rf -- "$2""#;
 
 /// A running server, killed when dropped.

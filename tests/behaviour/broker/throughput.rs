@@ -1,4 +1,5 @@
-//! Messages per second, beside a consumer written by hand with the broker's client. A benchmark, not a test:
+//! Messages per second, beside a consumer written by hand with the broker's client. A benchmark,
+//! not a test:
 //!
 //! ```sh
 //! cargo test --release --all-features --test behaviour throughput -- --ignored --nocapture --test-threads 1

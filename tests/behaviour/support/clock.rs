@@ -1,6 +1,7 @@
 //! Wall clocks that can be stepped while processes run under them. Timeouts are not affected.
 //!
-//! Step a clock between statements: PostgreSQL computes the end of a running timeout from the same clock.
+//! Step a clock between statements: PostgreSQL computes the end of a running timeout from the same
+//! clock.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -20,7 +21,8 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// Creates a clock whose files are in `folder`, which every process under the clock must be able to read.
+    /// Creates a clock whose files are in `folder`, which every process under the clock must be
+    /// able to read.
     pub(crate) fn create(folder: &Path, name: &str) -> Self {
         let source = folder.join(format!("{name}.c"));
         let shim = folder.join(format!("{name}.so"));

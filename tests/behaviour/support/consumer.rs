@@ -1,4 +1,5 @@
-//! A consumer in plain SQL whose work can be counted: it adds one row to the table `work` for each new message.
+//! A consumer in plain SQL whose work can be counted: it adds one row to the table `work` for each
+//! new message.
 
 use sqlx::{Connection, PgConnection};
 use uuid::Uuid;
@@ -16,13 +17,16 @@ pub(crate) enum Style {
     Batch,
 }
 
-/// Creates the table `work`, which has no key of its own, so that a message that is processed twice shows.
+/// Creates the table `work`, which has no key of its own, so that a message that is processed twice
+/// shows.
 pub(crate) async fn create_work(database: &Database) {
-    let work = "create table work (number bigserial, message_id uuid not null, at timestamptz default clock_timestamp())";
+    let work = "create table work (number bigserial, message_id uuid not null, at timestamptz \
+     default clock_timestamp())";
     database.execute(work).await;
 }
 
-/// Inserts the messages and works on the new ones, in the caller's transaction. Returns the new ones.
+/// Inserts the messages and works on the new ones, in the caller's transaction. Returns the new
+/// ones.
 pub(crate) async fn process(
     transaction: &mut PgConnection,
     style: Style,
@@ -32,7 +36,8 @@ pub(crate) async fn process(
     match style {
         Style::Skip => {
             for id in ids {
-                let insert = "insert into inbox (message_id, topic) values ($1, 'orders') on conflict do nothing";
+                let insert = "insert into inbox (message_id, topic) values ($1, 'orders') on \
+                 conflict do nothing";
                 let result = sqlx::query(insert)
                     .bind(id)
                     .execute(&mut *transaction)
@@ -55,8 +60,9 @@ pub(crate) async fn process(
             }
         }
         Style::Batch => {
-            let insert = "insert into inbox (message_id, topic) select unnest($1::uuid[]), 'orders' order by 1
-                          on conflict do nothing returning message_id";
+            let insert = "insert into inbox (message_id, topic) select unnest($1::uuid[]), \
+             'orders' order by 1
+                          on conflict do nothing returning message_id::uuid";
             new = sqlx::query_scalar(insert)
                 .bind(ids)
                 .fetch_all(&mut *transaction)

@@ -1,4 +1,5 @@
-//! PostgreSQL servers, clocks and processes for the tests. Nothing started here outlives the test process.
+//! PostgreSQL servers, clocks and processes for the tests. Nothing started here outlives the test
+//! process.
 
 #![allow(
     dead_code,
@@ -39,7 +40,8 @@ pub(crate) async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> 
     }
 }
 
-/// A TCP port on which nothing listens, outside the range that the system gives to outgoing connections.
+/// A TCP port on which nothing listens, outside the range that the system gives to outgoing
+/// connections.
 pub(crate) fn free_port() -> u16 {
     let free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let mut candidates = std::iter::repeat_with(|| rand::random_range(20_000..30_000)).take(100);

@@ -1,5 +1,6 @@
-//! Private PostgreSQL servers: one that most tests share, with a database for each test, and own ones for tests that
-//! stop the server or step its clock. `INBOXD_TEST_PG_BINDIR` names the folder of the server's programs.
+//! Private PostgreSQL servers: one that most tests share, with a database for each test, and own
+//! ones for tests that stop the server or step its clock. `INBOXD_TEST_PG_BINDIR` names the folder
+//! of the server's programs.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -16,8 +17,9 @@ use super::{Clock, PATIENCE, free_port};
 /// The account `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
 
-/// Runs until its standard input closes, which also happens when the test process dies. Then stops the server and
-/// removes its folder. Arguments: the folder, then the command that stops the server.
+/// Runs until its standard input closes, which also happens when the test process dies. Then stops
+/// the server and removes its folder. Arguments: the folder, then the command that stops the
+/// server.
 const CLEANUP: &str = r#"trap "" INT TERM HUP; read -r _; folder=$1; shift
 "$@"; rm -rf -- "$folder" || { sleep 1; "$@"; rm -rf -- "$folder"; } # a server that was starting still wrote files"#;
 
@@ -38,6 +40,9 @@ impl Server {
             ("listen_addresses", "127.0.0.1"),
             ("max_connections", "200"),
             ("fsync", "off"),
+            ("timezone", "UTC"),
+            // Tests name partitions without their schema.
+            ("search_path", "public, inboxd_partitions"),
         ];
         for (name, value) in usual.iter().chain(settings) {
             server.configure(name, value);
@@ -244,7 +249,8 @@ impl Database {
         self.options.connect().await.unwrap()
     }
 
-    /// Runs statements, which may be several. They run in one transaction unless they say otherwise.
+    /// Runs statements, which may be several. They run in one transaction unless they say
+    /// otherwise.
     #[track_caller]
     pub(crate) fn execute(&self, sql: &str) -> impl Future<Output = ()> {
         let caller = std::panic::Location::caller();
@@ -284,6 +290,14 @@ impl Database {
             String::from_utf8_lossy(&output.stderr)
         );
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// The definitions of all objects, to compare them.
+    pub(crate) async fn schema(&self, flags: &[&str]) -> String {
+        let dump = self.dump(&[&["--schema-only"], flags].concat()).await;
+        dump.split_inclusive('\n')
+            .filter(|line| !line.starts_with('\\'))
+            .collect()
     }
 
     /// The first column of the one row that a query returns.

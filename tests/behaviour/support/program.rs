@@ -11,7 +11,8 @@ use tokio::process::{Child, Command};
 
 use super::{Clock, Database, PATIENCE, eventually, free_port};
 
-/// A command line of `inboxd`, with nothing from the test's own environment that would configure it.
+/// A command line of `inboxd`, with nothing from the test's own environment that would configure
+/// it.
 pub(crate) struct Program {
     command: Command,
     folder: TempDir,
@@ -19,7 +20,8 @@ pub(crate) struct Program {
 
 /// `inboxd` with these arguments on a database.
 pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
-    // The program is killed if the thread that started it ends, so that it never outlives the tests.
+    // The program is killed if the thread that started it ends, so that it never outlives the
+    // tests.
     let mut command = Command::new("setpriv");
     command
         .args(["--pdeathsig=KILL", env!("CARGO_BIN_EXE_inboxd")])
@@ -132,7 +134,7 @@ impl Output {
             format!(
                 "{} {}",
                 step["action"].as_str().unwrap(),
-                table.trim_start_matches("public.")
+                table.split_once('.').unwrap().1
             )
         };
         steps

@@ -59,7 +59,8 @@ impl Scenario {
     /// An inbox whose next run creates one day and removes the first.
     pub(crate) async fn first_day_due() -> Self {
         let scenario = Self::inbox().await;
-        scenario.skip_days(7);
+        scenario.live_days(2).await;
+        scenario.skip_days(5);
         scenario.live_days(2).await;
         scenario.skip_days(1);
         scenario
@@ -162,12 +163,12 @@ impl Scenario {
         connection
     }
 
-    /// Waits until a run has made the guard refuse rows of yesterday.
+    /// Waits until a run has begun to close yesterday.
     pub(crate) async fn wait_for_closing(&self) {
         let today = self.server.clock.now().date_naive();
-        let refusal = format!("elsif new.processed_at < ''{today}");
+        let state = format!(r#""first_open":"{today}""#);
         self.wait_for(&format!(
-            "select from pg_proc where prosrc like '%{refusal}%'"
+            "select from pg_description where description ~ '{state}'"
         ))
         .await;
     }

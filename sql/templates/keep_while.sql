@@ -1,0 +1,14 @@
+-- keep_while: the operator's condition, compiled. It raises an error if a day has a matching row.
+create or replace function {function}(day regclass) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
+declare
+  condition constant text := {condition};
+  matches boolean;
+begin
+  execute format(e'select exists (select from %s where (%s\n))', day, condition) into matches;
+  if matches then
+    raise '% has unfinished work: a row matches keep_while (%)', day, condition
+      using errcode = 'IX004';
+  end if;
+end
+$body$

@@ -1,0 +1,38 @@
+//! Warns if an inbox has too many days for the server's lock table.
+
+use super::{Problem, ProblemKind};
+use crate::{inbox::Inbox, postgres::catalog::LockTable};
+
+/// A duplicate of an old day locks each partition with its indexes. The lock table should hold
+/// that for this share of the connections.
+const SHARE_OF_CONNECTIONS: u64 = 4;
+
+pub(super) fn problem(inbox: &Inbox, server: LockTable) -> Option<Problem> {
+    let policy = inbox.policy();
+    inbox.guard.as_ref()?;
+    let days =
+        (policy.retention? + policy.removal_delay).as_secs() / 86_400 + u64::from(policy.ahead) + 1;
+    let indexes = inbox
+        .table
+        .partitions
+        .iter()
+        .map(|day| day.index_count)
+        .max()?;
+    let locks = days * (1 + indexes);
+    let needed = locks.div_ceil(SHARE_OF_CONNECTIONS);
+    (server.locks_per_connection < needed).then(|| {
+        let at_once = server.locks_per_connection * server.connections / locks;
+        Problem::warning(
+            ProblemKind::LockTable,
+            "the retention is too long for the lock table",
+        )
+        .detail(format!(
+            "A duplicate of an old day takes up to {locks} locks. With more than {at_once} of \
+                 them at once, statements can fail with 53200."
+        ))
+        .remedy(format!(
+            "Set max_locks_per_transaction to {} and restart the server.",
+            needed.next_power_of_two()
+        ))
+    })
+}

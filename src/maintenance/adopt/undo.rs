@@ -1,0 +1,122 @@
+//! `inboxd adopt --undo`: gives the old table back as it was, while it still has all the rows.
+
+use std::time::Duration;
+
+use super::{
+    AdoptionStep,
+    facts::{Definitions, Source, statements},
+    switch::{IN_TRANSIT, move_sequences, rename, replica_identity},
+};
+use crate::{
+    inbox::{Bound, GuardState, Relation, ReplicaIdentity, Table},
+    postgres::{DbError, Part, Session, Sql, keep_while, privileges, sql, store::inboxes},
+};
+
+const TOO_LATE: &str = "`inboxd unmanage` ends the maintenance of an inbox";
+
+/// The one step that undoes a complete or an interrupted adoption.
+pub(super) async fn plan(
+    session: &mut Session,
+    table: &Table,
+    lock_timeout: Duration,
+) -> Result<AdoptionStep, DbError> {
+    let step = |before, locked| {
+        AdoptionStep::exclusive(
+            format!("give {} back as it was", table.name),
+            table,
+            lock_timeout,
+            before,
+            locked,
+        )
+    };
+    let drop_column = sql!("alter table {table} drop inbox_day", table = table.name);
+    if let Some(function) = Source::read(session, table).await?.day_function() {
+        return Ok(step(
+            Vec::new(),
+            vec![drop_column, sql!("drop function {function}()", function)],
+        ));
+    }
+    let is_adopted = |day: &&Relation| {
+        day.range().is_some_and(|range| range.from == Bound::Min) && !day.is_partitioned
+    };
+    let (Some(old), Some(state)) = (
+        table.partitions.iter().find(is_adopted),
+        GuardState::of(table),
+    ) else {
+        return Err(DbError::refused(
+            format!("{} has no adoption that can be undone", table.name),
+            TOO_LATE,
+        ));
+    };
+    let day = state.open.first_open;
+    if old.range().is_none_or(|range| !range.contains(day.start())) {
+        return Err(DbError::refused(
+            "it is too late: the old table takes no more rows",
+            TOO_LATE,
+        ));
+    }
+    let check = sql!(
+        "if exists (select from {table} where inbox_day > {day}) then
+  raise 'it is too late: later days have rows' using hint = {TOO_LATE};
+end if",
+        table = table.name,
+        day,
+        TOO_LATE,
+    );
+    let definitions = Definitions::read(session, table).await?;
+    let locked = [
+        vec![check],
+        restore(table, old, &definitions),
+        vec![drop_column],
+    ];
+    let mut step = step(vec![inboxes::delete(&table.name)], locked.concat());
+    // After a rollback to a savepoint, a consumer keeps its lock on the sequence but not on the
+    // table. Waiting for it with the table locked would deadlock.
+    step.script.parts.push(Part::Transaction(drop_guard(table)));
+    Ok(step)
+}
+
+fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql> {
+    let (table, in_transit) = (&facts.name, facts.name.sibling(IN_TRANSIT));
+    let mut locked = vec![sql!(
+        "alter table {table} detach partition {old}",
+        table,
+        old = old.name
+    )];
+    // The old table's indexes have the same names.
+    locked.extend(statements(&definitions.drop_indexes));
+    locked.extend([
+        rename(&old.name, &in_transit),
+        move_sequences(table, &in_transit),
+        sql!("drop table {table}", table),
+        rename(&in_transit, table),
+        privileges::close_relations(&[table]),
+    ]);
+    if matches!(old.replica_identity, ReplicaIdentity::Full) {
+        locked.push(replica_identity(table, facts.replica_identity));
+    }
+    locked.extend(statements(&definitions.properties));
+    locked
+}
+
+fn drop_guard(table: &Table) -> Vec<Sql> {
+    let Some(guard) = &table.guard else {
+        return Vec::new();
+    };
+    let sequence = guard.names.sequence();
+    let condition = table
+        .stored_policy()
+        .map(|stored| keep_while::function(&guard.names, &stored));
+    let functions = Vec::from_iter(guard.names.functions().into_iter().chain(condition));
+    let mut statements = Vec::from_iter(
+        table
+            .filters()
+            .map(|filter| sql!("drop table {filter}", filter)),
+    );
+    statements.push(sql!(
+        "drop function if exists {functions};\ndrop sequence if exists {sequence}",
+        functions,
+        sequence
+    ));
+    statements
+}

@@ -1,0 +1,78 @@
+//! The table that `inboxd init` creates. Any other shape is the user's own, and is adopted.
+
+use uuid::Uuid;
+
+use crate::{
+    inbox::{
+        Column, Day, Identifier, Inbox, Key, Owner, PartitionBy, QualifiedName, Settings,
+        StoredPolicy, Table,
+    },
+    postgres::{Role, Script, Sql, ddl, guard, sql},
+};
+
+/// The inbox as it will be.
+pub(super) fn describe(stored: StoredPolicy, settings: Settings, owner: Identifier) -> Inbox {
+    let id = Column {
+        name: Identifier("message_id".into()),
+        base_type: QualifiedName {
+            schema: "pg_catalog".into(),
+            name: "uuid".into(),
+        },
+        is_not_null: true,
+        ..Column::default()
+    };
+    let table = Table {
+        name: stored.table.clone(),
+        owner: Owner {
+            name: owner,
+            is_available: true,
+        },
+        ..Table::default()
+    };
+    Inbox::planned(table, Key { columns: vec![id] }, stored, settings)
+}
+
+/// Creates the inbox with its policy and with today's partition, in one transaction.
+pub(super) fn create(inbox: &Inbox, today: Day) -> Script {
+    let table = |last_line: Sql| {
+        sql!(
+            "create table {inbox} (
+  message_id   uuid not null,
+  topic        varchar(255) not null,
+  processed_at timestamptz default now(),
+  {last_line}
+) partition by range ({column})",
+            inbox = inbox.name(),
+            column = inbox.table.range_column,
+            last_line,
+        )
+    };
+    let parent = match inbox.partition_by {
+        PartitionBy::MessageId => vec![table(sql!("primary key (message_id)"))],
+        PartitionBy::InboxDay => [
+            guard::create(inbox, today),
+            vec![table(ddl::day_column(inbox)), guard::triggers(inbox)],
+        ]
+        .concat(),
+    };
+    let statements = [
+        parent,
+        ddl::create_day(inbox, today),
+        ddl::store_policy(inbox),
+    ];
+    Script::transaction(Role::owner(&inbox.table.owner), statements.concat())
+}
+
+/// An insert as consumers do it. Its id is a UUIDv7 of this day, so either kind of inbox takes it.
+pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
+    let milliseconds = today.start().timestamp_millis().unsigned_abs();
+    let id: Uuid = uuid::Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
+    let table = if *inbox == QualifiedName::default_inbox() {
+        inbox.short()
+    } else {
+        inbox.quoted()
+    };
+    format!(
+        "insert into {table} (message_id, topic) values ('{id}', 'orders') on conflict do nothing;"
+    )
+}

@@ -1,0 +1,107 @@
+//! When days are opened for inserts, when they are closed, and when the guard is reset.
+
+use std::collections::BTreeSet;
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use super::{Action, Phase, Step, Target};
+use crate::{
+    format,
+    inbox::{Day, Inbox},
+};
+
+const CLOSE_AFTER: TimeDelta = TimeDelta::minutes(1);
+
+/// Opens the days that are attached, or that the `earlier` steps attach.
+pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Option<Step> {
+    let guard = inbox.guard.as_ref()?;
+    let added = earlier.iter().filter_map(Step::target).cloned();
+    let mut partitions: Vec<Target> = inbox.attached().map(Target::from).chain(added).collect();
+    partitions.retain(|day| !day.range.ends_by(guard.closed_before.start()));
+    let attached: BTreeSet<Day> = partitions.iter().flat_map(|day| day.range.days()).collect();
+    let days = guard.days_to_open(&attached, Day::containing(now));
+    let reason = format!(
+        "inserts can use them until {}",
+        format::date(days.last_day.start())
+    );
+    // If a dropped day cannot be created again, this step lowers the last day.
+    let adds_day = earlier
+        .iter()
+        .filter_map(Step::target)
+        .any(|day| partitions.contains(day));
+    (adds_day || days != guard.open || !attached.is_subset(&guard.known_days)).then(|| {
+        Step::new(
+            inbox,
+            Phase::Open,
+            Action::Open { days, partitions },
+            reason,
+        )
+    })
+}
+
+/// One transition repairs everything: the guard searches everywhere, until it has a new filter.
+pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
+    let (guard, facts) = (inbox.guard.as_ref()?, inbox.table.guard.as_ref()?);
+    let today = Day::containing(now);
+    // A clock that is a day behind does no harm, so the next day counts as today.
+    let was_ahead = guard.open.first_open > today.plus(1)
+        && inbox.attached().any(|day| day.range == today.into());
+    let step = |phase, reason| {
+        Some(Step::new(
+            inbox,
+            phase,
+            Action::Reset {
+                reopen: was_ahead.then_some(today),
+            },
+            reason,
+        ))
+    };
+
+    let filter_table = guard
+        .filter
+        .as_ref()
+        .map(|filter| facts.names.filter(filter.number));
+    let mut needed = filter_table.into_iter().chain([facts.names.sequence()]);
+    if !needed.all(|name| facts.relations.iter().any(|found| found.name == name)) {
+        return step(
+            Phase::RepairGuard,
+            "the filter or the sequence of the guard is gone",
+        );
+    }
+    let is_missed = |day| {
+        guard
+            .filter
+            .as_ref()
+            .is_some_and(|filter| filter.misses(day))
+    };
+    if inbox.table.partitions.iter().any(is_missed) {
+        return step(
+            Phase::RepairGuard,
+            "the filter does not know a partition that was attached",
+        );
+    }
+    if was_ahead {
+        return step(Phase::Close, "the clock has stepped back into closed days");
+    }
+    let (latest, justified) = (facts.latest_day?, guard.filter.as_ref()?.latest_day);
+    if latest < justified {
+        return step(Phase::RepairGuard, "the sequence of the guard was lowered");
+    }
+    let expected = today.plus(1).max(guard.open.first_open).number();
+    step(
+        Phase::Close,
+        "an insert was dated ahead, which slows down the others",
+    )
+    .filter(|_| latest > justified.max(expected))
+}
+
+pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
+    let guard = inbox.guard.as_ref()?;
+    let until = guard.open.current(Day::containing(now - CLOSE_AFTER));
+    let reason = "new messages need no search in earlier days";
+    guard
+        .filter
+        .as_ref()
+        .is_none_or(|filter| filter.until < until)
+        .then(|| Step::new(inbox, Phase::Close, Action::Filter { until }, reason))
+}

@@ -1,0 +1,86 @@
+//! Opens new days for inserts, by raising the last day in the default of `inbox_day`.
+//!
+//! Every session must know a day before any inserts into it. A session can miss one of several
+//! attaches in a row, so we wait for those that use the inbox, and then invalidate it once more.
+
+use super::Guard;
+use crate::{
+    inbox::{Day, GuardState, Inbox, OpenDays, QualifiedName, marker},
+    plan::Target,
+    postgres::{
+        DbError, ErrorKind, Part, Script, Session, Sql, catalog, lock::RUN_LOCK, sql, sql_file,
+    },
+};
+
+/// Opens the days that are attached now. It is an error if they end before the planned ones.
+pub(crate) async fn open(
+    session: &mut Session,
+    inbox: &QualifiedName,
+    planned: OpenDays,
+) -> Result<(), DbError> {
+    let today = Day::containing(catalog::server_state(session).await?.now);
+    let mut guard = Guard::load(session, inbox).await?;
+    let attached = guard.table.attached_days();
+    guard.change(session, |state| state.know(&attached)).await?;
+    guard.wait_for_active_sessions(session).await?;
+    let days = guard.state.days_to_open(&attached, today);
+    session
+        .execute(&Script::transaction(guard.role(), guard.open(days)))
+        .await?;
+    if days.last_day < planned.last_day {
+        return Err(DbError::new(
+            ErrorKind::Refused,
+            format!("there is no partition after {}", days.last_day),
+        ));
+    }
+    Ok(())
+}
+
+/// The same as a script for a person. It stops if the state has changed since it was printed.
+pub(crate) fn open_by_hand(inbox: &Inbox, days: OpenDays, partitions: &[Target]) -> Option<Script> {
+    let mut guard = Guard::new(inbox, inbox.guard.clone()?);
+    let check = |state: &GuardState| {
+        sql!(
+            sql_file!("templates/check_guard"),
+            guard = inbox.object_names().guard().quoted() + "()",
+            state = marker::encode(state),
+            inbox = inbox.name().quoted(),
+            partitions = Vec::from_iter(partitions.iter().map(|day| day.partition.quoted())),
+            run_lock = RUN_LOCK,
+        )
+    };
+    let mut attached = inbox.table.attached_days();
+    attached.extend(partitions.iter().flat_map(|day| day.range.days()));
+    let know = [
+        vec![check(&guard.state)],
+        guard.save(guard.state.clone().know(&attached)),
+    ];
+    let oid = sql!("{name}::regclass", name = inbox.name().quoted());
+    let wait = sql!(
+        sql_file!("templates/wait_for_users"),
+        users = sql!(sql_file!("catalog/writers"), inbox = oid)
+    );
+    let open = [vec![check(&guard.state), wait], guard.open(days)];
+    Some(Script::new(
+        guard.role(),
+        vec![
+            Part::Transaction(know.concat()),
+            Part::Transaction(open.concat()),
+        ],
+    ))
+}
+
+impl Guard {
+    fn open(&mut self, days: OpenDays) -> Vec<Sql> {
+        let invalidate = sql!(
+            "alter table only {inbox} alter inbox_day set statistics -1",
+            inbox = self.table.name
+        );
+        [
+            vec![invalidate],
+            self.save(self.state.clone().with_open(days)),
+            vec![self.raise_latest_day()],
+        ]
+        .concat()
+    }
+}

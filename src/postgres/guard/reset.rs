@@ -1,0 +1,49 @@
+//! The one repair of the guard: it searches everywhere, until the next closing builds a new filter.
+
+use super::Guard;
+use crate::{
+    inbox::{Day, OpenDays, QualifiedName},
+    postgres::{DbError, Script, Session, sql},
+};
+
+/// `reopen` is today, if a clock that was ahead has closed it.
+pub(crate) async fn reset(
+    session: &mut Session,
+    inbox: &QualifiedName,
+    reopen: Option<Day>,
+) -> Result<(), DbError> {
+    let mut guard = Guard::load(session, inbox).await?;
+    session
+        .execute(&Script::transaction(guard.role(), guard.create_sequence()))
+        .await?;
+    let attached = guard.table.attached_days();
+    guard
+        .change(session, |state| state.search_everywhere().know(&attached))
+        .await?;
+    guard.wait_for_writers(session).await?;
+
+    let mut state = guard.state.clone();
+    if let Some(today) = reopen {
+        guard
+            .change(session, |state| state.accept_from(today))
+            .await?;
+        guard.wait_for_writers(session).await?;
+        state = guard.state.clone().with_open(OpenDays {
+            first_open: today,
+            last_day: today,
+        });
+    }
+    // No transaction relies on the sequence now. The next closing waits for those that have seen
+    // its old value, and raises it to the latest day that has rows.
+    let lower = sql!(
+        "select setval({sequence}, {day})",
+        sequence = guard.names.sequence().quoted(),
+        day = state.closed_before.number()
+    );
+    session
+        .execute(&Script::transaction(
+            guard.role(),
+            [guard.save(state), vec![lower]].concat(),
+        ))
+        .await
+}
