@@ -2,28 +2,23 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
 
 use super::{
-    arguments::{self, Arguments, Choice, Command, OnDay},
-    embedded::Embedded,
+    arguments::{self, Choice, OnDay},
     exit_code, output, print,
 };
 use crate::{
-    config::{Config, Environment},
     format,
     health::check::check_once,
-    inbox::{Day, Inbox, QualifiedName, Replica, ReplicaKind},
+    inbox::{Day, Inbox, Replica},
     maintenance::{
-        CommandError, acknowledge::acknowledge, hold, init, message, observe, pause,
-        preview::preview, run::run, unmanage::unmanage,
+        CommandError, init, message, observe, pause, preview::preview, run::run, unmanage::unmanage,
     },
     postgres::{Database, Session, store::events::Audit},
-    server,
 };
 
 /// What all commands need.
@@ -31,98 +26,11 @@ pub(super) struct Context<'a> {
     pub(super) database: Database,
     pub(super) replica: Replica,
     pub(super) json: bool,
-    stop: &'a CancellationToken,
-}
-
-/// Executes a command. After `stop` no further step begins.
-pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> Result<ExitCode> {
-    let Arguments {
-        config,
-        json,
-        command,
-    } = arguments;
-    let flags = command.flags();
-    let config = Config::load(config.as_deref(), &Environment::of_process(), &flags)?;
-    let (kind, only) = match command {
-        Command::Serve(_) => (ReplicaKind::Service, None),
-        Command::Run(_) => (ReplicaKind::Job, flags.table),
-        _ => (ReplicaKind::Operator, flags.table),
-    };
-    let replica = Replica {
-        id: Uuid::new_v4(),
-        kind,
-        layers: config.layers.clone(),
-        only,
-    };
-    if matches!(command, Command::Serve(options) if options.embedded) {
-        return serve_embedded(config, replica, stop).await;
-    }
-    let missing =
-        "no database is configured: set DATABASE_URL=postgres://user:password@host/database";
-    let database = Database::new(config.database.clone().context(missing)?);
-    let context = Context {
-        database,
-        replica,
-        json: *json,
-        stop,
-    };
-    match command {
-        Command::Init(options) => return context.init(options.dry_run).await,
-        Command::Run(_) => return context.run().await,
-        Command::Status => return context.status().await,
-        Command::Adopt(options) => return super::adopt::adopt(context, options).await,
-        Command::Serve(_) => server::serve(config, context.database, context.replica, stop).await?,
-        Command::Plan(options) => context.plan(options).await?,
-        Command::Hold(day) => {
-            let result = "is kept. A message that is delivered again may move from it to today";
-            context.on_day(day, hold::hold, result).await?;
-        }
-        Command::Release(day) => context.on_day(day, hold::release, "may expire").await?,
-        Command::Acknowledge(day) => {
-            context
-                .on_day(day, acknowledge, "is accepted as lost")
-                .await?
-        }
-        Command::Pause(options) => context.pause(options).await?,
-        Command::Resume => context.resume().await?,
-        Command::Message(options) => context.message(options).await?,
-        Command::Unmanage(choice) => context.unmanage(choice).await?,
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Serves with a private PostgreSQL, whose inboxes accept messages before the service starts.
-async fn serve_embedded(
-    config: Config,
-    replica: Replica,
-    stop: &CancellationToken,
-) -> Result<ExitCode> {
-    let postgres = Embedded::start().await?;
-    let serve = async {
-        let database = Database::new(postgres.connection_string()?);
-        let operator = Replica {
-            kind: ReplicaKind::Operator,
-            ..replica.clone()
-        };
-        init::init(database.connect().await?, &operator, stop).await?;
-        run(&database, &operator, stop).await?;
-        let inbox = replica
-            .named_tables()
-            .pop()
-            .unwrap_or_else(QualifiedName::default_inbox);
-        eprintln!(
-            "{}",
-            output::first_look(&postgres, &inbox, config.http.listen)
-        );
-        server::serve(config, database, replica, stop).await
-    };
-    let result = serve.await;
-    postgres.stop().await?;
-    result.map(|()| ExitCode::SUCCESS)
+    pub(super) stop: &'a CancellationToken,
 }
 
 impl Context<'_> {
-    async fn init(&self, dry_run: bool) -> Result<ExitCode> {
+    pub(super) async fn init(&self, dry_run: bool) -> Result<ExitCode> {
         let mut session = self.database.connect().await?;
         if dry_run {
             let setups = init::plan(&mut session, &self.replica).await?;
@@ -149,13 +57,13 @@ impl Context<'_> {
         Ok(exit_code::of_run(&record, &snapshot))
     }
 
-    async fn status(&self) -> Result<ExitCode> {
+    pub(super) async fn status(&self) -> Result<ExitCode> {
         let snapshot = check_once(&self.database, &self.replica).await;
         print(self.json, &snapshot, output::status(&snapshot))?;
         Ok(exit_code::of_status(snapshot.status))
     }
 
-    async fn plan(mut self, options: &arguments::Plan) -> Result<()> {
+    pub(super) async fn plan(mut self, options: &arguments::Plan) -> Result<()> {
         // `--ahead` is for this plan alone, so its script does not store it.
         let ahead = self
             .replica
@@ -178,7 +86,7 @@ impl Context<'_> {
         )
     }
 
-    async fn on_day(
+    pub(super) async fn on_day(
         &self,
         OnDay {
             day,
@@ -198,7 +106,7 @@ impl Context<'_> {
         )
     }
 
-    async fn pause(&self, options: &arguments::Pause) -> Result<()> {
+    pub(super) async fn pause(&self, options: &arguments::Pause) -> Result<()> {
         let mut session = self.database.connect().await?;
         let observation = observe(&mut session, &self.replica).await?;
         let length = TimeDelta::from_std(options.length).unwrap_or(TimeDelta::MAX);
@@ -214,7 +122,7 @@ impl Context<'_> {
         print(self.json, &json!({ "until": until }), text)
     }
 
-    async fn resume(&self) -> Result<()> {
+    pub(super) async fn resume(&self) -> Result<()> {
         let was_paused = pause::resume(&mut self.database.connect().await?, &audit("")).await?;
         let text = if was_paused {
             "Maintenance is resumed."
@@ -224,7 +132,7 @@ impl Context<'_> {
         print(self.json, &json!({ "was_paused": was_paused }), text)
     }
 
-    async fn message(&self, options: &arguments::Message) -> Result<()> {
+    pub(super) async fn message(&self, options: &arguments::Message) -> Result<()> {
         let mut session = self.database.connect().await?;
         let observation = observe(&mut session, &self.replica).await?;
         let search = message::Search {
@@ -248,7 +156,7 @@ impl Context<'_> {
         )
     }
 
-    async fn unmanage(&self, choice: &Choice) -> Result<()> {
+    pub(super) async fn unmanage(&self, choice: &Choice) -> Result<()> {
         let mut session = self.database.connect().await?;
         let name = unmanage(
             &mut session,

@@ -5,6 +5,7 @@
 mod adopt;
 mod arguments;
 mod commands;
+mod dispatch;
 mod embedded;
 mod exit_code;
 mod output;
@@ -82,7 +83,7 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
 
 async fn run(arguments: &Arguments) -> Result<ExitCode> {
     let stop = signals::stop_on_signal()?;
-    let command = commands::execute(arguments, &stop);
+    let command = dispatch::execute(arguments, &stop);
     if matches!(
         arguments.command,
         Command::Init(_) | Command::Run(_) | Command::Serve(_)

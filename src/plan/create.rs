@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{Action, Conditions, Phase, Step, Target, repair::reason_to_attach};
+use super::{Action, Conditions, Phase, Step, Target, expire::reason_to_attach};
 use crate::inbox::{Bound, Day, Inbox, Partition, PartitionBy, QualifiedName, Range, Stage};
 
 /// The partitions that inserts need, now and in the next days. Each ends by the next midnight.

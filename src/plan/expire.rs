@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 
-use super::{Action, Conditions, Phase, Step, repair::reason_to_attach};
+use super::{Action, Conditions, Phase, Step};
 use crate::{
     format,
     inbox::{Bound, Expiry, Inbox, OnExpiry, Partition, PartitionBy, Policy, Stage},
@@ -57,7 +57,7 @@ pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
     ends.fold(inbox.stored.removed_until, Ord::max)
 }
 
-pub(super) fn is_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
+fn is_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
     removal_at(partition, inbox, now).is_some_and(|at| at <= now)
 }
 
@@ -100,4 +100,27 @@ pub(crate) fn removal_at(
                 .max(now + policy.removal_delay.saturating_sub(lasted)),
         )
     })
+}
+
+/// Why a partition that is detached, or being detached, must stay.
+pub(super) fn reason_to_attach(
+    partition: &Partition,
+    inbox: &Inbox,
+    conditions: Conditions,
+) -> Option<&'static str> {
+    let Conditions { now, is_paused, .. } = conditions;
+    if matches!(partition.stage, Stage::Attached | Stage::Gone) || partition.marker.is_none() {
+        None
+    } else if is_paused {
+        partition
+            .is_removing()
+            .then_some("maintenance was paused during its removal")
+    } else if partition.is_held() {
+        Some("it is on hold")
+    } else if inbox.policy().retains(partition, now) {
+        Some("it was detached but is still needed")
+    } else {
+        (partition.is_removing() && !is_due(partition, inbox, now))
+            .then_some("its removal is no longer due")
+    }
 }

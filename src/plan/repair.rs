@@ -1,7 +1,7 @@
 //! The steps that follow a change by a person: new settings, a rename, a grant, a detach, a hold.
 
-use super::{Action, Conditions, Phase, Step, expire::is_due};
-use crate::inbox::{Inbox, Partition, Stage};
+use super::{Action, Conditions, Phase, Step, expire::reason_to_attach};
+use crate::inbox::{Inbox, Stage};
 
 pub(super) fn store_policy(inbox: &Inbox) -> Option<Step> {
     let reason = match inbox.table.stored_policy() {
@@ -66,26 +66,4 @@ pub(super) fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         steps.push(step(Action::Attach(partition.into())));
     }
     steps
-}
-
-pub(super) fn reason_to_attach(
-    partition: &Partition,
-    inbox: &Inbox,
-    conditions: Conditions,
-) -> Option<&'static str> {
-    let Conditions { now, is_paused, .. } = conditions;
-    if matches!(partition.stage, Stage::Attached | Stage::Gone) || partition.marker.is_none() {
-        None
-    } else if is_paused {
-        partition
-            .is_removing()
-            .then_some("maintenance was paused during its removal")
-    } else if partition.is_held() {
-        Some("it is on hold")
-    } else if inbox.policy().retains(partition, now) {
-        Some("it was detached but is still needed")
-    } else {
-        (partition.is_removing() && !is_due(partition, inbox, now))
-            .then_some("its removal is no longer due")
-    }
 }

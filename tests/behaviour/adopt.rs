@@ -150,8 +150,8 @@ async fn what_will_break_is_said_beforehand() {
     let usage = format!(
         "{}; update inbox set done_at = now(); delete from inbox where ctid = '(9,9)';
          create table ar_internal_metadata (); create publication feed for table inbox;
-         create table topics (name text unique); alter table inbox add x text references \
-         topics (name)",
+         create table topics (name text unique);
+         alter table inbox add x text references topics (name)",
         insert(1).replace("conflict", "conflict (message_id)")
     );
     scenario.app.psql(&usage).await.unwrap();
@@ -384,8 +384,8 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
         ])
         .await;
     let forge = "do $$ begin execute format('comment on column inbox.inbox_day is %L',
-                     replace(col_description('inbox'::regclass, 4), 'done_at is null', \
-                     'false')); end $$";
+                     replace(col_description('inbox'::regclass,
+                     4), 'done_at is null', 'false')); end $$";
     scenario.app.execute(forge).await;
     scenario.live_days(4).await;
     assert!(

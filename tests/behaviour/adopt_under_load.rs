@@ -24,45 +24,45 @@ use super::support::{Database, Server, eventually, inboxd};
 
 /// Its times are optional, and some are missing.
 const ORDINARY: &str = "
-    create table inbox (message_id text not null, topic varchar(255) not null, processed_at \
-    timestamptz default now());
-    insert into inbox select gen_random_uuid(), 'old', case when number % 50 > 0 then now() - \
-    random() * interval '3 days' end
+    create table inbox (message_id text not null, topic varchar(255) not null,
+    processed_at timestamptz default now());
+    insert into inbox select gen_random_uuid(), 'old',
+    case when number % 50 > 0 then now() - random() * interval '3 days' end
     from generate_series(1, {rows}) number;
     alter table inbox add primary key (message_id)";
 
 /// The names are those that inboxd would choose, too.
 const LOCAL_DAYS: &str = "
-    create table inbox (message_id uuid not null, topic varchar(255) not null, processed_at \
-    timestamptz not null default now())
+    create table inbox (message_id uuid not null, topic varchar(255) not null,
+    processed_at timestamptz not null default now())
         partition by range (processed_at);
     set local timezone = 'Asia/Seoul';
     do $$ begin
         for day in -3 .. 3 loop
             execute format('create table inbox_%s partition of inbox for values from (%L) to (%L)',
-                to_char(current_date + day, 'YYYY_MM_DD'), current_date + day, current_date + \
-                day + 1);
+                to_char(current_date + day, 'YYYY_MM_DD'), current_date + day,
+                current_date + day + 1);
         end loop;
     end $$;
-    insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days' \
-    from generate_series(1, {rows});
+    insert into inbox select gen_random_uuid(), 'old',
+    now() - random() * interval '3 days' from generate_series(1, {rows});
     alter table inbox add primary key (message_id, processed_at)";
 
 /// Its key begins with the time, and a part of its rows is in the default partition.
 const PG_PARTMAN: &str = "
-    create table inbox (message_id uuid not null, topic text not null, processed_at timestamptz \
-    not null default now())
+    create table inbox (message_id uuid not null, topic text not null,
+    processed_at timestamptz not null default now())
         partition by range (processed_at);
     create table inbox_default partition of inbox default;
     do $$ begin
         for day in -1 .. 1 loop
             execute format('create table inbox_p%s partition of inbox for values from (%L) to (%L)',
-                to_char(current_date + day, 'YYYYMMDD'), current_date + day, current_date + day \
-                + 1);
+                to_char(current_date + day, 'YYYYMMDD'), current_date + day,
+                current_date + day + 1);
         end loop;
     end $$;
-    insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days' \
-    from generate_series(1, {rows});
+    insert into inbox select gen_random_uuid(), 'old',
+    now() - random() * interval '3 days' from generate_series(1, {rows});
     alter table inbox add primary key (processed_at, message_id)";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -379,7 +379,7 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let as_role = |role: &str| database.as_role(role);
     // As on managed servers, nobody is a superuser.
     let administrator = "create role administrator login createrole;
-        do $$ begin execute format('alter database %I owner to administrator', \
+        do $$ begin execute format('alter database %I owner to administrator',
         current_database()); end $$";
     database.execute(administrator).await;
     as_role("administrator")

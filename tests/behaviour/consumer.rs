@@ -355,8 +355,8 @@ async fn every_message_is_processed_once_whatever_fails() {
         async move {
             let kill = "select count(pg_terminate_backend(pid)) from (
                 select pid from pg_stat_activity
-                where datname = current_database() and query not like '%pg_terminate%' order by \
-                random() limit 2) victims";
+                where datname = current_database() and query not like '%pg_terminate%'
+                order by random() limit 2) victims";
             loop {
                 let _: i64 = database.value(kill).await;
                 tokio::time::sleep(Duration::from_millis(50)).await;

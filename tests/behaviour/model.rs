@@ -333,8 +333,8 @@ impl<'a> World<'a> {
     /// Returns the partition with its bounds.
     async fn remove_partition(&mut self, index: Index, statement: &str) -> (String, String) {
         let partitions = "select oid::regclass::text, pg_get_expr(relpartbound, oid)
-             from pg_class join pg_inherits on oid = inhrelid where inhparent = \
-             'inbox'::regclass order by 1";
+             from pg_class join pg_inherits on oid = inhrelid
+             where inhparent = 'inbox'::regclass order by 1";
         let partitions = sqlx::query_as(partitions)
             .fetch_all(&self.database.pool)
             .await

@@ -385,8 +385,8 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
     database
         .execute(&format!(
             "create table {yesterday} partition of inbox for values
-                 from (date_trunc('day', now(), 'UTC') - interval '1 day') to \
-                 (date_trunc('day', now(), 'UTC'));
+                 from (date_trunc('day', now(), 'UTC') - interval '1 day')
+                 to (date_trunc('day', now(), 'UTC'));
              alter table {yesterday} add primary key (message_id)"
         ))
         .await;

@@ -2,7 +2,7 @@
 //! was committed.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -42,6 +42,7 @@ pub(crate) async fn consume(
             return;
         }
         let before = allowed.lock().unwrap().clone();
+        let start = Instant::now();
         match deliver(&database, &mut connection, style, &ids, &mut random).await {
             Ok(Some(new)) => messages.lock().unwrap().acknowledge(&new, ids.len()),
             Ok(None) => messages.lock().unwrap().reject(ids, false),
@@ -58,7 +59,8 @@ pub(crate) async fn consume(
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        // On a busy machine, this leaves CPU time for the runs.
+        tokio::time::sleep(Duration::from_millis(5) + start.elapsed() * 4).await;
     }
 }
 

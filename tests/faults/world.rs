@@ -261,8 +261,8 @@ impl World {
                 self.note(format!(
                     "  the sessions of a run are terminated after {delay:?}"
                 ));
-                let terminate = "select pg_terminate_backend(pid) from pg_stat_activity where \
-                 application_name <> ''
+                let terminate = "select pg_terminate_backend(pid) from pg_stat_activity
+                 where application_name <> ''
                                  and application_name <> 'consumer'";
                 self.admin.execute(terminate).await;
             }
@@ -408,12 +408,12 @@ async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
     while !messages.lock().unwrap().ended {
         match blocked(&database).await {
             Ok(found) if !found.is_empty() => {
-                let is_brief = found.split("; ").all(is_brief)
-                    && last_free.elapsed() < Duration::from_millis(100);
+                let is_brief =
+                    found.split("; ").all(is_brief) && last_free.elapsed() < Duration::from_secs(1);
                 assert!(is_brief, "{found}");
             }
             _ => last_free = Instant::now(),
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }

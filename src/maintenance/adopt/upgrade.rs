@@ -20,8 +20,8 @@ pub(super) fn remove_old_guard(table: &Table, inbox: &Inbox) -> Vec<Sql> {
     )];
     if guard.owner == table.owner.name {
         statements.push(sql!(
-            "drop function if exists {guard}(), {search}(uuid, timestamptz, oid, bytea, \
-             timestamptz);
+            "drop function if exists {guard}(),
+  {search}(uuid, timestamptz, oid, bytea, timestamptz);
 drop sequence if exists {sequence}",
             guard = guard.names.guard(),
             search = guard.names.prefix.with_suffix("search"),

@@ -65,8 +65,8 @@ impl Store<'_> {
         error: Option<&DbError>,
     ) -> Result<RunRecord, DbError> {
         let update = sql!(
-            "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps}, error = \
-             {error}
+            "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps},
+             error = {error}
              where id = {id} returning id, started_at, finished_at, steps, error",
             id,
             steps = Sql::json(&steps),

@@ -60,8 +60,8 @@ pub(crate) async fn process(
             }
         }
         Style::Batch => {
-            let insert = "insert into inbox (message_id, topic) select unnest($1::uuid[]), \
-             'orders' order by 1
+            let insert = "insert into inbox (message_id, topic)
+             select unnest($1::uuid[]), 'orders' order by 1
                           on conflict do nothing returning message_id::uuid";
             new = sqlx::query_scalar(insert)
                 .bind(ids)

@@ -23,12 +23,11 @@ pub(crate) async fn partitions(database: &Database) -> BTreeMap<String, DateTime
 ///
 /// Consumers are the sessions with the application name `consumer`.
 pub(crate) async fn blocked(database: &Database) -> sqlx::Result<String> {
-    let query = "select coalesce(string_agg(waiting.query || ' waits for ' || blocker.query, '; \
-     '), '')
-                 from pg_stat_activity as waiting
-                 join pg_stat_activity as blocker on blocker.pid = \
-                 any(pg_blocking_pids(waiting.pid))
-                 where waiting.application_name = 'consumer' and blocker.application_name <> \
-                 'consumer'";
+    let query = "
+        select coalesce(string_agg(waiting.query || ' waits for ' || blocker.query, '; '), '')
+        from pg_stat_activity as waiting
+        join pg_stat_activity as blocker on blocker.pid = any(pg_blocking_pids(waiting.pid))
+        where waiting.application_name = 'consumer' and blocker.application_name <> 'consumer'
+          and blocker.query !~ '^autovacuum: .* pg_(catalog|toast)'";
     sqlx::query_scalar(query).fetch_one(&database.pool).await
 }

@@ -1,0 +1,109 @@
+//! Loads the configuration, and calls the command that the arguments name.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::{
+    adopt::adopt,
+    arguments::{Arguments, Command},
+    commands::Context,
+    embedded::Embedded,
+    output,
+};
+use crate::{
+    config::{Config, Environment},
+    inbox::{QualifiedName, Replica, ReplicaKind},
+    maintenance::{acknowledge::acknowledge, hold, init, run::run},
+    postgres::Database,
+    server,
+};
+
+/// Executes a command. After `stop` no further step begins.
+pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> Result<ExitCode> {
+    let Arguments {
+        config,
+        json,
+        command,
+    } = arguments;
+    let flags = command.flags();
+    let config = Config::load(config.as_deref(), &Environment::of_process(), &flags)?;
+    let (kind, only) = match command {
+        Command::Serve(_) => (ReplicaKind::Service, None),
+        Command::Run(_) => (ReplicaKind::Job, flags.table),
+        _ => (ReplicaKind::Operator, flags.table),
+    };
+    let replica = Replica {
+        id: Uuid::new_v4(),
+        kind,
+        layers: config.layers.clone(),
+        only,
+    };
+    if matches!(command, Command::Serve(options) if options.embedded) {
+        return serve_embedded(config, replica, stop).await;
+    }
+    let missing =
+        "no database is configured: set DATABASE_URL=postgres://user:password@host/database";
+    let database = Database::new(config.database.clone().context(missing)?);
+    let context = Context {
+        database,
+        replica,
+        json: *json,
+        stop,
+    };
+    match command {
+        Command::Init(options) => return context.init(options.dry_run).await,
+        Command::Run(_) => return context.run().await,
+        Command::Status => return context.status().await,
+        Command::Adopt(options) => return adopt(context, options).await,
+        Command::Serve(_) => server::serve(config, context.database, context.replica, stop).await?,
+        Command::Plan(options) => context.plan(options).await?,
+        Command::Hold(day) => {
+            let result = "is kept. A message that is delivered again may move from it to today";
+            context.on_day(day, hold::hold, result).await?;
+        }
+        Command::Release(day) => context.on_day(day, hold::release, "may expire").await?,
+        Command::Acknowledge(day) => {
+            context
+                .on_day(day, acknowledge, "is accepted as lost")
+                .await?
+        }
+        Command::Pause(options) => context.pause(options).await?,
+        Command::Resume => context.resume().await?,
+        Command::Message(options) => context.message(options).await?,
+        Command::Unmanage(choice) => context.unmanage(choice).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Serves with a private PostgreSQL, whose inboxes accept messages before the service starts.
+async fn serve_embedded(
+    config: Config,
+    replica: Replica,
+    stop: &CancellationToken,
+) -> Result<ExitCode> {
+    let postgres = Embedded::start().await?;
+    let serve = async {
+        let database = Database::new(postgres.connection_string()?);
+        let operator = Replica {
+            kind: ReplicaKind::Operator,
+            ..replica.clone()
+        };
+        init::init(database.connect().await?, &operator, stop).await?;
+        run(&database, &operator, stop).await?;
+        let inbox = replica
+            .named_tables()
+            .pop()
+            .unwrap_or_else(QualifiedName::default_inbox);
+        eprintln!(
+            "{}",
+            output::first_look(&postgres, &inbox, config.http.listen)
+        );
+        server::serve(config, database, replica, stop).await
+    };
+    let result = serve.await;
+    postgres.stop().await?;
+    result.map(|()| ExitCode::SUCCESS)
+}
