@@ -8,7 +8,7 @@ declare
   );
   later constant date := (
     select max(stored.inbox_day) from (select inbox_day from {inbox}) as stored
-    where stored.inbox_day > known
+    where stored.inbox_day >= known + 1  -- `> known` would read that day too
   );
 begin
   if later is not null then

@@ -471,3 +471,20 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
         (Ok(0), vec![])
     );
 }
+
+#[tokio::test]
+async fn an_undo_does_not_read_the_old_rows() {
+    let scenario = table_with_a_message().await;
+    let rows_read = async |table: &str| -> i64 {
+        // A session reports its statistics when it ends.
+        scenario
+            .wait_for("select from pg_stat_activity having every(application_name <> 'inboxd')")
+            .await;
+        let query = format!("select pg_stat_get_tuples_returned('{table}'::regclass)");
+        scenario.admin.value(&query).await
+    };
+    scenario.ok(&["adopt", "--yes"]).await;
+    let before = rows_read("inbox_adopted").await;
+    scenario.ok(&["adopt", "--undo"]).await;
+    assert_eq!(rows_read("inbox").await, before);
+}

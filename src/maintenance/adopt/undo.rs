@@ -55,8 +55,9 @@ pub(super) async fn plan(
             TOO_LATE,
         ));
     }
+    // With `> day`, PostgreSQL would read the old table too.
     let check = sql!(
-        "if exists (select from {table} where inbox_day > {day}) then
+        "if exists (select from {table} where inbox_day >= {day} + 1) then
   raise 'it is too late: later days have rows' using hint = {TOO_LATE};
 end if",
         table = table.name,

@@ -182,7 +182,7 @@ impl Guard {
             .await?;
         let query = sql!(
             "select to_json(coalesce(max(inbox_day) - date 'epoch', 0))
-             from {inbox} where inbox_day > {closed_before}",
+             from {inbox} where inbox_day >= {closed_before} + 1",
             inbox = self.table.name,
             closed_before = self.state.closed_before,
         );
