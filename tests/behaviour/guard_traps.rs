@@ -192,29 +192,6 @@ async fn the_next_run_resets_a_damaged_sequence_or_filter() {
 }
 
 #[tokio::test]
-async fn a_key_with_an_enum_is_recognised_after_a_restore() {
-    let scenario = Scenario::empty().await;
-    let claim = "insert into inbox values ('a', 1) on conflict do nothing";
-    scenario
-        .app
-        .execute(
-            "create type kind as enum ('a'); create table inbox (kind kind, id \
-     int, unique (kind, id))",
-        )
-        .await;
-    scenario.app.execute(claim).await;
-    scenario.ok(&["adopt", "--yes"]).await;
-    scenario.live_days(2).await;
-    scenario
-        .app
-        .execute("insert into inbox values ('a', 2)")
-        .await;
-    let copy = scenario.server.database().await;
-    copy.psql(&scenario.admin.dump(&[]).await).await.unwrap();
-    assert_eq!(attempt(&copy, claim).await, Ok(0));
-}
-
-#[tokio::test]
 async fn a_key_is_recognised_after_a_change_of_its_type() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;

@@ -9,6 +9,7 @@ use crate::support::{
     consumer::{Style, create_work, process},
     inbox::partitions,
     inboxd,
+    scenario::{Scenario, attempt},
 };
 
 async fn deliver(database: &Database, messages: &[Uuid]) -> usize {
@@ -81,4 +82,27 @@ async fn a_dump_goes_on_in_another_database_with_another_owner() {
     server.clock.step(TimeDelta::days(20));
     run(&copy, "run").await;
     assert_eq!(deliver(&copy, &[Uuid::new_v4()]).await, 1);
+}
+
+#[tokio::test]
+async fn a_key_with_an_enum_is_recognised_after_a_restore() {
+    let scenario = Scenario::empty().await;
+    let claim = "insert into inbox values ('a', 1) on conflict do nothing";
+    scenario
+        .app
+        .execute(
+            "create type kind as enum ('a'); create table inbox (kind kind, id \
+     int, unique (kind, id))",
+        )
+        .await;
+    scenario.app.execute(claim).await;
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(2).await;
+    scenario
+        .app
+        .execute("insert into inbox values ('a', 2)")
+        .await;
+    let copy = scenario.server.database().await;
+    copy.psql(&scenario.admin.dump(&[]).await).await.unwrap();
+    assert_eq!(attempt(&copy, claim).await, Ok(0));
 }

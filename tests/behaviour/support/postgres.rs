@@ -34,8 +34,13 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server with these settings in addition to the usual ones.
     pub(crate) fn start(settings: &[(&str, &str)]) -> Self {
+        // A copy takes a fraction of the time of `initdb`.
+        static TEMPLATE: OnceLock<Server> = OnceLock::new();
         let initdb = "-D data -U postgres -A trust -E UTF8 --locale=C --no-sync";
-        let server = Self::create("initdb", &initdb.split(' ').collect::<Vec<_>>());
+        let template =
+            TEMPLATE.get_or_init(|| Self::create("initdb", &initdb.split(' ').collect::<Vec<_>>()));
+        let data = template.folder.join("data");
+        let server = Self::create("/bin/cp", &["-a", data.to_str().unwrap(), "data"]);
         let usual = [
             ("listen_addresses", "127.0.0.1"),
             ("max_connections", "200"),
