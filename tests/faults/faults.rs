@@ -108,7 +108,7 @@ pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
                 &["pause", "--for", "20h", "--reason", "fault harness"],
             );
             if pause.clock(&world.host_clock).run().await.code != Some(0) {
-                return None; // it is refused while partitions are about to run out
+                return None;
             }
             standing("a pause", None, Undo::Program(vec!["resume".into()]))
         }

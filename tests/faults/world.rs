@@ -223,15 +223,22 @@ impl World {
             output.code.is_some() && !output.stderr.contains("panicked"),
             "{output:?}"
         );
-        if output.code == Some(0) {
-            self.allowed.lock().unwrap().clear();
-        } else {
+        if output.code != Some(0) {
             self.note(format!(
                 "  a run failed: {}{}",
                 output.stdout, output.stderr
             ));
         }
         self.check().await;
+        // A day that a person has dropped excuses failed inserts until it is back. A run cannot create it
+        // during a pause, or without the right to.
+        let exists = |days| {
+            let name = (self.now + TimeDelta::days(days)).format("inbox_%Y_%m_%d");
+            self.partitions.contains_key(&name.to_string())
+        };
+        if output.code == Some(0) && exists(0) && exists(1) {
+            self.allowed.lock().unwrap().clear();
+        }
         output
     }
 
