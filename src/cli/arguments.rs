@@ -103,6 +103,20 @@ pub(super) enum Command {
     /// Stop managing an inbox. Duplicates are still detected, and its last day takes all later
     /// rows.
     Unmanage(Choice),
+    /// Print the completions for a shell.
+    #[command(after_help = "Example:
+  source <(inboxd completions bash)")]
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Write the manual pages.
+    #[command(after_help = "Example:
+  inboxd manual ~/.local/share/man/man1")]
+    Manual {
+        /// The folder for the pages. It is created if it is missing.
+        folder: PathBuf,
+    },
 }
 
 #[derive(Args)]
@@ -151,6 +165,14 @@ pub(super) struct Serve {
     /// Start a private PostgreSQL for a first look, instead of using a configured database.
     #[arg(long)]
     pub(super) embedded: bool,
+
+    /// With --embedded: keep sending sample messages, some of them twice.
+    #[arg(long, requires = "embedded", conflicts_with = "init")]
+    pub(super) sample_messages: bool,
+
+    /// Run `inboxd init` first, unless the database is set up for this version.
+    #[arg(long, conflicts_with = "embedded")]
+    pub(super) init: bool,
 
     #[command(flatten)]
     flags: Flags,

@@ -11,7 +11,7 @@ use super::{
     arguments::{Arguments, Command},
     commands::Context,
     embedded::Embedded,
-    output,
+    first_start, manual, output, sample_messages,
 };
 use crate::{
     config::{Config, Environment},
@@ -23,6 +23,15 @@ use crate::{
 
 /// Executes a command. After `stop` no further step begins.
 pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> Result<ExitCode> {
+    match &arguments.command {
+        Command::Completions { shell } => manual::print_completions(*shell)?,
+        Command::Manual { folder } => manual::write_pages(folder)?,
+        _ => return on_database(arguments, stop).await,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<ExitCode> {
     let Arguments {
         config,
         json,
@@ -41,8 +50,10 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
         layers: config.layers.clone(),
         only,
     };
-    if matches!(command, Command::Serve(options) if options.embedded) {
-        return serve_embedded(config, replica, stop).await;
+    if let Command::Serve(options) = command
+        && options.embedded
+    {
+        return serve_embedded(config, replica, options.sample_messages, stop).await;
     }
     let missing =
         "no database is configured: set DATABASE_URL=postgres://user:password@host/database";
@@ -58,6 +69,9 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
         Command::Run(_) => return context.run().await,
         Command::Status => return context.status().await,
         Command::Adopt(options) => return adopt(context, options).await,
+        Command::Serve(options) if options.init => {
+            first_start::serve(config, context.database, context.replica, stop).await?
+        }
         Command::Serve(_) => server::serve(config, context.database, context.replica, stop).await?,
         Command::Plan(options) => context.plan(options).await?,
         Command::Hold(day) => {
@@ -74,6 +88,7 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
         Command::Resume => context.resume().await?,
         Command::Message(options) => context.message(options).await?,
         Command::Unmanage(choice) => context.unmanage(choice).await?,
+        Command::Completions { .. } | Command::Manual { .. } => unreachable!("needs no database"),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -82,6 +97,7 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
 async fn serve_embedded(
     config: Config,
     replica: Replica,
+    with_samples: bool,
     stop: &CancellationToken,
 ) -> Result<ExitCode> {
     let postgres = Embedded::start().await?;
@@ -101,7 +117,10 @@ async fn serve_embedded(
             "{}",
             output::first_look(&postgres, &inbox, config.http.listen)
         );
-        server::serve(config, database, replica, stop).await
+        tokio::select! {
+            result = server::serve(config, database.clone(), replica, stop) => result,
+            never = sample_messages::send(&database, &inbox), if with_samples => match never {},
+        }
     };
     let result = serve.await;
     postgres.stop().await?;

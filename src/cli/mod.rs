@@ -8,7 +8,10 @@ mod commands;
 mod dispatch;
 mod embedded;
 mod exit_code;
+mod first_start;
+mod manual;
 mod output;
+mod sample_messages;
 mod signals;
 
 use std::{

@@ -97,7 +97,8 @@ impl Config {
             );
         }
         environment.apply_to(&mut tree);
-        let file: File = problems.deserialize(Value::Object(tree), str::to_owned);
+        let mut file: File = problems.deserialize(Value::Object(tree), str::to_owned);
+        secrets::add_token_variables(environment, &mut file.http);
 
         let mut layers = file_layers(file.inbox, &mut problems);
         layers.push(environment.layer(&mut problems));

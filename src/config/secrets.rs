@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use secrecy::SecretString;
 use serde::Deserialize;
 
-use super::InvalidConfig;
+use super::{Environment, Http, InvalidConfig};
 
 const MIN_TOKEN_CHARACTERS: usize = 16;
+const READ_TOKEN: &str = "INBOXD_READ_TOKEN";
+const ADMIN_TOKEN: &str = "INBOXD_ADMIN_TOKEN";
 
 /// Where a token is stored. Only `inboxd serve` reads it.
 #[derive(Debug, Deserialize)]
@@ -25,6 +27,10 @@ pub(crate) struct TokenSource {
 impl TokenSource {
     /// An error names the token by `key`, because any of its fields may be the token by mistake.
     pub(crate) fn read(&self, key: &str) -> Result<SecretString, InvalidConfig> {
+        let key = match self.variable.as_deref() {
+            Some(variable @ (READ_TOKEN | ADMIN_TOKEN)) => variable,
+            _ => key,
+        };
         let text = match (&self.file, &self.variable) {
             (Some(file), None) => std::fs::read_to_string(file)
                 .map_err(|error| format!("cannot read its file: {error}")),
@@ -38,6 +44,23 @@ impl TokenSource {
             _ => Err(format!("use at least {MIN_TOKEN_CHARACTERS} characters")),
         });
         token.map_err(|problem| InvalidConfig(vec![format!("{key}: {problem}")]))
+    }
+}
+
+/// Adds the two tokens that need no configuration file, unless the file names their variables.
+pub(super) fn add_token_variables(environment: &Environment, http: &mut Http) {
+    for (name, variable, tokens) in [
+        ("read", READ_TOKEN, &mut http.read_tokens),
+        ("admin", ADMIN_TOKEN, &mut http.admin_tokens),
+    ] {
+        let names_it = |token: &TokenSource| token.variable.as_deref() == Some(variable);
+        if environment.get(variable).is_some() && !tokens.iter().any(names_it) {
+            tokens.push(TokenSource {
+                name: name.into(),
+                file: None,
+                variable: Some(variable.into()),
+            });
+        }
     }
 }
 

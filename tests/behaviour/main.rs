@@ -18,6 +18,7 @@ mod connections;
 mod consumer;
 mod differential;
 mod docs;
+mod first_start;
 mod foreign_keys;
 mod forty_days;
 mod guard;

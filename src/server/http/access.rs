@@ -88,7 +88,7 @@ impl Access {
             } else {
                 forbidden(
                     "no-tokens",
-                    "Configure http.read_tokens or http.admin_tokens for access from elsewhere",
+                    "Set INBOXD_READ_TOKEN or INBOXD_ADMIN_TOKEN for access from elsewhere",
                 )
             };
         }

@@ -1,0 +1,60 @@
+//! `inboxd serve --embedded --sample-messages`: traffic for a first look at the page.
+
+use std::{convert::Infallible, time::Duration};
+
+use tokio::time::sleep;
+use uuid::{Builder, Uuid};
+
+use crate::{
+    clock,
+    inbox::QualifiedName,
+    postgres::{Database, DbError, Role, Script, sql},
+};
+
+const TOPICS: [&str; 3] = ["orders", "payments", "shipments"];
+const MAX_PAUSE_MILLISECONDS: u64 = 200;
+const MESSAGES_PER_DUPLICATE: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Sends messages until it is cancelled. It outlasts errors, so that the user can break the inbox
+/// and watch it recover.
+pub(super) async fn send(database: &Database, inbox: &QualifiedName) -> Infallible {
+    tracing::info!("sending sample messages to {inbox}, one in {MESSAGES_PER_DUPLICATE} twice");
+    loop {
+        let Err(error) = send_until_error(database, inbox).await;
+        tracing::warn!(%error, "could not insert a sample message");
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn send_until_error(
+    database: &Database,
+    inbox: &QualifiedName,
+) -> Result<Infallible, DbError> {
+    let mut session = database.connect().await?;
+    loop {
+        let messages: [_; MESSAGES_PER_DUPLICATE] =
+            std::array::from_fn(|number| (new_id(), TOPICS[number % TOPICS.len()]));
+        for (id, topic) in messages.iter().chain(fastrand::choice(&messages)) {
+            let insert = sql!(
+                "insert into {inbox} (message_id, topic) values ({id}, {topic})
+                 on conflict do nothing",
+                inbox,
+                id,
+                topic
+            );
+            session
+                .execute(&Script::transaction(Role::Login, vec![insert]))
+                .await?;
+            let pause = fastrand::u64(..MAX_PAUSE_MILLISECONDS);
+            sleep(Duration::from_millis(pause)).await;
+        }
+    }
+}
+
+/// A UUIDv7, which either kind of inbox takes.
+fn new_id() -> Uuid {
+    let milliseconds = clock::now().timestamp_millis().unsigned_abs();
+    let random = std::array::from_fn(|_| fastrand::u8(..));
+    Builder::from_unix_timestamp_millis(milliseconds, &random).into_uuid()
+}

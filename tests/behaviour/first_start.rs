@@ -1,0 +1,105 @@
+//! The first start of a service: `--init`, tokens in variables, and sample messages.
+
+use std::{fs::Permissions, os::unix::fs::PermissionsExt};
+
+use crate::support::{Database, eventually, inboxd, scenario::Scenario};
+
+const HAS_INBOX: &str = "select to_regclass('public.inbox') is not null";
+
+#[tokio::test]
+async fn the_inbox_is_created_once_the_database_is_there() {
+    let scenario = Scenario::empty().await;
+    scenario.server.stop();
+    let service = scenario.inboxd(&["serve", "--init"]).start();
+    service.wait_for_verdict("failing").await;
+    scenario.server.resume();
+    let has_inbox = async || scenario.app.value::<bool>(HAS_INBOX).await.then_some(());
+    eventually("the inbox exists", has_inbox).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+}
+
+#[tokio::test]
+async fn the_inbox_is_created_once_a_missing_right_is_granted() {
+    let scenario = Scenario::empty().await;
+    scenario.admin.execute("create schema shop").await;
+    let service = scenario
+        .inboxd(&["serve", "--init", "--inbox", "shop.inbox"])
+        .start();
+    service.wait_for_verdict("failing").await;
+    assert!(service.log().contains("could not set up the database"));
+    scenario
+        .admin
+        .execute("grant all on schema shop to app")
+        .await;
+    let query = HAS_INBOX.replace("public", "shop");
+    let has_inbox = async || scenario.app.value::<bool>(&query).await.then_some(());
+    eventually("the inbox exists", has_inbox).await;
+}
+
+#[tokio::test]
+async fn a_signal_ends_a_service_that_waits_for_its_database() {
+    let mut service = inboxd(&nowhere(), &["serve", "--init"]).start();
+    service.wait_for_verdict("failing").await;
+    service.signal("TERM");
+    assert!(service.ended().await.success(), "{}", service.log());
+}
+
+#[tokio::test]
+async fn a_restart_does_not_replace_a_dropped_inbox() {
+    let scenario = Scenario::inbox().await;
+    scenario.app.execute("drop table inbox cascade").await;
+    let service = scenario.inboxd(&["serve", "--init"]).start();
+    service.wait_for_verdict("failing").await;
+    assert!(!scenario.app.value::<bool>(HAS_INBOX).await);
+}
+
+#[tokio::test]
+async fn a_restart_does_not_take_back_an_unmanaged_inbox() {
+    let scenario = Scenario::inbox().await;
+    scenario.ok(&["unmanage"]).await;
+    let before = scenario.admin.schema(&[]).await;
+    let service = scenario.inboxd(&["serve", "--init"]).start();
+    eventually("the service answers", async || service.status().await).await;
+    assert!(
+        scenario.admin.schema(&[]).await == before,
+        "{}",
+        service.log()
+    );
+}
+
+#[tokio::test]
+async fn a_short_token_is_refused_with_the_name_of_its_variable() {
+    let program = inboxd(&nowhere(), &["serve"]).env("INBOXD_ADMIN_TOKEN", "short");
+    let output = program.run().await;
+    output.fails(1, "INBOXD_ADMIN_TOKEN: use at least 16 characters");
+}
+
+#[tokio::test]
+async fn sample_messages_show_as_messages_and_duplicates() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
+    let mut service = inboxd(&nowhere(), &["serve", "--embedded", "--sample-messages"])
+        .env("XDG_DATA_HOME", folder.path())
+        .start();
+    let status = eventually("messages and fewer duplicates", async || {
+        let status = service.status().await?;
+        let count = |name: &str| status["inboxes"][0][name].as_u64();
+        (1..count("new_per_minute")?)
+            .contains(&count("duplicates_per_minute")?)
+            .then_some(status)
+    });
+    let status = status.await;
+    service.signal("TERM");
+    assert!(service.ended().await.success(), "{}", service.log());
+    assert_eq!(status["status"], "healthy");
+}
+
+#[tokio::test]
+async fn sample_messages_never_go_to_a_configured_database() {
+    let program = inboxd(&nowhere(), &["serve", "--sample-messages"]);
+    program.run().await.fails(2, "--embedded");
+}
+
+fn nowhere() -> Database {
+    Database::at("postgres://a@127.0.0.1:1/b")
+}
