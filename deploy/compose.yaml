@@ -32,9 +32,8 @@ services:
     command: [init]
     environment:
       DATABASE_URL: postgres://inboxd:${PASSWORD}@postgres/app
-      INBOXD_CONFIG: /inboxd.toml
-      ADMIN_TOKEN: *password
-    configs: [inboxd.toml]
+      INBOXD_CONSUMER_ROLES: inbox_consumer
+      INBOXD_ADMIN_TOKEN: *password
     depends_on:
       postgres: { condition: service_healthy }
 
@@ -71,14 +70,6 @@ services:
     restart: unless-stopped
 
 configs:
-  inboxd.toml:
-    content: |
-      [[inbox]]
-      consumer_roles = ["inbox_consumer"]
-
-      [http]
-      admin_tokens = [{ name = "admin", variable = "ADMIN_TOKEN" }]
-
   password.sql:
     content: |
       \getenv password POSTGRES_PASSWORD

@@ -1,31 +1,107 @@
-# helm install inboxd deploy/helm/inboxd --values my-values.yaml
+# kubectl create secret generic inboxd-orders \
+#   --from-literal=DATABASE_URL=postgres://inboxd:password@host/orders \
+#   --from-literal=INBOXD_ADMIN_TOKEN=$(openssl rand -hex 24)
+# helm install inboxd deploy/helm/inboxd
 
-# Each database has a service of its own. Create its secret first; every key becomes a variable of the environment:
-#   kubectl create secret generic inboxd-orders --from-literal=DATABASE_URL=postgres://inboxd:password@host/orders \
-#     --from-literal=ADMIN_TOKEN=$(openssl rand -hex 24)
+# Each database has a service of its own. Only `name` and `secret` are required.
 databases:
   - name: orders
+    # An existing Secret. Each of its keys becomes an environment variable. Without a token, only
+    # `kubectl port-forward` reaches the page.
     secret: inboxd-orders
-    # Any setting of deploy/inboxd.toml. Without tokens, the page is there for `kubectl port-forward` only.
-    config: |
-      [http]
-      admin_tokens = [{ name = "admin", variable = "ADMIN_TOKEN" }]
+    # If set, only this key of the Secret is used, as DATABASE_URL. For CloudNativePG it is `uri`.
+    secretKey: ""
+    # Any setting of deploy/inboxd.toml.
+    config: ""
+    # Added to the lists of the same name below.
+    extraArgs: []
+    extraEnv: []
+    # The page's host name, if the Ingress is enabled.
+    host: ""
 
 image:
-  # Build it with deploy/Dockerfile, and push it to your registry.
+  # The chart of a release names its image. For this folder, build deploy/Dockerfile and push it.
   repository: inboxd
   # The chart's appVersion if empty.
   tag: ""
+  pullPolicy: IfNotPresent
   pullSecrets: []
 
 # One is enough: if it is away, inserts go on. With more, one at a time does the work.
 replicas: 1
 
-resources:
-  requests: { cpu: 20m, memory: 32Mi }
-  limits: { memory: 128Mi }
+# The Job that runs `inboxd init` after each installation and upgrade. Disable it if a DBA does so.
+init:
+  enabled: true
+  # These outrank podAnnotations, for example to keep the proxy of a service mesh out of the Job.
+  podAnnotations: {}
+
+# For all objects.
+commonLabels: {}
+commonAnnotations: {}
+
+# inboxd does not use the Kubernetes API. The account is for a cloud's workload identity.
+serviceAccount:
+  create: true
+  # If empty, the name of the release, or `default` if the account is not created.
+  name: ""
+  annotations: {}
+  automountToken: false
+
+service:
+  type: ClusterIP
+  port: 8087
+  annotations: {}
+
+# The page needs a token. /metrics and /healthz are open, and show the names of the inboxes.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  # Such as [{ hosts: [inboxd.example.org], secretName: inboxd-tls }]
+  tls: []
 
 # For the Prometheus operator, which may look for a label such as `release: prometheus`.
 serviceMonitor:
   enabled: false
   labels: {}
+
+# The alerts of deploy/alerts.yml for each database. They select its metrics by the labels
+# `namespace` and `job`, as the ServiceMonitor sets them.
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# Everything below applies to the pods of the service and of the Job.
+
+# Arguments that both `inboxd serve` and `inboxd init` take, such as [--json, --retention=30d]
+extraArgs: []
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+# Containers such as a database proxy. They start first and end last, which needs Kubernetes 1.29.
+sidecars: []
+
+resources:
+  requests: { cpu: 20m, memory: 32Mi }
+  limits: { memory: 128Mi }
+
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+topologySpreadConstraints: []
+priorityClassName: ""
+
+podSecurityContext:
+  runAsNonRoot: true
+  # The user "nonroot" of the image. On OpenShift, set it to null.
+  runAsUser: 65532
+  seccompProfile: { type: RuntimeDefault }
+
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }

@@ -1,31 +1,75 @@
-{{/* The pod that runs one command for one database. */}}
+{{/* The pod that runs one `command` for one `database`. */}}
 {{- define "inboxd.pod" -}}
-{{- $image := .root.Values.image -}}
-automountServiceAccountToken: false
-securityContext:
-  runAsNonRoot: true
-  # The user "nonroot" of the image.
-  runAsUser: 65532
-  seccompProfile: { type: RuntimeDefault }
+{{- $values := .root.Values }}
+{{- $image := $values.image }}
+{{- $database := .database -}}
+serviceAccountName: {{ include "inboxd.serviceAccount" . | quote }}
+automountServiceAccountToken: {{ $values.serviceAccount.automountToken }}
+{{- /* The variables for a Service named inboxd-… would look like settings. */}}
+enableServiceLinks: false
+{{- /* On shutdown, inboxd waits up to 35 seconds for the current step of a run. */}}
+terminationGracePeriodSeconds: 45
+securityContext: {{ toJson $values.podSecurityContext }}
 {{- with $image.pullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}
+{{- range $key := list
+  "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
+{{- with get $values $key }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
 volumes:
   - name: config
-    configMap: { name: {{ .name }} }
+    configMap: { name: {{ include "inboxd.name" . }} }
+  {{- range $values.extraVolumes }}
+  - {{ toJson . }}
+  {{- end }}
+{{- /* An ordinary container would keep the Job from ending. */}}
+{{- with $values.sidecars }}
+initContainers:
+  {{- range . }}
+  - {{ merge (dict "restartPolicy" "Always") . | toJson }}
+  {{- end }}
+{{- end }}
 containers:
   - name: inboxd
-    image: {{ printf "%s:%s" $image.repository ($image.tag | default .root.Chart.AppVersion) | quote }}
-    args: [{{ .command }}]
+    image: "{{ $image.repository }}:{{ $image.tag | default .root.Chart.AppVersion }}"
+    imagePullPolicy: {{ $image.pullPolicy }}
+    args:
+      - {{ .command }}
+      {{- range concat $values.extraArgs ($database.extraArgs | default list) }}
+      - {{ quote . }}
+      {{- end }}
     env:
       - { name: INBOXD_CONFIG, value: /etc/inboxd/inboxd.toml }
-    envFrom:
-      - secretRef: { name: {{ required "each of the databases needs a secret" .database.secret }} }
+      {{- with $database.secretKey }}
+      - name: DATABASE_URL
+        valueFrom:
+          secretKeyRef: { name: {{ quote $database.secret }}, key: {{ quote . }} }
+      {{- end }}
+      {{- range concat $values.extraEnv ($database.extraEnv | default list) }}
+      - {{ toJson . }}
+      {{- end }}
+    {{- $sources := $values.extraEnvFrom }}
+    {{- if not $database.secretKey }}
+    {{- $sources = append $sources (dict "secretRef" (dict "name" $database.secret)) }}
+    {{- end }}
+    envFrom: {{ toJson $sources }}
     volumeMounts:
       - { name: config, mountPath: /etc/inboxd, readOnly: true }
-    securityContext:
-      allowPrivilegeEscalation: false
-      readOnlyRootFilesystem: true
-      capabilities: { drop: [ALL] }
-    resources: {{ toJson .root.Values.resources }}
+      {{- range $values.extraVolumeMounts }}
+      - {{ toJson . }}
+      {{- end }}
+    securityContext: {{ toJson $values.securityContext }}
+    resources: {{ toJson $values.resources }}
+    {{- if eq .command "serve" }}
+    ports:
+      - { name: http, containerPort: 8087 }
+    livenessProbe:
+      httpGet: { path: /livez, port: http }
+      failureThreshold: 6
+    readinessProbe:
+      httpGet: { path: /readyz, port: http }
+    {{- end }}
 {{- end }}

@@ -1,0 +1,31 @@
+{{- $names := list }}
+{{- range .Values.databases }}
+{{- if has .name $names }}
+{{- fail (printf "two databases are named %s: rename one" .name) }}
+{{- end }}
+{{- $names = append $names .name }}
+{{- $this := dict "root" $ "database" . "command" "serve" }}
+{{- $selector := include "inboxd.selector" $this }}
+{{- /* A changed configuration starts new pods. */}}
+{{- $checksum := dict "checksum/config" (.config | default "" | sha256sum) }}
+---
+apiVersion: v1
+kind: ConfigMap
+{{ include "inboxd.metadata" $this }}
+data:
+  inboxd.toml: {{ .config | default "" | quote }}
+---
+apiVersion: apps/v1
+kind: Deployment
+{{ include "inboxd.metadata" $this }}
+spec:
+  replicas: {{ $.Values.replicas }}
+  selector:
+    matchLabels: {{ $selector }}
+  template:
+    metadata:
+      labels: {{ merge (fromJson $selector) $.Values.podLabels $.Values.commonLabels | toJson }}
+      annotations: {{ merge $checksum $.Values.podAnnotations | toJson }}
+    spec:
+      {{- include "inboxd.pod" $this | nindent 6 }}
+{{- end }}

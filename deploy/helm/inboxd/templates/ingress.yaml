@@ -1,0 +1,24 @@
+{{- if .Values.ingress.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+{{ include "inboxd.metadata" (dict "root" $ "annotations" .Values.ingress.annotations) }}
+spec:
+  {{- with .Values.ingress.className }}
+  ingressClassName: {{ quote . }}
+  {{- end }}
+  {{- with .Values.ingress.tls }}
+  tls: {{ toJson . }}
+  {{- end }}
+  rules:
+    {{- range .Values.databases }}
+    - host: {{ required (print "the Ingress needs a host for the database " .name) .host | quote }}
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend:
+              service:
+                name: {{ include "inboxd.name" (dict "root" $ "database" .) }}
+                port: { name: http }
+    {{- end }}
+{{- end }}

@@ -1,0 +1,24 @@
+{{- /* Creates or upgrades the inboxes. Helm waits for it. Until then the verdict is `failing`. */}}
+{{- if .Values.init.enabled }}
+{{- $hook := dict
+  "helm.sh/hook" "post-install,post-upgrade"
+  "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- range .Values.databases }}
+{{- $this := dict "root" $ "database" . "command" "init" "annotations" $hook }}
+{{- /* The pod has no instance label, so that the Service does not select it. */}}
+{{- $labels := dict "app.kubernetes.io/name" "inboxd" }}
+---
+apiVersion: batch/v1
+kind: Job
+{{ include "inboxd.metadata" (set $this "name" (print (include "inboxd.name" $this) "-init")) }}
+spec:
+  template:
+    metadata:
+      labels: {{ merge $labels $.Values.podLabels $.Values.commonLabels | toJson }}
+      annotations: {{ merge (dict) $.Values.init.podAnnotations $.Values.podAnnotations | toJson }}
+    spec:
+      {{- /* Each attempt keeps its pod, and so its log. */}}
+      restartPolicy: Never
+      {{- include "inboxd.pod" $this | nindent 6 }}
+{{- end }}
+{{- end }}
