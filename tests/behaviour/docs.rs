@@ -24,8 +24,8 @@ const VALUES: [(&str, &str); 3] = [
 /// What is not run here, and why. Each must occur.
 const NOT_RUN: [(&str, &str); 4] = [
     (
-        "deploy/quickstart",
-        "builds the program and runs `inboxd serve --embedded`, which tests/behaviour/cli.rs does",
+        "deploy/quickstart --sample-messages",
+        "builds the program and runs `inboxd serve --embedded`, which first_start.rs does",
     ),
     ("tests/all", "runs this test"),
     (
@@ -221,10 +221,10 @@ async fn every_command_and_snippet_works() {
         .display();
     let path = format!("{program}:{}", std::env::var("PATH").unwrap());
     let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
-    // `orms.rs` runs the snippets of its page.
+    // `orms.rs` and `tests/deployments` run the snippets of their pages.
     for page in pages(false)
         .iter()
-        .filter(|page| !page.ends_with("orms.md"))
+        .filter(|page| !page.ends_with("orms.md") && !page.ends_with("installing.md"))
     {
         for (language, mut snippet) in snippets(&std::fs::read_to_string(page).unwrap()) {
             unused.retain(|text| !snippet.contains(text));

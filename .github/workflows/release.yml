@@ -1,0 +1,113 @@
+# A tag such as v1.2.3 publishes the archives, the image and the chart. See CONTRIBUTING.md.
+name: release
+on:
+  push: { tags: ["v[0-9]*"] }
+permissions:
+  contents: read
+defaults:
+  run: { shell: bash }
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    outputs:
+      version: ${{ steps.names.outputs.version }}
+      image: ${{ steps.names.outputs.image }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: Cargo.toml and CHANGELOG.md have the version of the tag
+        id: names
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          grep -Fx "version = \"$version\"" Cargo.toml
+          grep -F "## $version, " CHANGELOG.md
+          echo "version=$version" >>"$GITHUB_OUTPUT"
+          echo "image=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+
+  test:
+    needs: version
+    uses: ./.github/workflows/test.yml
+
+  archive:
+    needs: version
+    strategy:
+      matrix:
+        include:
+          # With musl the program is static, and runs on every distribution.
+          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-musl }
+          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-musl }
+          - { runner: macos-15, target: aarch64-apple-darwin }
+          - { runner: macos-15-intel, target: x86_64-apple-darwin }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    env:
+      TARGET: ${{ matrix.target }}
+    steps:
+      - uses: actions/checkout@v4
+      - if: runner.os == 'Linux'
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes musl-tools man-db postgresql
+      - run: rustup toolchain install && rustup target add "$TARGET"
+      - run: deploy/release --target "$TARGET"
+      - if: runner.os == 'Linux'
+        run: INBOXD_TEST_ARCHIVES=$PWD/target/dist tests/deployments/run archive
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.target }}
+          path: target/dist/*
+          if-no-files-found: error
+
+  image:
+    needs: [version, test, archive]
+    strategy:
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, arch: amd64 }
+          - { runner: ubuntu-24.04-arm, arch: arm64 }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    permissions: { contents: read, packages: write }
+    env:
+      TAG: ${{ needs.version.outputs.image }}:${{ needs.version.outputs.version }}
+      ARCH: ${{ matrix.arch }}
+    steps:
+      - uses: actions/checkout@v4
+      - run: |
+          docker build --file deploy/Dockerfile --tag "$TAG-$ARCH" \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
+          docker run --rm "$TAG-$ARCH" --version
+      - env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          docker push "$TAG-$ARCH"
+
+  publish:
+    needs: [version, image]
+    runs-on: ubuntu-24.04
+    permissions: { contents: write, packages: write }
+    env:
+      GH_TOKEN: ${{ github.token }}
+      IMAGE: ${{ needs.version.outputs.image }}
+      VERSION: ${{ needs.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with: { path: dist, merge-multiple: true }
+      - name: One image for both architectures
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          docker buildx imagetools create --tag "$IMAGE:$VERSION" "$IMAGE:$VERSION"-{amd64,arm64}
+      - name: The chart, with that image
+        run: |
+          sed -i "s|^  repository: .*|  repository: $IMAGE|" deploy/helm/inboxd/values.yaml
+          helm package deploy/helm/inboxd
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm push "inboxd-$VERSION.tgz" "oci://${IMAGE%/*}/charts"
+      - name: The archives, with this version's part of the changelog
+        run: |
+          awk -v title="$VERSION," '/^## / { ours = $2 == title; next } ours' CHANGELOG.md >notes.md
+          flags=(--verify-tag --title "inboxd $VERSION" --notes-file notes.md)
+          if [[ $VERSION == *-* ]]; then flags+=(--prerelease); fi
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" dist/*

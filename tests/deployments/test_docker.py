@@ -1,0 +1,40 @@
+"""deploy/Dockerfile, with the commands of its first comment."""
+import argparse
+import re
+
+from support import DEPLOY, REMOTE_HOST, DeploymentTest, Postgres, run
+
+# Prints the arguments of `docker run`, and the variables that it could pass on.
+RECORDER = """docker() { if [[ $1 == run ]]; then echo "${@:2}"; env; fi; }\n"""
+
+
+def docker_run(url):
+    """Returns the options of the comment's `docker run`, and the variables that it passes."""
+    script = "\n".join(re.findall("^#   (.*)", (DEPLOY / "Dockerfile").read_text(), re.M))
+    script = re.sub(r"postgres://\S+", url, script)
+    arguments, *variables = run("/bin/bash", "-ec", RECORDER + script, env={}).splitlines()
+    exported = dict(variable.split("=", 1) for variable in variables)
+    parser = argparse.ArgumentParser("docker run")
+    parser.add_argument("--env", action="append")
+    parser.add_argument("--publish")
+    parser.add_argument("image")
+    parser.add_argument("arguments", nargs=argparse.REMAINDER)
+    options = parser.parse_args(arguments.split())
+    return options, {name: exported[name] for name in options.env}
+
+
+class Docker(DeploymentTest):
+    def test_hadolint_accepts_the_file(self):
+        run("hadolint", DEPLOY / "Dockerfile")
+
+    def test_the_first_run_ends_in_a_page_with_an_inbox(self):
+        postgres = Postgres(self)
+        options, environment = docker_run(postgres.create_roles())
+        port = options.publish.split(":")[-1]
+        service = self.publish(port, *self.container(options.arguments, environment))
+
+        self.assert_page(service, token=environment["INBOXD_ADMIN_TOKEN"], host=REMOTE_HOST)
+        self.assertEqual(service.request("/", host=REMOTE_HOST)[0], 401)
+        self.assert_deduplicates(postgres)
+        self.assertEqual(service.stop(), 0)
+        self.assertNotRegex(service.log.read_text(), "WARN|ERROR")

@@ -1,0 +1,179 @@
+"""The chart, packaged as for a release, with its defaults and with values.yaml of this folder."""
+import json
+import re
+from pathlib import Path
+
+import yaml
+
+from support import DEPLOY, REMOTE_HOST, VERSION, CommandFailed, DeploymentTest, Postgres, run
+
+CHART = DEPLOY / "helm/inboxd"
+VALUES = Path(__file__).with_name("values.yaml")
+ALL_OPTIONS = f"--values={VALUES}"
+TOKEN = "0123456789abcdef"
+
+
+def pod_of(workload):
+    return workload["spec"]["template"]["spec"]
+
+
+class Helm(DeploymentTest):
+    def setUp(self):
+        super().setUp()
+        run("helm", "package", CHART, "--destination", self.folder)
+        [self.chart] = self.folder.glob("*.tgz")
+
+    def render(self, *flags):
+        """The objects by kind and name."""
+        text = run("helm", "template", "inboxd", self.chart, "--namespace=shop", *flags)
+        return {(item["kind"], item["metadata"]["name"]): item
+                for item in yaml.safe_load_all(text) if item}
+
+    def resolve(self, objects, workload, secrets):
+        """The command and the environment that the kubelet gives to a pod's container."""
+        pod = pod_of(objects[workload])
+        self.assertIn(("ServiceAccount", pod["serviceAccountName"]), objects)
+        [container], environment, files = pod["containers"], {}, {}
+        for source in container["envFrom"]:
+            environment |= secrets[source["secretRef"]["name"]]
+        for variable in container["env"]:
+            source = variable.get("valueFrom", {}).get("secretKeyRef")
+            value = secrets[source["name"]][source["key"]] if source else variable["value"]
+            environment[variable["name"]] = value
+        for mount in container["volumeMounts"]:
+            [volume] = [volume for volume in pod["volumes"] if volume["name"] == mount["name"]]
+            data = (secrets[volume["secret"]["secretName"]] if "secret" in volume
+                    else objects["ConfigMap", volume["configMap"]["name"]]["data"])
+            files |= {f"{mount['mountPath']}/{name}": text for name, text in data.items()}
+        return self.container(container["args"], environment, files)
+
+    def install(self, objects, secrets):
+        """Like `helm install --wait`, this needs a ready service before it runs the Job."""
+        deployment = "Deployment", "inboxd-orders"
+        [container] = pod_of(objects[deployment])["containers"]
+        [port] = container["ports"]
+        service = self.publish(port["containerPort"], *self.resolve(objects, deployment, secrets))
+        for probe in container["livenessProbe"], container["readinessProbe"]:
+            self.assertEqual(probe["httpGet"]["port"], port["name"])
+            service.wait_for(
+                lambda: service.request(probe["httpGet"]["path"], host=REMOTE_HOST)[0] == 200)
+        output = self.complete(*self.resolve(objects, ("Job", "inboxd-orders-init"), secrets))
+        return service, output
+
+    def test_the_defaults_work_with_a_secret_that_has_only_the_url(self):
+        postgres = Postgres(self)
+        secrets = {"inboxd-orders": {"DATABASE_URL": postgres.create_roles()}}
+        service, _ = self.install(self.render(), secrets)
+        self.assert_page(service)
+        self.assert_deduplicates(postgres)
+        self.assertEqual(service.request("/", host=REMOTE_HOST)[0], 403)
+
+    def test_arguments_variables_volumes_and_a_secret_key_reach_the_program(self):
+        postgres = Postgres(self)
+        service, output = self.install(self.render(ALL_OPTIONS), {
+            "orders-app": {"uri": postgres.create_roles(), "INBOXD_RETENTION": "must not be read"},
+            "tokens": {"INBOXD_READ_TOKEN": TOKEN},
+            "token-files": {"admin": TOKEN.upper()},
+        })
+        self.assert_page(service, "order_events", token=TOKEN, host=REMOTE_HOST)
+        self.assert_deduplicates(postgres, "order_events", role="inbox_consumer")
+        self.assertIn("7 * * * *", service.log.read_text())
+        [inbox] = json.loads(output)["status"]["inboxes"]
+        self.assertLessEqual(inbox["runway_seconds"], 4 * 86400)
+        self.assertEqual(service.request("/v1/runs", TOKEN, method="POST")[0], 403)
+        self.assertLess(service.request("/v1/runs", TOKEN.upper(), method="POST")[0], 300)
+
+    def test_the_chart_and_its_objects_are_valid(self):
+        objects = []
+        for flags in [], [ALL_OPTIONS]:
+            run("helm", "lint", "--strict", self.chart, *flags)
+            objects += self.render(*flags).values()
+        # The validator does not know the types of the Prometheus operator.
+        known = [item for item in objects if "coreos" not in item["apiVersion"]]
+        self.path("objects.yaml").write_text(yaml.safe_dump_all(known))
+        run("kubernetes-validate", "--strict", "--quiet", self.path("objects.yaml"))
+
+    def test_the_chart_has_the_version_of_the_program(self):
+        chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+        self.assertEqual([chart["version"], chart["appVersion"]], [VERSION, VERSION])
+
+    def test_the_service_and_the_job_both_get_the_options_for_pods(self):
+        objects, values = self.render(ALL_OPTIONS), yaml.safe_load(VALUES.read_text())
+        for workload, mesh in [(objects["Deployment", "inboxd-billing"], "on"),
+                               (objects["Job", "inboxd-billing-init"], "off")]:
+            pod, metadata = pod_of(workload), workload["spec"]["template"]["metadata"]
+            for key in ("nodeSelector", "tolerations", "affinity", "topologySpreadConstraints",
+                        "priorityClassName"):
+                self.assertEqual(pod[key], values[key])
+            [sidecar] = values["sidecars"]
+            self.assertEqual(pod["initContainers"], [sidecar | {"restartPolicy": "Always"}])
+            self.assertNotIn("runAsUser", pod["securityContext"])
+            self.assertEqual(metadata["annotations"]["mesh"], mesh)
+            self.assertEqual(metadata["labels"]["database"], "client")
+
+    def test_each_object_has_the_common_metadata_and_its_own(self):
+        values = yaml.safe_load(VALUES.read_text())
+        for (kind, _), item in self.render(ALL_OPTIONS).items():
+            own = values.get(kind[0].lower() + kind[1:], {})
+            for key in "labels", "annotations":
+                expected = values[f"common{key.title()}"] | own.get(key, {})
+                self.assertLessEqual(expected.items(), item["metadata"][key].items())
+
+    def test_each_host_leads_to_the_service_pods_of_its_database_alone(self):
+        objects, reached = self.render(ALL_OPTIONS), []
+        for rule in objects["Ingress", "inboxd"]["spec"]["rules"]:
+            backend = rule["http"]["paths"][0]["backend"]["service"]
+            service = objects["Service", backend["name"]]["spec"]
+            self.assertEqual(backend["port"]["name"], service["ports"][0]["name"])
+            for (kind, name), item in objects.items():
+                if kind in ("Deployment", "Job"):
+                    labels = item["spec"]["template"]["metadata"]["labels"]
+                    if service["selector"].items() <= labels.items():
+                        reached.append((rule["host"], name))
+        self.assertEqual(reached, [("orders.example.org", "inboxd-orders"),
+                                   ("billing.example.org", "inboxd-billing")])
+
+    def test_the_alerts_keep_the_databases_apart(self):
+        objects, names = self.render(ALL_OPTIONS), ["inboxd-orders", "inboxd-billing"]
+        for name in names:
+            self.path(name).write_text(yaml.safe_dump(objects["PrometheusRule", name]["spec"]))
+        orders = 'namespace="shop",job="inboxd-orders"'
+        series = [f"inboxd_build_info{{{orders}}}", f'inboxd_status{{{orders},status="failing"}}',
+                  'inboxd_status{namespace="shop",job="other",status="failing"}']
+        alerts = ['{alertname="InboxdDown",job="inboxd-billing"}',
+                  '{alertname="InboxdFailing",job="inboxd-orders"}']
+        self.path("test.yaml").write_text(yaml.safe_dump({"rule_files": names, "tests": [{
+            "interval": "1m",
+            "input_series": [{"series": name, "values": "1+0x30"} for name in series],
+            "promql_expr_test": [{
+                "expr": "count by (alertname, job) (ALERTS)", "eval_time": "30m",
+                "exp_samples": [{"labels": labels, "value": 1} for labels in alerts]}]}]}))
+        run("promtool", "test", "rules", self.path("test.yaml"))
+
+    def test_the_job_and_the_account_can_be_left_out(self):
+        objects = self.render("--set=init.enabled=false,serviceAccount.create=false")
+        self.assertEqual({kind for kind, _ in objects}, {"ConfigMap", "Deployment", "Service"})
+        pod = pod_of(objects["Deployment", "inboxd-orders"])
+        self.assertEqual(pod["serviceAccountName"], "default")
+
+    def test_the_notes_name_objects_that_exist(self):
+        output = run("helm", "install", "inboxd", self.chart, "--dry-run=client", ALL_OPTIONS)
+        named = re.findall(r"kubectl .* (\w+)/(\S+)", output.split("NOTES:")[1])
+        self.assertEqual(len(named), 4)
+        self.assertLess({(kind.title(), name) for kind, name in named},
+                        set(self.render(ALL_OPTIONS)))
+
+    def test_wrong_values_are_refused_by_name(self):
+        database = {"name": "orders", "secret": "orders"}
+        for values, error in [
+            ({"toleration": []}, "'toleration' not allowed"),
+            ({"replicas": "two"}, "/replicas"),
+            ({"databases": [{"name": "orders"}]}, "missing property 'secret'"),
+            ({"databases": [database | {"name": "my_orders"}]}, "/databases/0/name"),
+            ({"databases": [database | {"name": "o" * 55}]}, "shorten the name"),
+            ({"databases": [database, database]}, "two databases are named orders"),
+            ({"ingress": {"enabled": True}}, "needs a host for the database orders"),
+        ]:
+            self.path("wrong.json").write_text(json.dumps(values))
+            with self.subTest(values), self.assertRaisesRegex(CommandFailed, error):
+                self.render("--values", self.path("wrong.json"))

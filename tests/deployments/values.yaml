@@ -1,0 +1,45 @@
+# The chart with its options in use.
+databases:
+  - name: orders
+    secret: orders-app
+    secretKey: uri
+    host: orders.example.org
+    config: |
+      [[inbox]]
+      table = "order_events"
+
+      [http]
+      admin_tokens = [{ name = "ops", file = "/tokens/admin" }]
+    extraArgs: [--ahead=3]
+    extraEnv: [{ name: INBOXD_CONSUMER_ROLES, value: inbox_consumer }]
+  - { name: billing, secret: billing, host: billing.example.org }
+image: { repository: example.org/inboxd, tag: "1", pullSecrets: [{ name: registry }] }
+replicas: 2
+init: { podAnnotations: { mesh: "off" } }
+commonLabels: { team: platform }
+commonAnnotations: { owner: platform }
+serviceAccount: { name: identity, annotations: { role: inboxd } }
+service: { port: 80, annotations: { internal: "true" } }
+ingress:
+  enabled: true
+  className: internal
+  annotations: { issuer: internal }
+  tls: [{ hosts: [orders.example.org, billing.example.org], secretName: certificate }]
+serviceMonitor: { enabled: true, labels: { release: prometheus } }
+prometheusRule: { enabled: true, labels: { release: prometheus } }
+extraArgs: [--json]
+extraEnv: [{ name: INBOXD_SCHEDULE__CRON, value: "7 * * * *" }]
+extraEnvFrom: [{ secretRef: { name: tokens } }]
+extraVolumes: [{ name: tokens, secret: { secretName: token-files } }]
+extraVolumeMounts: [{ name: tokens, mountPath: /tokens }]
+sidecars: [{ name: proxy, image: "example.org/proxy:1" }]
+podLabels: { database: client }
+podAnnotations: { mesh: "on" }
+nodeSelector: { pool: services }
+tolerations: [{ key: services, operator: Exists }]
+affinity:
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution: [{ topologyKey: kubernetes.io/hostname }]
+topologySpreadConstraints: [{ maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway }]
+priorityClassName: services
+podSecurityContext: { runAsUser: null }
