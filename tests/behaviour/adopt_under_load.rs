@@ -3,7 +3,7 @@
 //! With 5 million rows, for one kind of table and one version of PostgreSQL:
 //!
 //! ```sh
-//! INBOXD_TEST_ROWS=5000000 INBOXD_TEST_PG_BINDIR=/usr/lib/postgresql/15/bin \
+//! INBOXD_TEST_ROWS=5000000 \
 //!     cargo test --test behaviour adopt_under_load::ordinary -- --nocapture
 //! ```
 

@@ -22,7 +22,7 @@ struct Nats {
 async fn start() -> Nats {
     let port = free_port();
     let folder = tempfile::tempdir().unwrap();
-    let mut command = Command::new("/var/tmp/inboxd-nats/bin/nats-server");
+    let mut command = Command::new("/usr/sbin/nats-server");
     command
         .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"])
         .arg(folder.path());

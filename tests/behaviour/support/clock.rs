@@ -7,6 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::SystemTime;
 
@@ -24,22 +25,9 @@ impl Clock {
     /// Creates a clock whose files are in `folder`, which every process under the clock must be
     /// able to read.
     pub(crate) fn create(folder: &Path, name: &str) -> Self {
-        let source = folder.join(format!("{name}.c"));
+        static SHIM: LazyLock<Vec<u8>> = LazyLock::new(compile_shim);
         let shim = folder.join(format!("{name}.so"));
-        std::fs::write(&source, include_str!("clockshim.c")).unwrap();
-        let mut compiler = Command::new("cc");
-        compiler.args([
-            "-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o",
-        ]);
-        let output = compiler
-            .args([&shim, &source])
-            .output()
-            .expect("a C compiler as `cc`");
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        std::fs::write(&shim, &*SHIM).unwrap();
 
         let offset_path = folder.join(format!("{name}.offset"));
         std::fs::write(&offset_path, 0_i64.to_ne_bytes()).unwrap();
@@ -79,6 +67,27 @@ impl Clock {
     pub(crate) fn step(&self, by: TimeDelta) {
         self.set(self.now() + by);
     }
+}
+
+fn compile_shim() -> Vec<u8> {
+    let folder = tempfile::tempdir().unwrap();
+    let source = folder.path().join("clock.c");
+    let shim = folder.path().join("clock.so");
+    std::fs::write(&source, include_str!("clockshim.c")).unwrap();
+    let mut compiler = Command::new("cc");
+    compiler.args([
+        "-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o",
+    ]);
+    let output = compiler
+        .args([&shim, &source])
+        .output()
+        .expect("a C compiler as `cc`");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    std::fs::read(shim).unwrap()
 }
 
 #[expect(

@@ -320,11 +320,21 @@ impl Database {
     }
 }
 
+/// The folder of the server's programs. The default is the newest version that Debian installed.
+fn programs() -> PathBuf {
+    let newest = || {
+        let initdb = glob::glob("/usr/lib/postgresql/??/bin/initdb").unwrap();
+        Some(initdb.flatten().max()?.parent()?.to_owned())
+    };
+    let chosen = std::env::var_os("INBOXD_TEST_PG_BINDIR").map(PathBuf::from);
+    chosen
+        .or_else(newest)
+        .expect("PostgreSQL is missing: run tests/setup, or set INBOXD_TEST_PG_BINDIR")
+}
+
 /// One of the server's programs, run in `folder` by an account that may run it.
 fn program(name: &str, arguments: &[&str], folder: &Path) -> Command {
-    let programs =
-        std::env::var_os("INBOXD_TEST_PG_BINDIR").unwrap_or("/usr/lib/postgresql/15/bin".into());
-    let path = Path::new(&programs).join(name);
+    let path = programs().join(name);
     let mut command = if is_root() {
         let mut command = Command::new("setpriv");
         command
