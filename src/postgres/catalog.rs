@@ -66,11 +66,20 @@ async fn read(
         .iter()
         .map(|name| [&name.schema, &name.name])
         .collect();
+    // Parsing and planning take three times as long as the execution.
     let query = sql!(
         sql_file!("catalog/tables"),
+        names = sql!("$1::json"),
+        with_marked = sql!("$2::boolean"),
+        set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
+    );
+    let statement = session.prepare(query).await?;
+    let query = sql!(
+        "set local plan_cache_mode = force_generic_plan;
+         execute {statement}({names}, {with_marked})",
+        statement,
         names = Sql::json(&names),
         with_marked,
-        set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
     );
     session
         .fetch_json(&Role::Login, query, STATEMENT_TIMEOUT)

@@ -21,12 +21,14 @@ use super::{
     script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
     sql, sql_file,
 };
+use crate::inbox::Identifier;
 
 pub(crate) struct Session {
     /// `None` after a statement got no answer.
     connection: Option<PgConnection>,
     options: PgConnectOptions,
     heartbeat: Heartbeat,
+    prepared: Vec<(Sql, Identifier)>,
     pub(crate) backend: Backend,
 }
 
@@ -59,6 +61,7 @@ impl Session {
             connection: Some(connection),
             options,
             heartbeat,
+            prepared: Vec::new(),
             backend,
         };
         session.apply_settings().await?;
@@ -75,6 +78,19 @@ impl Session {
             lock_timeout = LOCK_TIMEOUT,
         );
         self.send(vec![settings], STATEMENT_TIMEOUT).await.map(drop)
+    }
+
+    /// Prepares a query once in this session, and returns its name for `execute`.
+    pub(super) async fn prepare(&mut self, query: Sql) -> Result<Identifier, DbError> {
+        if let Some((_, name)) = self.prepared.iter().find(|(known, _)| *known == query) {
+            return Ok(name.clone());
+        }
+        // A pooler's backend may still have the statements of an earlier session.
+        let name = Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
+        let prepare = sql!("prepare {name} as {query}", name, query);
+        self.send(vec![prepare], STATEMENT_TIMEOUT).await?;
+        self.prepared.push((query, name.clone()));
+        Ok(name)
     }
 
     /// Executes a script up to its first error.
