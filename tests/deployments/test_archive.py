@@ -34,7 +34,7 @@ class Archive(DeploymentTest):
         if archives := os.environ.get("INBOXD_TEST_ARCHIVES"):
             shutil.copytree(archives, self.folder, dirs_exist_ok=True)
         else:
-            run("strip", PROGRAM, "-o", self.folder / "built")  # halves the time for gzip
+            run("strip", PROGRAM, "-o", self.folder / "built")  # less work for gzip
             run(DEPLOY / "release", "--program", "built", "--output", ".", cwd=self.folder)
         for tool in TOOLS:
             self.path(f"/tools/{tool}").symlink_to(shutil.which(tool))
