@@ -8,7 +8,6 @@ name: inboxd
 services:
   postgres:
     image: postgres:18
-    command: [postgres, -c, track_functions=pl] # counts duplicates
     environment:
       POSTGRES_DB: app
       POSTGRES_PASSWORD: &password ${PASSWORD:?write it to deploy/.env}

@@ -60,3 +60,16 @@ pub(crate) fn tuple(items: &[impl Display]) -> String {
         Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
     )
 }
+
+/// `2026-12-25 14:30:05 UTC`, which SQL also reads.
+pub(crate) fn timestamp(instant: DateTime<Utc>) -> String {
+    instant.format("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
+
+/// As [`rounded`], or `40 seconds`.
+pub(crate) fn elapsed(duration: TimeDelta) -> String {
+    match duration.num_seconds() {
+        seconds @ ..120 => count(seconds.max(1), "second"),
+        _ => rounded(duration),
+    }
+}

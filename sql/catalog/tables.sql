@@ -1,28 +1,44 @@
 -- tables: the facts about the named tables and about all marked inboxes, as one JSON value.
--- src/inbox/facts.rs describes the fields. Nothing here may wait for a lock.
+-- src/inbox/facts.rs describes the fields. Nothing here may wait for a lock. version.sql must
+-- notice every change of the result.
 with marked as materialized (
   select objoid as oid, objsubid, description
   from pg_description
   where objoid >= 16384  -- the first oid of users' objects
     and classoid = 'pg_class'::regclass and strpos(description, 'Managed by inboxd') > 0
 ),
-locked as materialized (
-  select coalesce(indrelid, relation) as oid
-  from pg_locks
-  left join pg_index on indexrelid = relation
-  where locktype = 'relation' and mode = 'AccessExclusiveLock'
-    and database = (select oid from pg_database where datname = current_database())
+locked as materialized ({locked}),
+setting as materialized (
+  select setrole, setdatabase, split_part(pair, '=', 1) as name, split_part(pair, '=', 2) as value
+  from pg_db_role_setting, unnest(setconfig) as pair
+  where setdatabase in (0, (select oid from pg_database where datname = current_database()))
+  union all
+  select null, null, name, setting from pg_settings
+  where current_setting('session_replication_role') = 'replica'
+    and name = 'session_replication_role' and source in ('configuration file', 'command line')
 ),
 parent as materialized (
   select
-    pg_class.*,
-    (select tgfoid from pg_trigger where tgrelid = pg_class.oid and tgname = 'inboxd_guard')
-      as guard,
-    (
-      select partattrs[0] from pg_partitioned_table
-      where partrelid = pg_class.oid and partstrat = 'r' and partnatts = 1
-    ) as range_column
+    pg_class.*, ours.*, partattrs[0] as range_column, policy_comment,
+    array(select oid from pg_roles where strpos(policy_comment, to_json(rolname)::text) > 0)
+      as named_roles
   from pg_class
+  left join pg_partitioned_table on partrelid = oid and partstrat = 'r' and partnatts = 1
+  cross join col_description(oid, partattrs[0]) as policy_comment
+  -- Our objects share a schema and a prefix. The majority of our triggers' functions decides, in
+  -- case one was moved, renamed or replaced.
+  left join lateral (
+    select pronamespace as our_schema, prefix
+    from pg_proc
+    cross join substring(proname from '^(.+)_(?:guard|keep_key|note_change)$') as prefix
+    where prefix is not null and oid = any (array(
+      select tgfoid from pg_trigger
+      where tgname in ('inboxd_guard', 'inboxd_key', 'inboxd_change') and tgrelid = any (
+        pg_class.oid || array(select inhrelid from pg_inherits where inhparent = pg_class.oid)
+      )
+    ))
+    group by 1, 2 order by count(*) desc, min(oid) limit 1
+  ) as ours on true
   where oid = any (array(
     select pg_class.oid
     from json_array_elements({names}) as name
@@ -42,19 +58,18 @@ member (oid, parent, purpose) as (
   union all
   select object.oid, parent.oid, 'guard'
   from parent
-  join pg_proc on pg_proc.oid = parent.guard
-  cross join left(proname, -length('guard')) as prefix
   cross join lateral (
     select oid from pg_class
-    where relname > (prefix || 'f')::name and relname < (prefix || 'm')::name
-      and relnamespace = pronamespace
-      and substr(relname, length(prefix) + 1) ~ '^(latest|filter_[0-9]+)$'
+    where relname > (prefix || '_f')::name and relname < (prefix || '_m')::name
+      and relnamespace = our_schema
+      and substr(relname, length(prefix) + 1) ~ '^_(latest|filter_[0-9]+)$'
     offset 0  -- keeps the index scan
   ) as object
   union all
   select oid, null, 'detached'
   from marked join pg_class using (oid)
   where {with_marked} and objsubid = 0 and not relispartition and relkind in ('r', 'p')
+    and relname !~ '_filter_[0-9]+$'
 ),
 granted as not materialized (
   select
@@ -67,10 +82,51 @@ granted as not materialized (
   from pg_class, aclexplode(relacl)
   where grantee <> relowner
 ),
+-- A partition's copy of a trigger is left out while it is enabled like the original.
+triggers as not materialized (
+  select
+    tgrelid as oid,
+    json_build_object(
+      'name', tgname,
+      'function', (
+        select format('%s.%I', pronamespace::regnamespace, proname) from pg_proc where oid = tgfoid
+      ),
+      'kind', tgtype,
+      'is_enabled', tgenabled in ('O', 'A'),
+      'has_condition', tgqual is not null
+    ) as facts
+  from pg_trigger as copy
+  where case tgparentid when 0 then not tgisinternal else (
+    select tgenabled <> copy.tgenabled and not tgisinternal
+    from pg_trigger where oid = copy.tgparentid
+  ) end
+),
+rules as not materialized (
+  select ev_class as oid, rulename from pg_rewrite
+  where ev_type = '2' or ev_type = '3' and ev_enabled in ('O', 'A')  -- 2: update, 3: insert
+),
+-- The checks and foreign keys of a single partition, without checks that only repeat its bounds.
+own_constraints as (
+  select
+    inhrelid as oid,
+    json_agg(json_build_object('table', conrelid::regclass, 'name', conname)) as list
+  from pg_constraint
+  cross join unnest(array[conrelid, confrelid]) as day
+  join pg_inherits on inhrelid = day
+  join parent on parent.oid = inhparent
+  where contype in ('c', 'f') and conparentid = 0 and coninhcount = 0
+    and not (contype = 'c' and convalidated and conkey is not distinct from array(
+      select attnum from pg_attribute where attrelid = conrelid and attname = (
+        select attname from pg_attribute where attrelid = parent.oid and attnum = range_column
+      )
+    ))
+  group by inhrelid
+),
 relations as materialized (
   select parent, purpose, json_agg(facts) as list
   from member
   join pg_class using (oid)
+  left join own_constraints using (oid)
   left join pg_inherits on inhrelid = oid
   left join marked on marked.oid = member.oid and objsubid = 0
   cross join lateral (
@@ -78,12 +134,17 @@ relations as materialized (
       member.oid::bigint,
       format('%s.%I', relnamespace::regnamespace, relname) as name,
       pg_get_userbyid(relowner) as owner,
+      (relacl is null or has_table_privilege(relowner, member.oid, 'select')
+        and has_table_privilege(relowner, member.oid, 'update')) is false as owner_lacks_rights,
       description as comment,
-      array(select facts from granted where oid = member.oid) as grants,
+      array(select facts from granted where oid = member.oid and relacl is not null) as grants,
       pg_get_expr(relpartbound, 0) as bound,
-      format('%s:%s', inhrelid, pg_inherits.xmin) as attachment,
+      format('%s:%s/%s', inhrelid, pg_inherits.xmin, (
+        select xmin from pg_trigger where tgrelid = member.oid and tgname = 'inboxd_guard'
+      )) as attachment,
       coalesce(inhdetachpending, false) as is_detach_pending,
       relkind = 'p' as is_partitioned,
+      relpersistence = 'u' as is_unlogged,
       relreplident as replica_identity,
       (select count(*) from pg_index where indrelid = member.oid) as index_count,
       array(
@@ -94,54 +155,83 @@ relations as materialized (
             where attrelid = indrelid and attnum = any ((indkey::smallint[])[:indnkeyatts - 1])
           ),
           'is_plain', indisunique and indisvalid and indimmediate
-            and indpred is null and indexprs is null
+            and indpred is null and indexprs is null,
+          'is_unusual', not indimmediate or indisexclusion,
+          'origin', (
+            select json_build_object(
+              'table', format('%s.%I', owner.relnamespace::regnamespace, owner.relname),
+              'name', (select relname from pg_class where oid = root.indexrelid),
+              'is_constraint', exists (
+                select from pg_constraint where conrelid = owner.oid and conindid = root.indexrelid
+              )
+            )
+            from pg_index as root join pg_class as owner on owner.oid = root.indrelid
+            where root.indexrelid = coalesce(pg_partition_root(index.oid), index.oid)
+          )
         )
         from pg_index join pg_class index on index.oid = indexrelid
-        where indrelid = member.oid and (indisunique or indisexclusion)
+        where indrelid = member.oid and (indisunique or indisexclusion) and indisready
         order by indexrelid
       ) as unique_indexes,
-      exists (
-        select from pg_trigger
-        where tgrelid = member.oid and tgname = 'inboxd_guard' and tgenabled in ('O', 'A')
-      ) as has_enabled_guard,
+      array(select facts from triggers where oid = member.oid) as triggers,
+      array(select rulename from rules where oid = member.oid and relhasrules) as rules,
+      coalesce(own_constraints.list, '[]') as constraints,
+      array(
+        select array[attname::text, atttypid::regtype::text] from pg_attribute
+        where purpose <> 'partition' and attrelid = member.oid and attnum > 0 and not attisdropped
+        order by attnum
+      ) as columns,
+      (
+        select array[seqmin, seqmax] from pg_sequence where seqrelid = member.oid and relkind = 'S'
+      ) as limits,
+      relforcerowsecurity or relhassubclass as may_hide_or_add_rows,
       case when relchecks = 0 or pg_get_userbyid(relowner) = session_user then false else exists (
         select from pg_constraint
         join pg_depend on classid = 'pg_constraint'::regclass and objid = pg_constraint.oid
         where conrelid = member.oid and refclassid in ('pg_proc'::regclass, 'pg_operator'::regclass)
-      ) end as has_check_with_foreign_code,
-      greatest(reltuples, 0)::bigint as estimated_rows,
-      case
-        when purpose <> 'partition' or member.oid in (select oid from locked) then 0
-        else coalesce(pg_total_relation_size(member.oid), 0)
-      end as bytes,
-      pg_stat_get_tuples_inserted(member.oid) as inserted_rows
+      ) end as has_check_with_foreign_code
   ) as facts
   group by parent, purpose
 ),
 facts as (
   select
     oid::bigint,
-    oid::regclass as name,
+    format('%s.%I', relnamespace::regnamespace, relname) as name,
     json_build_object(
       'name', pg_get_userbyid(relowner),
       'is_available', pg_has_role(session_user, relowner, {set_role_privilege})
     ) as owner,
-    has_schema_privilege(
-      relowner, coalesce((select pronamespace from pg_proc where oid = guard), relnamespace),
-      'create'
-    ) as owner_may_create,
+    has_schema_privilege(relowner, coalesce(our_schema, relnamespace), 'create')
+      as owner_may_create,
+    (
+      select bool_or(not has_table_privilege(relowner, oid, privilege)) is true
+      from unnest(array['select', 'insert', 'update']) as privilege
+    ) as owner_lacks_rights,
+    array(
+      select nspname from pg_namespace
+      where oid in (our_schema, relnamespace) and not has_schema_privilege(relowner, oid, 'usage')
+    ) as schemas_closed_to_owner,
     has_database_privilege(relowner, current_database(), 'create') as owner_may_create_schemas,
     exists (
       select from pg_class
       where relname = 'inboxes' and relnamespace = to_regnamespace('inboxd')
         and has_table_privilege(parent.relowner, oid, 'insert')
     ) as owner_may_use_control_schema,
+    (
+      select json_build_object('name', datname, 'is_closed', not datallowconn or datconnlimit = 0)
+      from pg_database where datname = current_database()
+    ) as database,
     (select attname from pg_attribute where attrelid = oid and attnum = range_column)
       as range_column,
-    col_description(oid, range_column) as policy_comment,
+    policy_comment,
     array(
       select json_build_object(
-        'name', attname, 'is_not_null', attnotnull, 'has_default', atthasdef,
+        'name', attname, 'is_not_null', attnotnull, 'is_generated', attgenerated <> '',
+        'declared_type', format_type(atttypid, atttypmod),
+        'default', (
+          select pg_get_expr(adbin, 0) from pg_attrdef
+          where adrelid = attrelid and adnum = attnum and attgenerated = ''
+        ),
         'base_type', format('%s.%I', base.typnamespace::regnamespace, base.typname),
         'is_enum', base.typtype = 'e'
       )
@@ -152,15 +242,12 @@ facts as (
       order by attnum
     ) as columns,
     array(select facts from granted where oid = parent.oid) as grants,
+    array({roles}) as roles,
     (select spcname from pg_tablespace where oid = reltablespace) as tablespace,
     relreplident as replica_identity,
     relrowsecurity as has_row_security,
     relforcerowsecurity as forces_row_security,
-    -- The catalog of Citus cannot be named where Citus is not installed.
-    exists (
-      select from pg_trigger join pg_proc on pg_proc.oid = tgfoid
-      where tgrelid = parent.oid and proname = 'citus_truncate_trigger'
-    ) as is_distributed,
+    {citus} as citus,
     array(
       select distinct case conrelid when parent.oid then confrelid else conrelid end::regclass
       from pg_depend
@@ -168,43 +255,47 @@ facts as (
       where refclassid = 'pg_class'::regclass and refobjid = parent.oid
         and classid = 'pg_constraint'::regclass
     ) as related_tables,
-    array(
-      select tgname from pg_trigger
-      where tgrelid = parent.oid and not tgisinternal and tgname <> 'inboxd_guard'
-        and tgtype & 7 = 7  -- 1: for each row, 2: before, 4: insert
-    ) as insert_triggers,
+    array(select facts from triggers where oid = parent.oid) as triggers,
+    array(select rulename from rules where oid = parent.oid) as rules,
     array(
       select attname
       from pg_trigger, unnest(tgattr::smallint[]) with ordinality as key (number, position),
         pg_attribute
-      where tgrelid = parent.oid and tgname = 'inboxd_key' and tgenabled in ('O', 'A')
+      where tgrelid = parent.oid and tgname = 'inboxd_key'
         and attrelid = tgrelid and attnum = number
       order by position
     ) as key_trigger_columns,
-    (
-      select json_build_object(
-        'is_enabled', tgenabled in ('O', 'A'),
-        'names', format('%s.%I', pronamespace::regnamespace, left(proname, -length('_guard'))),
-        'latest_day', (
-          select case when has_sequence_privilege(oid, 'select')
-            and oid not in (select oid from locked) then pg_sequence_last_value(oid) end
-          from pg_class
-          where relname = (left(proname, -length('guard')) || 'latest')::name
-            and relnamespace = pronamespace and relkind = 'S'
-        ),
-        'owner', pg_get_userbyid(proowner),
-        'comment', obj_description(guard, 'pg_proc'),
-        'others_may_execute', proacl is null
-          or exists (select from aclexplode(proacl) where grantee <> proowner),
-        'calls', coalesce(
-          pg_stat_get_function_calls(guard),
-          case when current_setting('track_functions') <> 'none' then 0 end
-        ),
-        'relations', coalesce(of_guard.list, '[]')
-      )
-      from pg_trigger join pg_proc on pg_proc.oid = tgfoid
-      where tgrelid = parent.oid and tgname = 'inboxd_guard' and proname ~ '._guard$'
-    ) as guard,
+    case when prefix is not null then json_build_object(
+      'names', format('%s.%I', our_schema::regnamespace, prefix),
+      'latest_day', (
+        select case when has_sequence_privilege(oid, 'select')
+          and oid not in (select oid from locked) then pg_sequence_last_value(oid) end
+        from pg_class
+        where relname = (prefix || '_latest')::name and relnamespace = our_schema and relkind = 'S'
+      ),
+      'functions', array(
+        select json_build_object(
+          'name', format('%s.%I', our_schema::regnamespace, proname),
+          'owner', pg_get_userbyid(proowner),
+          'comment', obj_description(oid, 'pg_proc'),
+          'checksum', encode(
+            sha256(convert_to(coalesce(pg_get_function_sqlbody(oid), prosrc), 'utf8')), 'hex'
+          ),
+          'is_definer', prosecdef,
+          'volatility', provolatile,
+          'settings', coalesce(proconfig, '{}'),
+          'owner_may_execute', has_function_privilege(proowner, oid, 'execute') is true,
+          'all_may_execute', has_function_privilege('public', oid, 'execute') is true,
+          'others_may_execute', proacl is null
+            or exists (select from aclexplode(proacl) where grantee <> proowner)
+        )
+        from pg_proc
+        where pronamespace = our_schema and pronargs = 0 and proname = any (array[
+          prefix || '_guard', prefix || '_day', prefix || '_keep_key', prefix || '_note_change'
+        ]::name[])
+      ),
+      'relations', coalesce(of_guard.list, '[]')
+    ) end as objects,
     coalesce(partitions.list, '[]') as partitions
   from parent
   left join relations partitions on partitions.parent = oid and partitions.purpose = 'partition'

@@ -3,7 +3,8 @@ do $body$ begin
   -- A hold or a pause that begins now waits for this transaction.
   lock table {partition} in share update exclusive mode;
   perform pg_advisory_xact_lock_shared({pause_lock});
-  if obj_description({partition_name}::regclass, 'pg_class') is distinct from 'Managed by inboxd'
+  if coalesce(obj_description({partition_name}::regclass, 'pg_class'), '')
+     !~ '^Managed by inboxd(: [{]"is_damaged": ?true[}])?$'
   then
     raise '% is on hold, or no longer managed by inboxd', {partition_name}::regclass;
   elsif exists (select from inboxd.pause where until > clock_timestamp()) then

@@ -7,6 +7,7 @@ set standard_conforming_strings = on;
 set client_min_messages = warning;
 set default_tablespace = '';
 set jit = off;
+set quote_all_identifiers = off;
 set idle_session_timeout = 0;
 -- A policy that hides rows from the filter would let duplicates through. This makes it an error.
 set row_security = off;

@@ -28,6 +28,7 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
         name,
         key: options.key.clone(),
         lock_timeout: options.lock_timeout,
+        audit: context.replica.audit.clone(),
     };
     if options.undo {
         adoption.undo(context.database.connect().await?).await?;

@@ -34,9 +34,13 @@ pub(super) struct Arguments {
     )]
     pub(super) config: Option<PathBuf>,
 
-    /// Print JSON instead of text.
+    /// Print JSON instead of text, also for errors and the log.
     #[arg(long, global = true)]
     pub(super) json: bool,
+
+    /// Why you do this. Recorded in the history.
+    #[arg(long, global = true, value_name = "TEXT")]
+    pub(super) reason: Option<String>,
 
     #[command(subcommand)]
     pub(super) command: Command,
@@ -66,6 +70,10 @@ pub(super) enum Command {
     /// The exit code is 0 if they are healthy, 1 for a warning, 2 if inserts fail or messages can
     /// be lost, and 3 if the arguments or settings are wrong.
     Status,
+    /// Show what happened: problems, repairs, runs, changes of policy, and operators' commands.
+    #[command(after_help = "Example:
+  inboxd history --inbox orders --limit 200")]
+    History(History),
     /// Keep the partition of a day, even if it has expired.
     ///
     /// A message that is delivered again moves to today, and so leaves the held day.
@@ -76,7 +84,7 @@ pub(super) enum Command {
     Release(OnDay),
     /// Accept that the messages of a day are lost. Those that are delivered again are processed
     /// again.
-    Acknowledge(OnDay),
+    Acknowledge(OnDays),
     /// Pause maintenance. Inserts go on.
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
@@ -206,12 +214,29 @@ pub(super) struct OnDay {
     #[arg(value_name = "YYYY-MM-DD")]
     pub(super) day: Day,
 
-    /// Recorded in the audit log.
-    #[arg(long, default_value = "", value_name = "TEXT")]
-    pub(super) reason: String,
+    #[command(flatten)]
+    pub(super) choice: Choice,
+}
+
+#[derive(Args)]
+pub(super) struct OnDays {
+    /// The UTC days.
+    #[arg(value_name = "YYYY-MM-DD", required = true)]
+    pub(super) days: Vec<Day>,
 
     #[command(flatten)]
     pub(super) choice: Choice,
+}
+
+#[derive(Args)]
+pub(super) struct History {
+    /// Only the events of this inbox, and those of the whole database.
+    #[arg(long, value_name = "TABLE")]
+    pub(super) inbox: Option<QualifiedName>,
+
+    /// The number of events. The history has those of the last 90 days.
+    #[arg(long, default_value_t = 50, value_name = "N")]
+    pub(super) limit: u32,
 }
 
 #[derive(Args)]
@@ -219,10 +244,6 @@ pub(super) struct Pause {
     /// The length of the pause, such as 30m or 2h.
     #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
     pub(super) length: Duration,
-
-    /// Shown while the pause lasts.
-    #[arg(long, default_value = "", value_name = "TEXT")]
-    pub(super) reason: String,
 }
 
 #[derive(Args)]
@@ -231,13 +252,9 @@ pub(super) struct Message {
     #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
     pub(super) key: Vec<String>,
 
-    /// Forget it, so that its next delivery is processed again.
+    /// Forget it, so that its next delivery is processed again. Needs --reason.
     #[arg(long, requires = "reason")]
     pub(super) forget: bool,
-
-    /// Why it is forgotten. Recorded in the audit log.
-    #[arg(long, requires = "forget", value_name = "TEXT")]
-    pub(super) reason: Option<String>,
 
     #[command(flatten)]
     pub(super) choice: Choice,

@@ -8,17 +8,18 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    arguments::{self, Choice, OnDay},
+    arguments::{self, Choice, OnDay, OnDays},
     exit_code, output, print,
 };
 use crate::{
     format,
-    health::check::check_once,
-    inbox::{Day, Inbox, Replica},
+    health::{check::check_once, history::Sighting},
+    inbox::{Audit, Day, Inbox, Replica},
     maintenance::{
-        CommandError, init, message, observe, pause, preview::preview, run::run, unmanage::unmanage,
+        CommandError, acknowledge::acknowledge, init, message, observe, pause, preview::preview,
+        run::run, unmanage::unmanage,
     },
-    postgres::{Database, Session, store::events::Audit},
+    postgres::{Database, Session, Store, store::events::Selection},
 };
 
 /// What all commands need.
@@ -48,7 +49,13 @@ impl Context<'_> {
     pub(super) async fn run(&self) -> Result<ExitCode> {
         let record = run(&self.database, &self.replica, self.stop).await?;
         let snapshot = check_once(&self.database, &self.replica).await;
-        let text = output::run(&record) + &output::status(&snapshot);
+        if !snapshot.stale {
+            let mut session = self.database.connect().await?;
+            Sighting::of(&snapshot)
+                .record(&mut session, &self.replica)
+                .await?;
+        }
+        let text = output::run(&record, &snapshot);
         print(
             self.json,
             &json!({ "run": record, "status": snapshot }),
@@ -61,6 +68,17 @@ impl Context<'_> {
         let snapshot = check_once(&self.database, &self.replica).await;
         print(self.json, &snapshot, output::status(&snapshot))?;
         Ok(exit_code::of_status(snapshot.status))
+    }
+
+    pub(super) async fn history(&self, options: &arguments::History) -> Result<()> {
+        let selection = Selection {
+            inbox: options.inbox.clone(),
+            before: None,
+            limit: options.limit,
+        };
+        let mut session = self.database.connect().await?;
+        let events = Store::open(&mut session).await?.events(&selection).await?;
+        print(self.json, &events, output::history(&events))
     }
 
     pub(super) async fn plan(mut self, options: &arguments::Plan) -> Result<()> {
@@ -88,21 +106,32 @@ impl Context<'_> {
 
     pub(super) async fn on_day(
         &self,
-        OnDay {
-            day,
-            reason,
-            choice,
-        }: &OnDay,
+        OnDay { day, choice }: &OnDay,
         command: impl AsyncFn(&mut Session, &Inbox, Day, &Audit) -> Result<(), CommandError>,
         result: &str,
     ) -> Result<()> {
         let (mut session, inbox) = self.choose(choice).await?;
-        command(&mut session, &inbox, *day, &audit(reason)).await?;
+        command(&mut session, &inbox, *day, &self.replica.audit).await?;
         let name = inbox.name();
         print(
             self.json,
             &json!({ "inbox": name, "day": day }),
             format!("{day} of {name} {result}."),
+        )
+    }
+
+    pub(super) async fn acknowledge(&self, OnDays { days, choice }: &OnDays) -> Result<()> {
+        let (mut session, inbox) = self.choose(choice).await?;
+        acknowledge(&mut session, &inbox, days, &self.replica.audit).await?;
+        let text = format!(
+            "The loss of {} in {} is accepted.",
+            format::list(days),
+            inbox.name()
+        );
+        print(
+            self.json,
+            &json!({ "inbox": inbox.name(), "days": days }),
+            text,
         )
     }
 
@@ -114,7 +143,7 @@ impl Context<'_> {
             .now
             .checked_add_signed(length)
             .unwrap_or(DateTime::<Utc>::MAX_UTC);
-        pause::pause(&mut session, &observation, until, &audit(&options.reason)).await?;
+        pause::pause(&mut session, &observation, until, &self.replica.audit).await?;
         let text = format!(
             "Maintenance is paused until {}. Inserts go on.",
             format::time(until)
@@ -123,7 +152,8 @@ impl Context<'_> {
     }
 
     pub(super) async fn resume(&self) -> Result<()> {
-        let was_paused = pause::resume(&mut self.database.connect().await?, &audit("")).await?;
+        let was_paused =
+            pause::resume(&mut self.database.connect().await?, &self.replica.audit).await?;
         let text = if was_paused {
             "Maintenance is resumed."
         } else {
@@ -139,15 +169,16 @@ impl Context<'_> {
             key: options.key.clone(),
             inbox: options.choice.inbox.clone(),
         };
-        let Some(reason) = &options.reason else {
+        if !options.forget {
             let messages = message::find(&mut session, observation, &search).await?;
             return print(
                 self.json,
                 &messages,
                 String::from_iter(messages.iter().map(output::message)),
             );
-        };
-        let inbox = message::forget(&mut session, observation, &search, &audit(reason)).await?;
+        }
+        let inbox =
+            message::forget(&mut session, observation, &search, &self.replica.audit).await?;
         let text = format!("{inbox} has forgotten the message: its next delivery is processed.");
         print(
             self.json,
@@ -162,7 +193,7 @@ impl Context<'_> {
             &mut session,
             &self.replica,
             choice.inbox.as_ref(),
-            &audit(""),
+            &self.replica.audit,
         )
         .await?;
         let text = format!("inboxd no longer manages {name}. Remove any settings that name it.");
@@ -176,13 +207,5 @@ impl Context<'_> {
             .await?
             .choose(choice.inbox.as_ref())?;
         Ok((session, inbox))
-    }
-}
-
-fn audit(reason: &str) -> Audit {
-    let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
-    Audit {
-        actor: user.unwrap_or_else(|_| "command line".into()),
-        reason: reason.into(),
     }
 }

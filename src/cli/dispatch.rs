@@ -4,19 +4,18 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
 
 use super::{
     adopt::adopt,
     arguments::{Arguments, Command},
     commands::Context,
     embedded::Embedded,
-    first_start, manual, output, sample_messages,
+    first_start, log, manual, output, sample_messages,
 };
 use crate::{
     config::{Config, Environment},
-    inbox::{QualifiedName, Replica, ReplicaKind},
-    maintenance::{acknowledge::acknowledge, hold, init, run::run},
+    inbox::{Audit, QualifiedName, Replica, ReplicaKind},
+    maintenance::{hold, init, run::run},
     postgres::Database,
     server,
 };
@@ -35,21 +34,27 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
     let Arguments {
         config,
         json,
+        reason,
         command,
     } = arguments;
     let flags = command.flags();
     let config = Config::load(config.as_deref(), &Environment::of_process(), &flags)?;
+    log::start(arguments, &config)?;
     let (kind, only) = match command {
         Command::Serve(_) => (ReplicaKind::Service, None),
         Command::Run(_) => (ReplicaKind::Job, flags.table),
         _ => (ReplicaKind::Operator, flags.table),
     };
-    let replica = Replica {
-        id: Uuid::new_v4(),
-        kind,
-        layers: config.layers.clone(),
+    let mut replica = Replica {
         only,
+        ..Replica::new(kind, config.layers.clone())
     };
+    if kind != ReplicaKind::Service {
+        replica.audit = Audit {
+            actor: user_name(),
+            reason: reason.clone().unwrap_or_default(),
+        };
+    }
     if let Command::Serve(options) = command
         && options.embedded
     {
@@ -73,17 +78,14 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
             first_start::serve(config, context.database, context.replica, stop).await?
         }
         Command::Serve(_) => server::serve(config, context.database, context.replica, stop).await?,
+        Command::History(options) => context.history(options).await?,
         Command::Plan(options) => context.plan(options).await?,
         Command::Hold(day) => {
             let result = "is kept. A message that is delivered again may move from it to today";
             context.on_day(day, hold::hold, result).await?;
         }
         Command::Release(day) => context.on_day(day, hold::release, "may expire").await?,
-        Command::Acknowledge(day) => {
-            context
-                .on_day(day, acknowledge, "is accepted as lost")
-                .await?
-        }
+        Command::Acknowledge(days) => context.acknowledge(days).await?,
         Command::Pause(options) => context.pause(options).await?,
         Command::Resume => context.resume().await?,
         Command::Message(options) => context.message(options).await?,
@@ -91,6 +93,11 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
         Command::Completions { .. } | Command::Manual { .. } => unreachable!("needs no database"),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn user_name() -> String {
+    let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
+    user.unwrap_or_else(|_| "command line".into())
 }
 
 /// Serves with a private PostgreSQL, whose inboxes accept messages before the service starts.

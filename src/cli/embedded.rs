@@ -86,7 +86,7 @@ impl Embedded {
         // the lock.
         if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
             let settings = format!(
-                "-c listen_addresses= -c port={PORT} -c track_functions=pl \
+                "-c listen_addresses= -c port={PORT} \
                  -c unix_socket_directories='{}'",
                 server.folder.display()
             );

@@ -9,6 +9,7 @@ mod dispatch;
 mod embedded;
 mod exit_code;
 mod first_start;
+mod log;
 mod manual;
 mod output;
 mod sample_messages;
@@ -22,11 +23,6 @@ use std::{
 use anyhow::{Context, Result};
 use clap::{Parser, error::ContextValue};
 use serde::Serialize;
-use tracing_subscriber::{
-    EnvFilter,
-    filter::{LevelFilter, filter_fn},
-    prelude::*,
-};
 
 use self::arguments::{Arguments, Command};
 use crate::config::secrets::redact;
@@ -38,15 +34,16 @@ pub fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => return show_usage(error),
     };
-    let result = start_log(&arguments).and_then(|()| {
-        let runtime = tokio::runtime::Runtime::new().context("start the runtime")?;
-        let result = runtime.block_on(run(&arguments));
-        // A host name that is being resolved cannot be cancelled.
-        runtime.shutdown_background();
-        result
-    });
+    let result = tokio::runtime::Runtime::new()
+        .context("start the runtime")
+        .and_then(|runtime| {
+            let result = runtime.block_on(run(&arguments));
+            // A host name that is being resolved cannot be cancelled.
+            runtime.shutdown_background();
+            result
+        });
     result.unwrap_or_else(|error| {
-        eprintln!("inboxd: {error:#}");
+        report(arguments.json, &format!("{error:#}"));
         let is_status = matches!(arguments.command, Command::Status);
         ExitCode::from(if is_status {
             exit_code::UNKNOWN
@@ -72,12 +69,19 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
             _ => None,
         };
     }
-    let _ = error.print();
+    let has = |word: &str| std::env::args_os().any(|argument| argument == word);
+    if error.use_stderr() && has("--json") {
+        report(
+            true,
+            error.to_string().trim_start_matches("error: ").trim_end(),
+        );
+    } else {
+        let _ = error.print();
+    }
     if !error.use_stderr() {
         return ExitCode::SUCCESS;
     }
-    let is_status = std::env::args_os().any(|argument| argument == "status");
-    ExitCode::from(if is_status {
+    ExitCode::from(if has("status") {
         exit_code::UNKNOWN
     } else {
         exit_code::USAGE
@@ -99,43 +103,17 @@ async fn run(arguments: &Arguments) -> Result<ExitCode> {
         .unwrap_or(Ok(ExitCode::from(exit_code::INTERRUPTED)))
 }
 
-/// `INBOXD_LOG` filters the log, such as `debug` or `info,inboxd::server=debug`.
-fn start_log(arguments: &Arguments) -> Result<()> {
-    let default = match arguments.command {
-        Command::Serve(_) => "info",
-        _ => "warn",
-    };
-    let text = std::env::var("INBOXD_LOG")
-        .ok()
-        .filter(|text| !text.is_empty());
-    let text = text.as_deref().unwrap_or(default);
-    let invalid = "INBOXD_LOG is invalid: use a level such as info, or target=level";
-    // The filter would take a misspelt level for the name of a target.
-    for directive in text
-        .split(',')
-        .filter(|directive| !directive.contains(['=', '[']))
-    {
-        directive
-            .trim()
-            .parse::<LevelFilter>()
-            .ok()
-            .context(invalid)?;
-    }
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::builder().parse(text).ok().context(invalid)?)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal());
-    // Libraries log secrets: sqlx a bad line of the password file, and reqwest the webhook's URL.
-    let no_secrets = filter_fn(|event| {
-        event.target().starts_with("inboxd")
-            || *event.level() <= LevelFilter::WARN && event.fields().field("line").is_none()
-    });
-    if arguments.json {
-        log.json().finish().with(no_secrets).init();
+/// Prints an error. As JSON it also goes to standard output, in the place of the result.
+fn report(json: bool, message: &str) {
+    if json {
+        let error = serde_json::json!({ "error": message });
+        eprintln!("{error}");
+        if !std::io::stdout().is_terminal() {
+            let _ = print(true, &error, "");
+        }
     } else {
-        log.with_target(false).finish().with(no_secrets).init();
+        eprintln!("inboxd: {message}");
     }
-    Ok(())
 }
 
 /// Prints a result as JSON or as text.

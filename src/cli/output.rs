@@ -1,17 +1,21 @@
 //! Results as text for people. Nothing is decided here.
 
-use std::{fmt::Write, net::SocketAddr};
+use std::{fmt::Write, io::Write as _, net::SocketAddr};
 
 use chrono::{DateTime, TimeDelta, Utc};
+use tabwriter::TabWriter;
 
 use super::embedded::Embedded;
 use crate::{
     clock,
-    format::{date, list, rounded, time},
+    format::{self, date, list, rounded, time},
     health::{Problem, Snapshot, Status, snapshot::InboxView},
     inbox::{Day, QualifiedName},
     maintenance::{default_table::example_insert, init::Setup, preview::PlannedStep},
-    postgres::{messages::Message, store::runs::RunRecord},
+    postgres::{
+        messages::Message,
+        store::{events::Event, runs::RunRecord},
+    },
 };
 
 /// The end of `inboxd init`.
@@ -53,19 +57,77 @@ fn comment(text: &str) -> String {
         .collect()
 }
 
-pub(super) fn run(run: &RunRecord) -> String {
+pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
     let lines = run.steps.iter().map(|record| match record.error() {
         None => format!("{}: {}\n", record.step, record.step.reason),
         Some(error) => format!("{}: FAILED: {error}\n", record.step),
     });
-    lines.collect()
+    let now = snapshot.observed_at.unwrap_or_default();
+    let inboxes = snapshot.inboxes.iter().map(|view| inbox(view, now));
+    String::from_iter(lines) + &verdict(snapshot, &String::from_iter(inboxes))
 }
 
 pub(super) fn status(snapshot: &Snapshot) -> String {
-    let mut text: String = snapshot.problems.iter().map(problem).collect();
-    if let Some(now) = snapshot.observed_at {
-        text.extend(snapshot.inboxes.iter().map(|state| inbox(state, now)));
+    let row = |inbox: &InboxView| {
+        let runway = match inbox.runway_seconds {
+            None => "-".into(),
+            Some(0) => "none".into(),
+            Some(seconds) => rounded(TimeDelta::seconds(seconds)),
+        };
+        let holds = Vec::from_iter(inbox.holds.keys());
+        let cells = [
+            inbox.name.to_string(),
+            inbox.status.to_string(),
+            inbox.key.join(", "),
+            inbox.retention(),
+            inbox.bytes.map_or("unknown".into(), format::bytes),
+            runway,
+            if holds.is_empty() {
+                "-".into()
+            } else {
+                list(&holds)
+            },
+        ];
+        cells.join("\t") + "\n"
+    };
+    let mut table = TabWriter::new(Vec::new());
+    if !snapshot.inboxes.is_empty() {
+        let rows = String::from_iter(snapshot.inboxes.iter().map(row));
+        let _ = write!(
+            table,
+            "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tRUNWAY\tHOLDS\n{rows}"
+        );
     }
+    verdict(
+        snapshot,
+        &String::from_utf8_lossy(&table.into_inner().unwrap_or_default()),
+    )
+}
+
+/// The oldest event comes first, as in a log.
+pub(super) fn history(events: &[Event]) -> String {
+    let mut text = String::new();
+    for event in events.iter().rev() {
+        let (at, level) = (format::timestamp(event.at), event.level);
+        let by = event
+            .signature()
+            .map(|by| format!(" ({by})"))
+            .unwrap_or_default();
+        let _ = writeln!(text, "{at}  {level:7}  {}{by}", event.description);
+        for line in event.detail.iter().flat_map(|detail| detail.lines()) {
+            let _ = writeln!(text, "    {line}");
+        }
+    }
+    if events.is_empty() {
+        "No events.".into()
+    } else {
+        text
+    }
+}
+
+/// The problems, a text about the inboxes, and the pause.
+fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
+    let mut text = String::from_iter(snapshot.problems.iter().map(problem)) + inboxes;
     if let Some(pause) = &snapshot.paused {
         let _ = writeln!(
             text,

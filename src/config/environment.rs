@@ -105,7 +105,7 @@ impl Environment {
     }
 
     /// A misspelt variable is not an error, because Kubernetes adds its own for each Service.
-    pub(super) fn warn_of_unknown(&self, http: &Http) {
+    pub(super) fn unknown(&self, http: &Http) -> Vec<String> {
         let tokens = http.read_tokens.iter().chain(&http.admin_tokens);
         let mut known: Vec<String> = tokens.filter_map(|token| token.variable.clone()).collect();
         known.extend(
@@ -115,18 +115,14 @@ impl Environment {
                 .chain(["config", "log"])
                 .map(variable),
         );
-        for name in self
-            .0
-            .keys()
-            .filter(|name| name.starts_with(PREFIX) && !known.contains(name))
-        {
-            if !["__", "_PORT", "_SERVICE_"]
-                .iter()
-                .any(|part| name.contains(part))
-            {
-                tracing::warn!("{name} is not a setting of inboxd, and is ignored");
-            }
-        }
+        let is_unknown = |name: &&String| {
+            name.starts_with(PREFIX)
+                && !known.contains(name)
+                && !["__", "_PORT", "_SERVICE_"]
+                    .iter()
+                    .any(|part| name.contains(part))
+        };
+        self.0.keys().filter(is_unknown).cloned().collect()
     }
 }
 

@@ -9,7 +9,7 @@ pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
-use std::{net::SocketAddr, path::Path};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
@@ -22,12 +22,18 @@ use crate::{
     postgres::ConnectionString,
 };
 
+const OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) database: Option<ConnectionString>,
     /// The explicit settings of inboxes. Everything else about them is stored in the database.
     pub(crate) layers: Vec<Layer>,
     pub(crate) cron: Cron,
+    pub(crate) observer_interval: Duration,
+    pub(crate) log_format: LogFormat,
+    /// The variables that look like settings and are none.
+    pub(crate) unknown_variables: Vec<String>,
     pub(crate) http: Http,
     pub(crate) webhook_url: Option<SecretString>,
 }
@@ -43,6 +49,8 @@ struct File {
     database: UrlSection,
     inbox: Vec<Map<String, Value>>,
     schedule: Schedule,
+    observer: Observer,
+    log: Log,
     http: Http,
     webhook: UrlSection,
 }
@@ -57,6 +65,35 @@ struct UrlSection {
 #[serde(default, deny_unknown_fields, expecting = "a section with `cron = …`")]
 struct Schedule {
     cron: Cron,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(
+    default,
+    deny_unknown_fields,
+    expecting = "a section with `interval = …`"
+)]
+struct Observer {
+    #[serde(with = "humantime_serde")]
+    interval: Option<Duration>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(
+    default,
+    deny_unknown_fields,
+    expecting = "a section with `format = …`"
+)]
+struct Log {
+    format: LogFormat,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LogFormat {
+    #[default]
+    Text,
+    Json,
 }
 
 #[derive(Debug, Deserialize)]
@@ -104,7 +141,10 @@ impl Config {
         layers.push(environment.layer(&mut problems));
         layers.push(flags.layer(&mut problems));
         check_schedule(&file.schedule.cron, &layers, &mut problems);
-        environment.warn_of_unknown(&file.http);
+        let observer_interval = file.observer.interval.unwrap_or(OBSERVER_INTERVAL);
+        if !(Duration::from_millis(100)..=Duration::from_secs(60)).contains(&observer_interval) {
+            problems.add("observer.interval", "use 100ms to 60s");
+        }
 
         let database = match environment.get("DATABASE_URL") {
             Some(url) => Some(("DATABASE_URL", url.into())),
@@ -131,6 +171,9 @@ impl Config {
             database,
             layers,
             cron: file.schedule.cron,
+            observer_interval,
+            log_format: file.log.format,
+            unknown_variables: environment.unknown(&file.http),
             http: file.http,
             webhook_url: file.webhook.url,
         })

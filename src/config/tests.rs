@@ -22,12 +22,7 @@ fn problems(toml: &str) -> Vec<String> {
 
 fn settings(config: &Config) -> Settings {
     let layers = config.layers.clone();
-    let replica = Replica {
-        id: uuid::Uuid::nil(),
-        kind: ReplicaKind::Job,
-        layers,
-        only: None,
-    };
+    let replica = Replica::new(ReplicaKind::Job, layers);
     replica.settings(&QualifiedName::default_inbox())
 }
 

@@ -1,55 +1,201 @@
-//! One health check: reads the database, sends the test inserts, and judges the result.
+//! One health check: reads the database, sends the test inserts that are due, and judges.
+//!
+//! A check that follows another is cheap, and only reads. The definitions are read again, and the
+//! inboxes tested again, only after the catalog has changed or a run has ended.
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::{Duration, Instant},
+};
 
 use super::{
-    Problem, ProblemKind, Snapshot, Status, activity,
+    Problem, ProblemKind, Snapshot, Status,
+    history::backdate,
     snapshot::InboxView,
-    test_insert::test_inserts,
+    test_insert::test_insert,
     verdict::{Evidence, judge},
 };
 use crate::{
     clock,
-    inbox::Replica,
-    maintenance::{Observation, observe},
-    postgres::{Database, DbError, ErrorKind, Session, Store},
+    inbox::{QualifiedName, Replica},
+    maintenance::{Definitions, Observation},
+    postgres::{
+        Database, DbError, ErrorKind, Session, Store, blockers, catalog, citus,
+        statistics::{self, StatisticsByTable},
+        store::events::Selection,
+    },
 };
 
-pub(crate) async fn check(
-    session: &mut Session,
-    replica: &Replica,
-) -> Result<(Snapshot, Observation), DbError> {
-    let observation = observe(session, replica).await?;
-    let failed_inserts = test_inserts(session, &observation).await?;
-    let mut store = Store::open(session).await?;
-    let evidence = Evidence {
-        observation,
-        failed_inserts,
-        last_run: store.last_finished_run().await?,
-    };
-    let problems = judge(&evidence);
-    let Evidence {
-        observation,
-        last_run,
-        ..
-    } = evidence;
-    let snapshot = Snapshot {
-        status: Status::of(&problems),
-        observed_at: Some(observation.now),
-        stale: false,
-        inboxes: InboxView::all(&observation, &problems),
-        problems,
-        last_run: last_run.map(Into::into),
-        next_run_at: None,
-        paused: observation.pause.clone(),
-        activity: activity::read(&mut store).await?,
-    };
-    Ok((snapshot, observation))
+/// A session, and what its earlier checks have found.
+pub(crate) struct Checker {
+    pub(crate) session: Session,
+    /// No test begins after this time. The others are left to the next check.
+    time_for_tests: Duration,
+    definitions: Option<(Version, Definitions)>,
+    pub(crate) statistics: StatisticsByTable,
+    passed: HashSet<QualifiedName>,
+    failed: HashMap<QualifiedName, DbError>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Version {
+    catalog: String,
+    last_run: Option<i64>,
+    /// A command may have changed the control schema alone.
+    last_event: Option<i64>,
 }
 
 /// A check with a session of its own. A database that cannot be read is part of the result.
 pub(crate) async fn check_once(database: &Database, replica: &Replica) -> Snapshot {
-    match async { check(&mut database.connect().await?, replica).await }.await {
+    let check = async {
+        Checker::new(database.connect().await?, Duration::MAX)
+            .check(replica)
+            .await
+    };
+    match check.await {
         Ok((snapshot, _)) => snapshot,
         Err(error) => unreadable(Snapshot::default(), &error),
+    }
+}
+
+impl Checker {
+    pub(crate) fn new(session: Session, time_for_tests: Duration) -> Self {
+        Self {
+            session,
+            time_for_tests,
+            definitions: None,
+            statistics: HashMap::new(),
+            passed: HashSet::new(),
+            failed: HashMap::new(),
+        }
+    }
+
+    pub(crate) async fn check(
+        &mut self,
+        replica: &Replica,
+    ) -> Result<(Snapshot, Observation), DbError> {
+        let mut store = Store::open(&mut self.session).await?;
+        let latest = Selection {
+            limit: Snapshot::EVENTS.into(),
+            ..Selection::default()
+        };
+        let events = store.events(&latest).await?;
+        let last_run = store.last_finished_run().await?;
+        let open_problems = store.open_problems().await?;
+
+        let ids = (
+            last_run.as_ref().map(|run| run.id),
+            events.first().map(|event| event.id),
+        );
+        let observation = self.observe(replica, ids).await?;
+        let tables = Vec::from_iter(observation.inboxes.iter().map(|inbox| &inbox.table));
+        let mut evidence = Evidence {
+            blockers: blockers::of_inserts(&mut self.session, &tables).await?,
+            observation,
+            last_run,
+            failed_inserts: HashMap::new(),
+        };
+        let mut problems = judge(&evidence);
+        self.test(&evidence.observation, &problems).await?;
+        if !self.failed.is_empty() {
+            evidence.failed_inserts.clone_from(&self.failed);
+            problems = judge(&evidence);
+        }
+        backdate(&mut problems, &open_problems);
+
+        let observation = evidence.observation;
+        let snapshot = Snapshot {
+            status: Status::of(&problems),
+            observed_at: Some(observation.now),
+            stale: false,
+            inboxes: InboxView::all(&observation, &self.statistics, &problems),
+            problems,
+            last_run: evidence.last_run.map(Into::into),
+            next_run_at: None,
+            paused: observation.pause.clone(),
+            events,
+        };
+        Ok((snapshot, observation))
+    }
+
+    async fn observe(
+        &mut self,
+        replica: &Replica,
+        (last_run, last_event): (Option<i64>, Option<i64>),
+    ) -> Result<Observation, DbError> {
+        let session = &mut self.session;
+        let server = catalog::server_state(session).await?;
+        let catalog = catalog::version(session, &replica.named_tables()).await?;
+        let version = Version {
+            catalog,
+            last_run,
+            last_event,
+        };
+        let known = self
+            .definitions
+            .take()
+            .filter(|(known, _)| *known == version);
+        let has_changed = known.is_none();
+        let definitions = match known {
+            Some((_, definitions)) => definitions,
+            None => {
+                self.passed.clear();
+                Definitions::read(session, replica).await?
+            }
+        };
+        self.definitions = Some((version, definitions.clone()));
+        let found = definitions.observe(session, replica, server).await?;
+        statistics::update(
+            session,
+            &mut self.statistics,
+            &found.inboxes,
+            found.now,
+            has_changed,
+        )
+        .await?;
+        Ok(found)
+    }
+
+    /// Tests the inboxes that are not known to fail. A failed test is repeated in each check.
+    async fn test(
+        &mut self,
+        observation: &Observation,
+        problems: &[Problem],
+    ) -> Result<(), DbError> {
+        let (start, now) = (Instant::now(), observation.now);
+        let failing = problems
+            .iter()
+            .filter(|problem| problem.severity == Status::Failing);
+        let failing: HashSet<_> = failing.flat_map(|problem| &problem.inboxes).collect();
+        let mut inboxes = Vec::from_iter(
+            observation
+                .inboxes
+                .iter()
+                .filter(|inbox| !failing.contains(inbox.name())),
+        );
+        self.failed
+            .retain(|name, _| inboxes.iter().any(|inbox| inbox.name() == name));
+        // Slow tests must not use up the time of the same others in every check.
+        fastrand::shuffle(&mut inboxes);
+        for inbox in inboxes
+            .into_iter()
+            .take_while(|_| start.elapsed() < self.time_for_tests)
+        {
+            let name = inbox.name().clone();
+            let mut result = citus::reach_all_shards(&mut self.session, &inbox.table, now).await;
+            if result.is_ok() && !self.passed.contains(&name) {
+                result = test_insert(&mut self.session, inbox, now).await;
+            }
+            match result {
+                Ok(()) => {
+                    self.failed.remove(&name);
+                    self.passed.insert(name);
+                }
+                Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+                Err(error) => drop(self.failed.insert(name, error)),
+            }
+        }
+        Ok(())
     }
 }
 
@@ -67,8 +213,7 @@ pub(crate) fn unreadable(mut last: Snapshot, error: &DbError) -> Snapshot {
     problem.since = clock::now();
     for inbox in &mut last.inboxes {
         inbox.status = Status::Failing;
-        inbox.new_per_minute = None;
-        inbox.duplicates_per_minute = None;
+        inbox.forget_rates("The database cannot be read.");
     }
     Snapshot {
         stale: true,

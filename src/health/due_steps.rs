@@ -5,9 +5,9 @@ use chrono::TimeDelta;
 use super::{Problem, ProblemKind, remedies};
 use crate::{
     format::{count, date, rounded},
-    inbox::{Identifier, Inbox, Maintenance},
+    inbox::{Identifier, Inbox, Maintenance, Stage},
     maintenance::{Observation, preview::script_by_hand},
-    plan::{Action, Phase, Step, plan},
+    plan::{Action, Phase, Step, Target, plan},
     postgres::{
         DbError, ErrorKind, sql,
         store::runs::{RunRecord, StepRecord},
@@ -45,7 +45,6 @@ impl<'a> DueSteps<'a> {
             self.missing_partitions()
                 .or_else(|| self.removed_today())
                 .or_else(|| self.unopened_days()),
-            self.outdated_guard(),
             self.failed_configuration(),
             self.blocked_removal().or_else(|| self.reported_removal()),
             self.old_filter(),
@@ -55,9 +54,17 @@ impl<'a> DueSteps<'a> {
 
     fn missing_partitions(&self) -> Option<Problem> {
         let now = self.observation.now;
+        // That is a problem of its own.
+        let is_detached = |day: &Target| {
+            self.inbox
+                .lost(now)
+                .any(|lost| lost.stage != Stage::Gone && lost.name == day.partition)
+        };
         let mut days: Vec<_> = self
             .due(Phase::Provide)
-            .filter_map(|step| step.target()?.range.day())
+            .filter_map(Step::target)
+            .filter(|day| !is_detached(day))
+            .filter_map(|day| day.range.day())
             .collect();
         days.dedup();
         let first = days.iter().min()?.start();
@@ -108,7 +115,8 @@ impl<'a> DueSteps<'a> {
 
     /// After clocks that were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
-        (!self.inbox.accepts_messages(self.observation.now)).then(|| {
+        let is_due = self.due(Phase::Provide).next().is_some();
+        (!is_due && !self.inbox.accepts_messages(self.observation.now)).then(|| {
             Problem::failing(ProblemKind::MissingPartition, "no partition for today")
                 .detail("Inserts fail. This day was removed, and is not created again.")
                 .remedy(
@@ -117,15 +125,10 @@ impl<'a> DueSteps<'a> {
         })
     }
 
-    fn outdated_guard(&self) -> Option<Problem> {
-        let step = self.due(Phase::RepairGuard).next()?;
-        let problem = Problem::failing(ProblemKind::OutdatedGuard, &step.reason)
-            .detail("Inserts can fail, and messages can be processed twice.");
-        Some(self.with_cause(Phase::RepairGuard, problem))
-    }
-
     fn failed_configuration(&self) -> Option<Problem> {
-        self.failures(Phase::Configure).first()?;
+        if !self.has_failed(Phase::Configure) || self.inbox.unwatched_days().is_some() {
+            return None;
+        }
         let problem = Problem::warning(
             ProblemKind::Configuration,
             "its policy or privileges cannot be changed",
@@ -136,7 +139,7 @@ impl<'a> DueSteps<'a> {
     fn blocked_removal(&self) -> Option<Problem> {
         let errors = self.failures(Phase::Remove);
         let remedy = match errors.first()?.kind {
-            ErrorKind::Busy => "Removal goes on by itself once that session ends.",
+            ErrorKind::Busy => "Removal goes on by itself once that transaction ends.",
             ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
             _ => "Remove the cause. The next run tries again.",
         };
@@ -177,7 +180,7 @@ impl<'a> DueSteps<'a> {
         let long_ago = self.observation.now - BETWEEN_RUNS_BY_HAND;
         let is_overdue =
             self.is_by_hand() && self.inbox.guard.as_ref()?.closed_before.start() < long_ago;
-        (is_overdue || !self.failures(Phase::Close).is_empty()).then(|| {
+        (is_overdue || self.has_failed(Phase::Close)).then(|| {
             let problem =
                 Problem::warning(ProblemKind::Filter, "the duplicate filter is out of date")
                     .detail(
@@ -189,7 +192,7 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Adds why runs have not taken the steps of a phase, and the remedy for that.
-    fn with_cause(&self, phase: Phase, problem: Problem) -> Problem {
+    pub(super) fn with_cause(&self, phase: Phase, problem: Problem) -> Problem {
         if let Some(pause) = &self.observation.pause {
             return problem
                 .detail(format!("Maintenance is paused: {}", pause.reason))
@@ -232,6 +235,10 @@ impl<'a> DueSteps<'a> {
         }
         problem.sql = Some(sql);
         problem.remedy("Run this SQL with `psql -v ON_ERROR_STOP=1`, or run `inboxd run`.")
+    }
+
+    pub(super) fn has_failed(&self, phase: Phase) -> bool {
+        !self.failures(phase).is_empty()
     }
 
     fn is_by_hand(&self) -> bool {

@@ -1,9 +1,10 @@
 //! The health of the inboxes: one verdict for the CLI, the page, the API and the metrics.
 
-mod activity;
 pub(crate) mod check;
 mod due_steps;
+pub(crate) mod history;
 mod lock_table;
+mod lost_days;
 mod problem;
 mod remedies;
 mod retention;

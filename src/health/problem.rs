@@ -39,31 +39,41 @@ pub(crate) enum Status {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum ProblemKind {
+    Access,
+    AfterTrigger,
     Clock,
+    ClosedDatabase,
     Configuration,
     Database,
     DefaultPartition,
+    DetachedPartition,
     Filter,
+    ForeignConstraint,
     ForeignIndex,
+    ForeignRule,
     ForeignTrigger,
+    Guard,
     Insert,
+    Lock,
     LockTable,
     LostPartition,
     Misfit,
-    MissingGuard,
     MissingKey,
     MissingPartition,
     MissingTable,
     NoInbox,
     OtherOwner,
-    OutdatedGuard,
     Overdue,
     Removal,
     ReplicasDisagree,
     RowSecurity,
     RunFailed,
+    Setting,
     ShortenedRetention,
+    TriggersOff,
     UnknownRetention,
+    Unlogged,
+    Unwatched,
 }
 
 /// Something that is wrong, with one cause.
@@ -85,7 +95,7 @@ pub(crate) struct Problem {
     pub(crate) since: DateTime<Utc>,
     /// The consequence, and the server's own message.
     pub(crate) detail: String,
-    /// What to do. Commands are in backticks, and none of them removes messages.
+    /// What to do. Commands are in backticks, and none of them forgets a message.
     pub(crate) remedy: Option<String>,
     /// The statements that are due, with `maintenance = "report"`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -155,12 +165,13 @@ impl Problem {
             .find(|known| known.cause() == self.cause())
         else {
             self.id = format!("{}/{inbox}", self.kind);
-            self.title = format!("{}: {}", inbox.short(), self.summary);
             self.inboxes.push(inbox.clone());
+            self.title = title(&self.inboxes, &self.summary);
             return problems.push(self);
         };
         known.inboxes.push(inbox.clone());
-        known.title = format!("{} inboxes: {}", known.inboxes.len(), known.summary);
+        known.inboxes.dedup();
+        known.title = title(&known.inboxes, &known.summary);
         add_lines(&mut known.detail, &self.detail);
         if let Some(remedy) = self.remedy {
             add_lines(known.remedy.get_or_insert_default(), &remedy);
@@ -177,6 +188,15 @@ impl Problem {
             &self.summary,
             self.sqlstate.as_deref(),
         )
+    }
+}
+
+/// `orders: inserts fail`, or `3 inboxes: inserts fail`.
+pub(super) fn title(inboxes: &[QualifiedName], summary: &str) -> String {
+    match inboxes {
+        [] => summary.into(),
+        [inbox] => format!("{}: {summary}", inbox.short()),
+        _ => format!("{} inboxes: {summary}", inboxes.len()),
     }
 }
 

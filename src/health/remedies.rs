@@ -4,24 +4,22 @@ use std::collections::BTreeSet;
 
 use super::{Problem, ProblemKind as Kind};
 use crate::{
-    format,
-    inbox::{Defect, Identifier, ObjectNames, QualifiedName},
-    postgres::{Sql, sql},
+    inbox::{Defect, Identifier, IndexOrigin, Key, Lack, OnTable, QualifiedName, SessionSetting},
+    postgres::{Sql, key, sql},
 };
 
 const DOUBLED: &str = "Messages that are delivered again can be processed twice.";
+const FAIL: &str = "Inserts fail.";
 const LEFT_ALONE: &str = "inboxd leaves the table alone.";
 
 pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
     let failing = |kind| Problem::failing(kind, defect);
     let flag = flag(inbox);
     match defect {
-        Defect::NoTable => failing(Kind::MissingTable)
-            .detail("Inserts fail.")
-            .remedy(format!(
-                "Run `inboxd init {flag}`. If the table was renamed, give it its old name again or \
+        Defect::NoTable => failing(Kind::MissingTable).detail(FAIL).remedy(format!(
+            "Run `inboxd init {flag}`. If the table was renamed, give it its old name again or \
              change the settings. If it is gone for good, run `inboxd unmanage {flag}`."
-            )),
+        )),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => {
             failing(Kind::Misfit).detail(LEFT_ALONE).remedy(format!(
                 "Correct the settings, or see `inboxd adopt --dry-run {flag}`."
@@ -35,33 +33,47 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             .remedy(format!(
                 "Run `inboxd adopt {flag}` with its retention. No message is lost."
             )),
-        Defect::MissingKey { key, partitions } => {
-            let add = |day| {
-                sql!(
-                    "alter table {day} add unique ({key}), replica identity full",
-                    day,
-                    key
-                )
-            };
-            failing(Kind::MissingKey)
-                .detail(DOUBLED)
-                .remedy(run(partitions.iter().map(add)))
+        Defect::RenamedDayColumn(name) => failing(Kind::Misfit).detail(FAIL).remedy(run([sql!(
+            "alter table {inbox} rename {name} to inbox_day",
+            inbox,
+            name
+        )])),
+        Defect::Guard(damage) if damage.can_double_messages() => {
+            failing(Kind::Guard).detail("Inserts can fail, and messages can be processed twice.")
         }
-        Defect::MissingGuard => failing(Kind::MissingGuard)
-            .detail(DOUBLED)
-            .remedy("Run `inboxd init`."),
-        Defect::OtherUniqueIndexes(indexes) => failing(Kind::ForeignIndex)
-            .detail("`on conflict do nothing` skips a new message that has the same values there.")
-            .remedy(format!(
-                "Replace {} with an index that is not unique.",
-                format::list(indexes)
+        Defect::Guard(_) => failing(Kind::Guard).detail("Inserts can fail."),
+        Defect::UnwatchedDays(_) => Problem::warning(Kind::Unwatched, defect)
+            .detail("The trigger inboxd_change is missing or was changed."),
+        Defect::MissingKey { key, tables } => failing(Kind::MissingKey).detail(DOUBLED).remedy(
+            run(tables.iter().map(|table| add_key(table, key)))
+                + " This keeps one row of each message, and blocks inserts while it works.",
+        ),
+        Defect::OtherUniqueIndexes(indexes) => {
+            let origins = BTreeSet::from_iter(indexes.iter().map(|index| &index.origin));
+            failing(Kind::ForeignIndex)
+                .detail("A new message fails or is skipped if it has the same values there.")
+                .remedy(run(origins.into_iter().map(drop_index)))
+        }
+        Defect::BeforeTriggers(triggers) => failing(Kind::ForeignTrigger)
+            .detail("A message that it drops counts as processed. It also fires for duplicates.")
+            .remedy(disable(triggers)),
+        Defect::AfterTriggers(triggers) => Problem::warning(Kind::AfterTrigger, defect)
+            .detail("The row of an earlier day's duplicate moves to today, which is an insert.")
+            .remedy(disable(triggers)),
+        Defect::Rules(rules) => failing(Kind::ForeignRule)
+            .detail("Inserts with `on conflict` fail, and others can be lost.")
+            .remedy(for_each(rules, "drop rule {name} on {table}")),
+        Defect::DayConstraints(constraints) => failing(Kind::ForeignConstraint)
+            .detail("Inserts can fail. Constraints belong on the inbox itself.")
+            .remedy(for_each(
+                constraints,
+                "alter table {table} drop constraint {name}",
             )),
-        Defect::InsertTriggers(triggers) => failing(Kind::ForeignTrigger)
-            .detail("A message that the trigger drops counts as processed.")
-            .remedy(format!(
-                "Make {} an `after insert` trigger.",
-                format::list(triggers)
-            )),
+        Defect::UnloggedDays(days) => failing(Kind::Unlogged)
+            .detail("Its messages are lost in a crash or a failover.")
+            .remedy(run(days
+                .iter()
+                .map(|day| sql!("alter table {day} set logged", day)))),
         Defect::ForcedRowSecurity => {
             failing(Kind::RowSecurity).detail(DOUBLED).remedy(run([sql!(
                 "alter table {inbox} no force row level security",
@@ -74,36 +86,146 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
         Defect::OtherOwner {
             owner,
             relations,
-            guard_prefix,
-        } => {
-            let schemas = BTreeSet::from_iter(
-                relations
-                    .iter()
-                    .chain(guard_prefix)
-                    .map(|name| Identifier(name.schema.clone())),
-            );
-            let mut statements = vec![sql!(
-                "grant usage, create on schema {schemas} to {owner}",
-                schemas,
-                owner
-            )];
-            statements.extend(
-                relations
-                    .iter()
-                    .map(|table| sql!("alter table {table} owner to {owner}", table, owner)),
-            );
-            let functions = guard_prefix
+            functions,
+        } => failing(Kind::OtherOwner)
+            .detail("Inserts and runs can fail.")
+            .remedy(run(hand_over(owner, relations, functions))),
+        Defect::NoAccess(lacks) => failing(Kind::Access)
+            .detail("Inserts fail. If a consumer is gone for good, take it out of consumer_roles.")
+            .remedy(run(lacks
                 .iter()
-                .cloned()
-                .flat_map(|prefix| ObjectNames { prefix }.functions());
-            statements.extend(
-                functions.map(|name| sql!("alter function {name}() owner to {owner}", name, owner)),
-            );
-            failing(Kind::OtherOwner)
-                .detail("Inserts and runs can fail.")
-                .remedy(run(statements))
-        }
+                .map(|(role, lack)| grant(role, lack, inbox)))),
+        Defect::ClosedDatabase(name) => failing(Kind::ClosedDatabase)
+            .detail("Consumers cannot connect.")
+            .remedy(run([sql!(
+                "alter database {name} allow_connections true connection limit -1",
+                name
+            )])),
+        Defect::TriggersOff(setting) => failing(Kind::TriggersOff)
+            .detail(DOUBLED)
+            .remedy(reset(setting)),
+        Defect::HarmfulSetting(setting) => failing(Kind::Setting)
+            .detail(format!(
+                "New sessions have {} = {}.",
+                setting.name, setting.value
+            ))
+            .remedy(reset(setting)),
     }
+}
+
+fn add_key(table: &QualifiedName, key: &Key) -> Sql {
+    sql!(
+        "delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\
+         select tableoid, ctid, row_number() over (partition by {columns} order by ctid) as n \
+         from {table} where row({columns}) is not null) as copies where n > 1); \
+         alter table {table} {add}",
+        table,
+        columns = key.names(),
+        add = key::constraint(key),
+    )
+}
+
+fn drop_index(
+    IndexOrigin {
+        table,
+        name,
+        is_constraint,
+    }: &IndexOrigin,
+) -> Sql {
+    if *is_constraint {
+        sql!("alter table {table} drop constraint {name}", table, name)
+    } else {
+        sql!("drop index {index}", index = table.sibling(&name.0))
+    }
+}
+
+fn disable(triggers: &[OnTable]) -> String {
+    for_each(triggers, "alter table {table} disable trigger {name}")
+        + " Do its work in the consumer."
+}
+
+fn for_each(objects: &[OnTable], template: &'static str) -> String {
+    run(objects
+        .iter()
+        .map(|OnTable { table, name }| sql!(template, table, name)))
+}
+
+/// A run does not do this, because it acts as the owner, who cannot take another role's objects.
+fn hand_over(
+    owner: &Identifier,
+    relations: &[QualifiedName],
+    functions: &[QualifiedName],
+) -> Vec<Sql> {
+    let names = relations.iter().chain(functions);
+    let schemas = BTreeSet::from_iter(names.map(|name| Identifier(name.schema.clone())));
+    let table = |name| sql!("alter table {name} owner to {owner}", name, owner);
+    let function = |name| sql!("alter function {name}() owner to {owner}", name, owner);
+    let mut statements = vec![sql!(
+        "grant usage, create on schema {schemas} to {owner}",
+        schemas,
+        owner
+    )];
+    statements.extend(
+        relations
+            .iter()
+            .map(table)
+            .chain(functions.iter().map(function)),
+    );
+    statements
+}
+
+fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> Sql {
+    let (template, name) = match lack {
+        Lack::Existence => (
+            "create role {role} login; grant insert, select on {inbox} to {role}",
+            None,
+        ),
+        Lack::Login => (
+            "alter role {role} login connection limit -1 valid until 'infinity'",
+            None,
+        ),
+        Lack::Membership(group) => (
+            "alter role {role} inherit; grant {name} to {role}",
+            Some(group),
+        ),
+        Lack::Connect(database) => ("grant connect on database {name} to {role}", Some(database)),
+        Lack::Usage(schema) => ("grant usage on schema {name} to {role}", Some(schema)),
+        Lack::InsertAndSelect => ("grant insert, select on {inbox} to {role}", None),
+        Lack::OwnersPrivileges => ("grant all on {inbox} to {role}", None),
+        Lack::InsertPolicy => (
+            "create policy {role} on {inbox} to {role} using (true)",
+            None,
+        ),
+        Lack::ExemptionFrom(policy) => ("drop policy {name} on {inbox}", Some(policy)),
+    };
+    sql!(template, role, inbox, name)
+}
+
+fn reset(
+    SessionSetting {
+        name,
+        role,
+        database,
+        is_server_wide,
+        ..
+    }: &SessionSetting,
+) -> String {
+    let scope = match (role, database) {
+        _ if *is_server_wide => {
+            return format!("Run `alter system reset {name}` and `select pg_reload_conf()`.");
+        }
+        (Some(_), Some(_)) => "role {role} in database {database}",
+        (Some(_), None) => "role {role}",
+        (None, Some(_)) => "database {database}",
+        (None, None) => "role all",
+    };
+    // The operator's own session may be read-only too.
+    let scope = sql!(scope, role, database);
+    run([sql!(
+        "begin read write; alter {scope} reset {name}; commit",
+        scope,
+        name
+    )]) + " Then let the consumers connect again."
 }
 
 /// A remedy that consists of statements.

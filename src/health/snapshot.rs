@@ -1,22 +1,39 @@
 //! Everything that is known at one moment: `GET /v1/status`, and what the page, metrics and CLI
 //! show.
 
+use std::collections::BTreeMap;
+
 use chrono::{DateTime, Utc};
 use serde::Serialize;
 use strum::{Display, VariantArray};
 use utoipa::ToSchema;
 
-use super::{Problem, Status, activity::Activity};
+use super::{Problem, Status};
 use crate::{
-    format::date,
-    inbox::{Day, Inbox, Partition, PartitionBy, QualifiedName, Stage},
+    format::{self, date},
+    inbox::{Day, Inbox, Partition, PartitionBy, Policy, QualifiedName, Stage},
     maintenance::Observation,
     plan::{Action, Target, plan, removal_at},
-    postgres::store::{
-        pause::Pause,
-        runs::{RunRecord, StepRecord},
+    postgres::{
+        statistics::StatisticsByTable,
+        store::{
+            events::Event,
+            pause::Pause,
+            runs::{RunRecord, StepRecord},
+        },
     },
 };
+
+pub(crate) const NO_COUNTS: &str = "The server setting track_counts is off.";
+
+/// The fields of an inbox that may be unknown.
+const NUMBERS: [&str; 5] = [
+    "bytes",
+    "dead_rows",
+    "vacuums",
+    "new_per_minute",
+    "duplicates_per_minute",
+];
 
 /// The state of all inboxes.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
@@ -37,8 +54,8 @@ pub(crate) struct Snapshot {
     pub(crate) next_run_at: Option<DateTime<Utc>>,
     /// The pause of the maintenance.
     pub(crate) paused: Option<Pause>,
-    /// What runs and people did lately, newest first.
-    pub(crate) activity: Vec<Activity>,
+    /// The latest events of the history, newest first.
+    pub(crate) events: Vec<Event>,
 }
 
 /// One inbox.
@@ -54,21 +71,33 @@ pub(crate) struct InboxView {
     pub(crate) partition_by: PartitionBy,
     /// The columns that identify a message.
     pub(crate) key: Vec<String>,
+    /// The stored policy. `None` if the table is not an inbox.
+    #[schema(value_type = Option<Object>)]
+    pub(crate) policy: Option<Policy>,
     /// How long a message is remembered, at least. `None` if that is not known.
     pub(crate) retention_days: Option<u64>,
     /// The time until the last partition ends. `None` if that is never, or not known.
     pub(crate) runway_seconds: Option<i64>,
-    /// Its size on disk.
-    pub(crate) bytes: i64,
-    /// New messages in the last minute. `None` if they were not counted for long enough.
+    /// Its size on disk, with the filter.
+    pub(crate) bytes: Option<i64>,
+    /// The dead rows in its days. Rollbacks, updates and duplicates of earlier days leave them.
+    pub(crate) dead_rows: Option<i64>,
+    /// How often its days have been vacuumed.
+    pub(crate) vacuums: Option<i64>,
+    /// The days on hold, with the reasons.
+    #[schema(value_type = Object)]
+    pub(crate) holds: BTreeMap<Day, String>,
+    /// Why a number is `None`, by the name of its field.
+    #[schema(value_type = Object)]
+    pub(crate) unknown: BTreeMap<&'static str, &'static str>,
+    /// Committed new messages in the last minute.
     pub(crate) new_per_minute: Option<u64>,
-    /// Duplicates in the last minute. `None` unless the server counts calls (`track_functions =
-    /// 'pl'`).
+    /// Duplicates in the last minute. Those that end in a unique violation are not counted.
     pub(crate) duplicates_per_minute: Option<u64>,
-    /// New messages since the start of the process.
+    /// New messages since the start of the process, if they can be counted.
     #[serde(skip)]
-    pub(crate) messages: u64,
-    /// Duplicates since the start of the process, if the server counts calls.
+    pub(crate) messages: Option<u64>,
+    /// Duplicates since the start of the process, if they can be counted.
     #[serde(skip)]
     pub(crate) duplicates: Option<u64>,
     /// New messages in each minute of the last hour, as far as they were counted.
@@ -95,9 +124,11 @@ pub(crate) struct PartitionView {
     /// The exclusive upper bound.
     pub(crate) to: Option<DateTime<Utc>>,
     /// The estimated number of rows.
-    pub(crate) rows_estimate: i64,
+    pub(crate) rows_estimate: Option<i64>,
+    pub(crate) dead_rows: Option<i64>,
+    pub(crate) vacuums: Option<i64>,
     /// Its size on disk.
-    pub(crate) bytes: i64,
+    pub(crate) bytes: Option<i64>,
     /// When a run removes it. `None` if none does.
     pub(crate) removal_at: Option<DateTime<Utc>>,
     /// Why it is kept.
@@ -121,6 +152,8 @@ pub(crate) enum PartitionState {
     Expiring,
     /// An operator keeps it.
     Held,
+    /// It was dropped, truncated or detached, and nobody has acknowledged that.
+    Lost,
     /// There should be one.
     #[default]
     Missing,
@@ -157,6 +190,8 @@ pub(crate) enum RunState {
 }
 
 impl Snapshot {
+    pub(crate) const EVENTS: u8 = 8;
+
     /// Adds a problem that was found elsewhere.
     pub(crate) fn add(&mut self, problem: Problem) {
         self.problems.insert(0, problem);
@@ -167,12 +202,18 @@ impl Snapshot {
 }
 
 impl PartitionView {
-    fn new(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> Self {
-        let state = if partition.stage == Stage::Gone {
-            PartitionState::Missing
+    fn new(
+        partition: &Partition,
+        inbox: &Inbox,
+        statistics: &StatisticsByTable,
+        observation: &Observation,
+    ) -> Self {
+        let now = observation.now;
+        let state = if inbox.is_lost(partition, now) {
+            PartitionState::Lost
         } else if partition.is_held() {
             PartitionState::Held
-        } else if partition.range.contains(now) {
+        } else if partition.range.contains(inbox.insert_time(now)) {
             PartitionState::Today
         } else if !partition.range.ends_by(now) {
             PartitionState::Ahead
@@ -181,19 +222,18 @@ impl PartitionView {
         } else {
             PartitionState::Expiring
         };
-        let facts = inbox
-            .table
-            .partitions
-            .iter()
-            .find(|facts| facts.oid == partition.oid);
+        let measured = statistics.get(&partition.oid);
+        let counted = measured.filter(|_| observation.counts_rows);
         let reasons = partition
             .marker
             .iter()
             .flat_map(|marker| marker.holds.values().cloned());
         Self {
             state,
-            rows_estimate: facts.map_or(0, |facts| facts.estimated_rows),
-            bytes: facts.map_or(0, |facts| facts.bytes),
+            rows_estimate: counted.map(|table| table.rows),
+            dead_rows: counted.map(|table| table.dead),
+            vacuums: counted.map(|table| table.vacuums),
+            bytes: measured.and_then(|table| table.bytes),
             removal_at: removal_at(partition, inbox, now),
             hold: reasons.reduce(|all, reason| format!("{all}; {reason}")),
             ..Self::missing(partition.into())
@@ -210,15 +250,24 @@ impl PartitionView {
         }
     }
 
-    /// What a person reads of it, such as `Fri 25 Dec: missing`.
-    pub(crate) fn label(&self) -> String {
-        let day = match (self.from, self.to) {
+    /// `Fri 25 Dec`
+    pub(crate) fn date(&self) -> String {
+        match (self.from, self.to) {
             (Some(from), _) => date(from),
             (None, Some(to)) => format!("before {}", date(to)),
             (None, None) => "all other days".to_owned(),
-        };
+        }
+    }
+
+    /// `Fri 25 Dec: missing`
+    pub(crate) fn label(&self) -> String {
         let hold = self.hold.iter().map(|reason| format!(", {reason}"));
-        format!("{day}: {}{}", self.state, hold.collect::<String>())
+        format!(
+            "{}: {}{}",
+            self.date(),
+            self.state,
+            hold.collect::<String>()
+        )
     }
 }
 
@@ -240,13 +289,20 @@ impl From<RunRecord> for RunView {
 }
 
 impl InboxView {
-    pub(super) fn all(observation: &Observation, problems: &[Problem]) -> Vec<Self> {
+    pub(super) fn all(
+        observation: &Observation,
+        statistics: &StatisticsByTable,
+        problems: &[Problem],
+    ) -> Vec<Self> {
         let inboxes = observation
             .inboxes
             .iter()
-            .map(|inbox| Self::new(inbox, observation));
+            .map(|inbox| Self::new(inbox, statistics, observation));
         let misfits = observation.misfits.iter().map(|misfit| Self {
             name: misfit.name.clone(),
+            unknown: NUMBERS
+                .map(|field| (field, "The table is not a working inbox."))
+                .into(),
             ..Self::default()
         });
         let with_status = |view: Self| Self {
@@ -260,41 +316,100 @@ impl InboxView {
         inboxes.chain(misfits).map(with_status).collect()
     }
 
-    fn new(inbox: &Inbox, observation: &Observation) -> Self {
+    fn new(inbox: &Inbox, statistics: &StatisticsByTable, observation: &Observation) -> Self {
         let now = observation.now;
-        let shown = inbox.attached().chain(inbox.lost(now));
-        let mut partitions: Vec<_> = shown
-            .map(|partition| PartitionView::new(partition, inbox, now))
-            .collect();
-        for step in plan(inbox, observation.conditions_without_pause()) {
-            if let Action::Create(target) | Action::Attach(target) = step.action {
-                partitions.push(PartitionView::missing(target));
-            }
-        }
-        partitions.sort_by_key(|partition| partition.from);
-        Self {
+        let view = |day| PartitionView::new(day, inbox, statistics, observation);
+        let mut partitions = Vec::from_iter(inbox.attached().map(view));
+        let filters = inbox
+            .table
+            .filters()
+            .filter_map(|filter| statistics.get(&filter.oid));
+        let sizes = partitions
+            .iter()
+            .map(|day| day.bytes)
+            .chain(filters.map(|filter| filter.bytes));
+        let markers = inbox.partitions.iter().filter_map(|day| day.marker.clone());
+        let mut this = Self {
             name: inbox.name().clone(),
             partition_by: inbox.partition_by,
             key: inbox.key.names().into_iter().map(|name| name.0).collect(),
+            policy: Some(inbox.policy().clone()),
             retention_days: inbox
                 .policy()
                 .retention
                 .map(|retention| retention.as_secs() / 86_400),
             runway_seconds: inbox.runway_end(now).map(|end| (end - now).num_seconds()),
-            bytes: inbox
-                .table
-                .partitions
-                .iter()
-                .map(|partition| partition.bytes)
-                .sum(),
+            bytes: sizes.sum(),
+            dead_rows: partitions.iter().map(|day| day.dead_rows).sum(),
+            vacuums: partitions.iter().map(|day| day.vacuums).sum(),
+            holds: markers.flat_map(|marker| marker.holds).collect(),
             references: inbox
                 .table
                 .related_tables
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            partitions,
             ..Self::default()
+        };
+        this.explain_unknown(observation);
+
+        partitions.extend(
+            inbox
+                .lost(now)
+                .filter(|day| day.stage != Stage::Attached)
+                .map(view),
+        );
+        for step in plan(inbox, observation.conditions_without_pause()) {
+            if let Action::Create(target) | Action::Attach(target) = step.action
+                && inbox.lost(now).all(|lost| lost.range != target.range)
+            {
+                partitions.push(PartitionView::missing(target));
+            }
+        }
+        partitions.sort_by_key(|partition| partition.from);
+        Self { partitions, ..this }
+    }
+
+    fn explain_unknown(&mut self, observation: &Observation) {
+        let unmeasured = "A day is locked, or its server does not answer.";
+        let uncounted = if observation.counts_rows {
+            unmeasured
+        } else {
+            NO_COUNTS
+        };
+        self.unknown
+            .extend(self.bytes.is_none().then_some(("bytes", unmeasured)));
+        if self.dead_rows.is_none() {
+            self.unknown
+                .extend([("dead_rows", uncounted), ("vacuums", uncounted)]);
+        }
+        self.forget_rates("Only `inboxd serve` counts messages.");
+    }
+
+    /// `7 days`, or `unknown`.
+    pub(crate) fn retention(&self) -> String {
+        let retention = self.policy.as_ref().and_then(|policy| policy.retention);
+        retention.map_or("unknown".into(), format::duration)
+    }
+
+    pub(crate) fn forget_rates(&mut self, reason: &'static str) {
+        self.set_rates(Err(reason), Err(reason));
+    }
+
+    /// Sets the messages and the duplicates per minute, or why each is not known.
+    pub(crate) fn set_rates(
+        &mut self,
+        new: Result<u64, &'static str>,
+        duplicates: Result<u64, &'static str>,
+    ) {
+        (self.new_per_minute, self.duplicates_per_minute) = (new.ok(), duplicates.ok());
+        for (field, rate) in [
+            ("new_per_minute", new),
+            ("duplicates_per_minute", duplicates),
+        ] {
+            self.unknown.remove(field);
+            self.unknown
+                .extend(rate.err().map(|reason| (field, reason)));
         }
     }
 }

@@ -1,53 +1,79 @@
-//! The test insert, which shows whether an insert gets its locks and its rights. It has no row.
+//! The test insert: delivers a stored message again, and rolls that back. It finds what the
+//! catalog does not show, such as a constraint that every row breaks.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
 
 use crate::{
-    inbox::QualifiedName,
-    maintenance::Observation,
-    postgres::{DbError, ErrorKind, Role, Script, Session, blockers, sql},
+    inbox::{Column, DAY_COLUMN, Inbox, Partition},
+    postgres::{DbError, ErrorKind, Role, Script, Session, Sql, citus, ddl, sql, sql_file},
 };
 
-/// No test begins after this time. If many inboxes are locked, the first ones prove it.
-const TIME_LIMIT: Duration = Duration::from_secs(1);
+/// A consumer that delivers the same message at that moment waits for the test.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Tests each inbox, and returns the errors.
-pub(super) async fn test_inserts(
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn test_insert(
     session: &mut Session,
-    observation: &Observation,
-) -> Result<HashMap<QualifiedName, DbError>, DbError> {
-    let start = Instant::now();
-    let mut errors = HashMap::new();
-    for inbox in &observation.inboxes {
-        let (table, login) = (&inbox.table, &session.backend.login);
-        // An insert runs the owner's triggers, which have no place in a superuser's session.
-        if login.is_superuser && login.name != table.owner.name || start.elapsed() > TIME_LIMIT {
-            continue;
-        }
-        let insert = sql!(
-            "insert into {table} ({column}) select null where false",
-            table = table.name,
-            column = table.range_column,
-        );
-        match session
-            .execute(&Script::transaction(
-                Role::owner_or_login(&table.owner),
-                vec![insert],
-            ))
-            .await
-        {
-            Ok(()) => {}
-            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
-            Err(error) => {
-                errors.insert(
-                    table.name.clone(),
-                    blockers::explain(session, table, error).await,
-                );
-            }
-        }
+    inbox: &Inbox,
+    now: DateTime<Utc>,
+) -> Result<(), DbError> {
+    let (table, login) = (&inbox.table, &session.backend.login);
+    // An insert runs the owner's triggers, which have no place in a superuser's session.
+    if login.is_superuser && login.name != table.owner.name {
+        return Ok(());
     }
-    Ok(errors)
+    let script = Script {
+        lock_timeout: LOCK_TIMEOUT,
+        statement_timeout: STATEMENT_TIMEOUT,
+        ..Script::transaction(
+            Role::owner_or_login(&table.owner),
+            vec![statement(inbox, now)],
+        )
+    };
+    match session.execute(&script).await {
+        // A lock that lasts is found without an insert.
+        Err(error) if error.kind == ErrorKind::Busy => Ok(()),
+        // The detail would quote the message, which may be confidential.
+        result => result.map_err(|error| DbError {
+            detail: None,
+            ..error
+        }),
+    }
+}
+
+fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+    let is_given = |column: &&Column| !column.is_generated && column.name.0 != DAY_COLUMN;
+    let columns = inbox.table.columns.iter().filter(is_given);
+    let columns = Vec::from_iter(columns.map(|column| &column.name));
+    let can_lock_rows = inbox.table.owner.is_available && !citus::refuses_row_locks(&inbox.table);
+    // The latest past day comes first, and today last.
+    let mut days = Vec::from_iter(inbox.attached().filter(|day| {
+        can_lock_rows && inbox.has_begun(day, now) && inbox.policy().retains(day, now)
+    }));
+    let today = days.pop();
+    let days = days.into_iter().rev().chain(today);
+    sql!(
+        sql_file!("templates/test_insert"),
+        inbox = inbox.name(),
+        range_column = inbox.table.range_column,
+        find_sample = Sql::join(days.map(|day| find_sample(inbox, day)), "\n"),
+        values = Vec::from_iter(columns.iter().map(|name| sql!("sample.{name}", name))),
+        columns,
+    )
+}
+
+/// The lock keeps the row from being deleted, which would make the message new.
+fn find_sample(inbox: &Inbox, day: &Partition) -> Sql {
+    sql!(
+        "if not found then
+           select * into sample from {inbox} as stored where {within} and row({key}) is not null
+           limit 1 for update skip locked;
+         end if;",
+        inbox = inbox.name(),
+        within = ddl::within(day.range, inbox),
+        key = inbox.key.names(),
+    )
 }

@@ -9,7 +9,9 @@ use super::{
     *,
 };
 use crate::{
-    inbox::{Day, Defect, Identifier, Inbox, Partition, Policy, Stage},
+    inbox::{
+        Damage, Day, Defect, Identifier, Inbox, OnTable, Partition, Policy, Stage, UniqueIndex,
+    },
     plan::plan,
     postgres::{
         DbError, ErrorKind,
@@ -80,7 +82,7 @@ fn only_problem(evidence: &Evidence) -> Problem {
     let [problem] = judge(evidence).try_into().unwrap();
     let remedy = problem.remedy.clone().unwrap_or_default();
     assert!(
-        !["drop", "truncate", "cascade"]
+        !["drop table", "truncate", "cascade"]
             .iter()
             .any(|word| remedy.contains(word)),
         "{remedy}"
@@ -161,22 +163,24 @@ fn a_failure_that_is_no_longer_due_is_forgotten() {
 
 #[test]
 fn what_can_lose_or_double_messages_is_failing_and_named() {
+    let mut index = UniqueIndex::default();
+    index.origin.name = Identifier("topic_key".into());
     for (name, defect) in [
         (
             "today",
             Defect::MissingKey {
-                key: Vec::new(),
-                partitions: vec!["today".parse().unwrap()],
+                key: Default::default(),
+                tables: vec!["today".parse().unwrap()],
             },
         ),
-        ("init", Defect::MissingGuard),
-        (
-            "topic_key",
-            Defect::OtherUniqueIndexes(vec!["topic_key".parse().unwrap()]),
-        ),
+        ("inboxd run", Defect::Guard(Damage::Triggers)),
+        ("topic_key", Defect::OtherUniqueIndexes(vec![index])),
         (
             "mine",
-            Defect::InsertTriggers(vec![Identifier("mine".into())]),
+            Defect::BeforeTriggers(vec![OnTable::new(
+                &Default::default(),
+                &Identifier("mine".into()),
+            )]),
         ),
     ] {
         let problem = only_problem(&inboxes(1, |inbox| inbox.defects.push(defect.clone())));

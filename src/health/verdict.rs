@@ -2,30 +2,32 @@
 
 use std::{cmp::Reverse, collections::HashMap};
 
-use chrono::{DateTime, Utc};
-
-use super::{Problem, ProblemKind, due_steps::DueSteps, lock_table, remedies, retention};
+use super::{
+    Problem, ProblemKind, due_steps::DueSteps, lock_table, lost_days, remedies, retention,
+};
 use crate::{
     format,
-    inbox::{Inbox, Partition, QualifiedName},
+    inbox::{Defect, Inbox, QualifiedName},
     maintenance::Observation,
-    postgres::{DbError, ErrorKind, store::runs::RunRecord},
+    plan::Phase,
+    postgres::{DbError, ErrorKind, blockers::Blocker, sql, store::runs::RunRecord},
 };
 
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) observation: Observation,
     pub(super) failed_inserts: HashMap<QualifiedName, DbError>,
+    pub(super) blockers: Vec<Blocker>,
     pub(super) last_run: Option<RunRecord>,
 }
 
 /// Returns the problems, the worst first. Findings with one cause are one problem.
 ///
 /// Failing, because inserts fail or messages can be lost or processed twice:
-/// 1. The table does not fit, or has a defect of its guard, keys, triggers or owners.
-/// 2. It has no partition for this moment, or its guard is out of date.
-/// 3. A test insert fails or waits for a lock, or the server is read-only.
-/// 4. A past partition vanished, and nobody has acknowledged that.
+/// 1. The table does not fit, or differs from what inboxd would have made.
+/// 2. It has no partition for this moment.
+/// 3. Inserts wait for a lock, the server is read-only, or a test insert has failed.
+/// 4. A day that has begun is lost or detached, and nobody has acknowledged that.
 ///
 /// Warnings:
 /// 1. A partition is missing for a time to come, or the last day has to take later messages.
@@ -45,26 +47,9 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
         remedies::explain(&misfit.defect, &misfit.name).add_to(&mut problems, &misfit.name);
     }
     for inbox in inboxes {
-        let mut found =
-            DueSteps::new(inbox, &evidence.observation, evidence.last_run.as_ref()).problems();
-        if found
-            .iter()
-            .all(|problem| problem.kind != ProblemKind::OutdatedGuard)
-        {
-            found.extend(failed_insert(inbox, evidence));
+        for problem in of_inbox(inbox, evidence) {
+            problem.add_to(&mut problems, inbox.name());
         }
-        found.extend(
-            inbox
-                .defects
-                .iter()
-                .map(|defect| remedies::explain(defect, inbox.name())),
-        );
-        found.extend(lock_table::problem(inbox, evidence.observation.lock_table));
-        found.extend(lost_days(inbox, *now));
-        found.extend(retention::problems(inbox, *now));
-        found
-            .into_iter()
-            .for_each(|problem| problem.add_to(&mut problems, inbox.name()));
     }
     // The cause of a failed run is a problem of an inbox already, if there is one.
     let run_error = evidence
@@ -95,45 +80,70 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     problems
 }
 
-fn failed_insert(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
-    let problem = |summary| Problem::failing(ProblemKind::Insert, summary);
-    if evidence.observation.is_read_only {
-        let problem = problem("inserts fail").detail("The database is read-only.");
-        return Some(
-            problem.remedy("Connect to the primary, or reset default_transaction_read_only."),
-        );
+/// The problems of one inbox. Those that keep runs from working come first.
+fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
+    let observation = &evidence.observation;
+    let due = DueSteps::new(inbox, observation, evidence.last_run.as_ref());
+    let mut found = Vec::new();
+    for defect in &inbox.defects {
+        let problem = remedies::explain(defect, inbox.name());
+        found.push(match defect {
+            // One repair serves all damage to the guard.
+            Defect::Guard(damage) if inbox.damage().next() != Some(damage) => continue,
+            Defect::Guard(_) => due.with_cause(Phase::RepairGuard, problem),
+            Defect::UnwatchedDays(_) => due.with_cause(Phase::Configure, problem),
+            _ => problem,
+        });
     }
-    let error = evidence.failed_inserts.get(inbox.name())?;
-    let problem = match error.kind {
-        ErrorKind::Busy => {
-            problem("inserts wait for a lock").remedy("They go on once the lock is released.")
-        }
-        _ => problem("inserts fail"),
-    };
-    Some(problem.caused_by(error))
+    found.extend(due.problems());
+    found.extend(lost_days::problems(inbox, observation, &due));
+    found.extend(waiting_inserts(inbox, evidence));
+    let has_setting = found
+        .iter()
+        .any(|problem| problem.kind == ProblemKind::Setting);
+    if observation.is_read_only && !has_setting {
+        let problem = Problem::failing(ProblemKind::Insert, "inserts fail")
+            .detail("The database is read-only.")
+            .remedy("Connect to the primary, or reset default_transaction_read_only.");
+        found.push(problem);
+    }
+    found.extend(
+        evidence
+            .failed_inserts
+            .get(inbox.name())
+            .map(|error| failed_insert(inbox, error)),
+    );
+    found.extend(lock_table::problem(inbox, observation.lock_table));
+    found.extend(retention::problems(inbox, observation.now));
+    found
 }
 
-fn lost_days(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
-    let lost: Vec<&Partition> = inbox.lost(now).collect();
-    let (first, others) = lost.split_first()?;
-    let day = first.range.day()?;
-    let mut days = format::date(day.start());
-    if !others.is_empty() {
-        days += &format!(" and {}", format::count(others.len(), "more day"));
-    }
-    let problem = Problem::failing(
-        ProblemKind::LostPartition,
-        format!("the messages of {days} are gone"),
+fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
+    let blocker = evidence
+        .blockers
+        .iter()
+        .find(|blocker| blocker.locks(&inbox.table))?;
+    let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock");
+    Some(
+        problem
+            .detail(format!("{blocker}."))
+            .remedy("They go on once that transaction ends."),
     )
-    .detail(format!(
-        "{} was dropped, but not by inboxd. Its messages are processed again if \
-         they are redelivered.",
-        first.name
-    ))
-    .remedy(format!(
-        "Restore it from a backup, or accept the loss with `inboxd acknowledge \
-         {day} {}`.",
-        remedies::flag(inbox.name())
-    ));
-    Some(problem)
+}
+
+fn failed_insert(inbox: &Inbox, error: &DbError) -> Problem {
+    if error.kind != ErrorKind::AcceptedTwice {
+        return Problem::failing(ProblemKind::Insert, "inserts fail")
+            .detail("A test of the inbox has failed:")
+            .caused_by(error)
+            .remedy("Remove the cause that the error names.");
+    }
+    // The next run notices this, and builds a new filter.
+    let switch = sql!(
+        "alter table {inbox} disable trigger inboxd_guard, enable trigger inboxd_guard",
+        inbox = inbox.name()
+    );
+    Problem::failing(ProblemKind::Insert, "duplicates are not recognised")
+        .detail("A test has delivered a stored message again, and it was accepted as new.")
+        .remedy(remedies::run([switch]) + " Then run `inboxd run`, which builds the guard again.")
 }

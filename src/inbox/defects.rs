@@ -1,11 +1,15 @@
-//! The one definition of a sound inbox: its key, triggers, indexes and owners.
+//! The one definition of a sound inbox: its differences from what inboxd would have made.
 //! `init`, `adopt`, the plan and the verdict all use it.
 
-use super::{GuardState, Identifier, Key, PartitionBy, QualifiedName, Relation, Table};
+use super::{
+    Bound, Damage, GuardState, Identifier, Key, Lack, OnTable, PartitionBy, QualifiedName,
+    Relation, SessionSetting, StoredPolicy, Table, Trigger, UniqueIndex, access, damage,
+};
 
 /// A difference between a table and what inboxd would have made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Defect {
+    // The table does not fit, and is left alone.
     #[error("the table does not exist")]
     NoTable,
     #[error("the table is not an inbox")]
@@ -14,19 +18,35 @@ pub(crate) enum Defect {
     OldVersion,
     #[error("the table is not partitioned by {0}")]
     OtherPartitionKey(PartitionBy),
+    #[error("the column inbox_day was renamed")]
+    RenamedDayColumn(Identifier),
     #[error("the columns of the key are unknown or gone")]
     UnknownKey,
+
+    // A run repairs these.
+    #[error(transparent)]
+    Guard(Damage),
+    #[error("a truncated day would not be noticed")]
+    UnwatchedDays(Vec<QualifiedName>),
     #[error("a partition has no unique index on the key")]
     MissingKey {
-        key: Vec<Identifier>,
-        partitions: Vec<QualifiedName>,
+        key: Key,
+        tables: Vec<QualifiedName>,
     },
-    #[error("the guard is missing or disabled")]
-    MissingGuard,
+
+    // These need a person.
     #[error("a further unique index drops new messages")]
-    OtherUniqueIndexes(Vec<QualifiedName>),
-    #[error("a trigger before inserts can drop new messages")]
-    InsertTriggers(Vec<Identifier>),
+    OtherUniqueIndexes(Vec<UniqueIndex>),
+    #[error("a trigger can drop or change messages")]
+    BeforeTriggers(Vec<OnTable>),
+    #[error("a row trigger fires again for duplicates")]
+    AfterTriggers(Vec<OnTable>),
+    #[error("a rule rewrites inserts or updates")]
+    Rules(Vec<OnTable>),
+    #[error("a day has a constraint that the inbox does not have")]
+    DayConstraints(Vec<OnTable>),
+    #[error("a day is unlogged")]
+    UnloggedDays(Vec<QualifiedName>),
     #[error("forced row-level security hides messages from the guard")]
     ForcedRowSecurity,
     #[error("a default partition keeps expired days from being removed")]
@@ -35,8 +55,29 @@ pub(crate) enum Defect {
     OtherOwner {
         owner: Identifier,
         relations: Vec<QualifiedName>,
-        guard_prefix: Option<QualifiedName>,
+        functions: Vec<QualifiedName>,
     },
+    #[error("a role has lost the access that inserts need")]
+    NoAccess(Vec<(Identifier, Lack)>),
+    #[error("the database accepts no connections")]
+    ClosedDatabase(Identifier),
+    #[error("session_replication_role switches the guard off")]
+    TriggersOff(SessionSetting),
+    #[error("a setting of a role or of the database makes inserts fail")]
+    HarmfulSetting(SessionSetting),
+}
+
+impl Defect {
+    pub(crate) fn can_double_messages(&self) -> bool {
+        match self {
+            Self::Guard(damage) => damage.can_double_messages(),
+            Self::MissingKey { .. }
+            | Self::BeforeTriggers(_)
+            | Self::Rules(_)
+            | Self::TriggersOff(_) => true,
+            _ => false,
+        }
+    }
 }
 
 /// How a table is partitioned and its key, or why it does not fit at all.
@@ -44,72 +85,130 @@ pub(crate) fn fit(
     table: &Table,
     wanted: Option<PartitionBy>,
 ) -> Result<(PartitionBy, Key), Defect> {
-    match (table.partition_by(), wanted) {
-        (None, _) if table.guard.is_some() && GuardState::of(table).is_none() => {
-            Err(Defect::OldVersion)
-        }
-        (None, _) => Err(Defect::OtherPartitionKey(wanted.unwrap_or_default())),
-        (Some(found), Some(wanted)) if found != wanted => Err(Defect::OtherPartitionKey(wanted)),
-        (Some(found), _) => Ok((found, Key::of(table).ok_or(Defect::UnknownKey)?)),
+    let Some(found) = table.partition_by() else {
+        return Err(match (GuardState::of(table), &table.range_column) {
+            (Some(_), Some(column)) => Defect::RenamedDayColumn(column.clone()),
+            _ if table.guard_function().is_some() => Defect::OldVersion,
+            _ => Defect::OtherPartitionKey(wanted.unwrap_or_default()),
+        });
+    };
+    match wanted {
+        Some(wanted) if found != wanted => Err(Defect::OtherPartitionKey(wanted)),
+        _ => Ok((found, Key::of(table).ok_or(Defect::UnknownKey)?)),
     }
 }
 
-/// The defects of a table that fits. It may have `other_keys` unique keys besides its key.
-pub(crate) fn defects(table: &Table, key: &Key, other_keys: usize) -> Vec<Defect> {
-    let mut defects = Vec::new();
-    let state = GuardState::of(table);
+/// The defects of a table that fits.
+pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
+    let is_guarded = table.partition_by() == Some(PartitionBy::InboxDay);
+    let closed_before = GuardState::of(table).map(|state| state.closed_before.start());
     let takes_rows = |day: &&Relation| {
-        !day.is_partitioned
-            && state
-                .as_ref()
-                .zip(day.range())
-                .is_none_or(|(state, range)| state.closed_at(range).is_none())
+        let range = day.range().zip(closed_before);
+        range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before))
     };
-    let open = || table.partitions.iter().filter(takes_rows);
+    let days = || table.partitions.iter().filter(|day| !day.is_detach_pending);
+    let name = |day: &Relation| day.name.clone();
 
-    let keyless = open()
-        .filter(|day| !key.is_unique_in(day))
-        .map(|day| day.name.clone());
-    defects.extend(non_empty(keyless).map(|partitions| Defect::MissingKey {
-        key: key.names(),
-        partitions,
-    }));
-    let is_guarded = table.guard.as_ref().is_some_and(|guard| guard.is_enabled)
-        && state.is_some()
-        && table.has_day_default()
-        && !table.key_trigger_columns.is_empty()
-        && open().all(|day| day.has_enabled_guard);
-    if table.partition_by() == Some(PartitionBy::InboxDay) && !is_guarded {
-        defects.push(Defect::MissingGuard);
-    }
-    let indexes = open().flat_map(|day| key.other_indexes(day).skip(other_keys));
-    defects
-        .extend(non_empty(indexes.map(|index| index.name.clone())).map(Defect::OtherUniqueIndexes));
-    defects.extend(non_empty(table.insert_triggers.clone()).map(Defect::InsertTriggers));
-    if table.has_row_security && table.forces_row_security {
-        defects.push(Defect::ForcedRowSecurity);
-    }
-    defects.extend(
+    // An adopted table with partitions has no key. Without a guard, the key is the parent's.
+    let keyless =
+        days().filter(|day| !key.is_unique_in(day) && !(day.is_partitioned && is_adopted(day)));
+    let keyless = non_empty(keyless.map(name)).map(|days| Defect::MissingKey {
+        key: key.clone(),
+        tables: if is_guarded {
+            days
+        } else {
+            vec![table.name.clone()]
+        },
+    });
+    let indexes = days().filter(takes_rows).flat_map(|day| {
+        let unusual = day.unique_indexes.iter().filter(|index| index.is_unusual);
+        key.other_indexes(day)
+            .skip(stored.other_keys)
+            .chain(unusual)
+            .cloned()
+    });
+    // A duplicate's row leaves a day, so a foreign key to that day matters too.
+    let constraints = days().filter(|day| !is_adopted(day)).flat_map(|day| {
+        let matters = move |found: &&OnTable| {
+            if found.table == day.name {
+                takes_rows(&day)
+            } else {
+                is_guarded
+            }
+        };
+        day.constraints.iter().filter(matters).cloned()
+    });
+    let rules = days()
+        .map(|day| (&day.name, &day.rules))
+        .chain([(&table.name, &table.rules)]);
+    let rules = rules.flat_map(|(table, names)| names.iter().map(|name| OnTable::new(table, name)));
+    let before = |trigger: &Trigger| trigger.is_before() && (is_guarded || trigger.is_on_insert());
+    let after = |trigger: &Trigger| !trigger.is_before() && is_guarded && trigger.is_on_insert();
+
+    let found = [
+        other_owner(table),
+        keyless,
+        damage::unwatched_days(table)
+            .filter(|_| table.takes_triggers())
+            .map(Defect::UnwatchedDays),
+        non_empty(indexes).map(Defect::OtherUniqueIndexes),
+        users_row_triggers(table, before).map(Defect::BeforeTriggers),
+        users_row_triggers(table, after).map(Defect::AfterTriggers),
+        non_empty(rules).map(Defect::Rules),
+        non_empty(constraints).map(Defect::DayConstraints),
+        non_empty(
+            days()
+                .filter(|day| day.is_unlogged && !is_adopted(day))
+                .map(name),
+        )
+        .map(Defect::UnloggedDays),
+        (table.has_row_security && table.forces_row_security).then_some(Defect::ForcedRowSecurity),
         table
             .default_partition()
-            .map(|day| Defect::DefaultPartition(day.name.clone())),
-    );
-    defects.extend(other_owner(table));
+            .map(name)
+            .map(Defect::DefaultPartition),
+    ];
+    let mut defects = Vec::from_iter(found.into_iter().flatten());
+    defects.extend(access::defects(table, stored));
+    if is_guarded {
+        defects.extend(damage::damage(table, key).into_iter().map(Defect::Guard));
+    }
     defects
+}
+
+fn is_adopted(day: &Relation) -> bool {
+    day.range().is_some_and(|range| range.from == Bound::Min)
+}
+
+fn users_row_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<OnTable>> {
+    let is_users = |trigger: &Trigger| {
+        !trigger.has_name_of_guard() && table.stray_triggers().all(|ours| ours != trigger)
+    };
+    let days = table
+        .partitions
+        .iter()
+        .map(|day| (&day.name, &day.triggers));
+    let mut found = Vec::new();
+    for (name, triggers) in days.chain([(&table.name, &table.triggers)]) {
+        let active = triggers
+            .iter()
+            .filter(|one| one.is_enabled && one.is_for_each_row());
+        let harmful = active.filter(|trigger| is_users(trigger) && matters(trigger));
+        found.extend(harmful.map(|trigger| OnTable::new(name, &trigger.name)));
+    }
+    non_empty(found)
 }
 
 fn other_owner(table: &Table) -> Option<Defect> {
     let owner = table.owner.name.clone();
-    let foreign = table
-        .our_relations()
-        .filter(|relation| relation.owner != owner);
-    let relations: Vec<_> = foreign.map(|relation| relation.name.clone()).collect();
-    let guard = table.guard.as_ref().filter(|guard| guard.owner != owner);
-    let guard_prefix = guard.map(|guard| guard.names.prefix.clone());
-    (guard.is_some() || !relations.is_empty()).then_some(Defect::OtherOwner {
+    let relations = table.our_relations().filter(|found| found.owner != owner);
+    let relations = Vec::from_iter(relations.map(|found| found.name.clone()));
+    let functions = table.functions().filter(|found| found.owner != owner);
+    let functions = Vec::from_iter(functions.map(|found| found.name.clone()));
+    (!functions.is_empty() || !relations.is_empty()).then_some(Defect::OtherOwner {
         owner,
         relations,
-        guard_prefix,
+        functions,
     })
 }
 

@@ -8,11 +8,11 @@ use uuid::Uuid;
 
 use super::{
     Defect, GuardState, Inbox, Lease, Partition, Policy, QualifiedName, Relation, Replica,
-    SeenPartition, Stage, StoredPolicy, Table, defects, fit,
+    SeenPartition, Stage, StoredPolicy, Table, access, defects, fit,
 };
 
 /// The tables that are or should be inboxes.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) tables: Vec<Table>,
     /// The marked tables that are not partitions.
@@ -20,7 +20,7 @@ pub(crate) struct Catalog {
 }
 
 /// What the control schema has about the inboxes.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Memory {
     /// A copy of each policy, as the last run saw it.
     pub(crate) inboxes: Vec<StoredPolicy>,
@@ -128,11 +128,12 @@ fn assemble(
     {
         stored.change(&settings, now);
     }
+    stored.logins = access::logins(&table, &stored);
     let seen = memory.partitions.remove(&stored.id).unwrap_or_default();
     let mut inbox = Inbox {
         partitions: Partition::list(&table, detached, seen),
         guard: GuardState::of(&table),
-        defects: defects(&table, &key, stored.other_keys),
+        defects: defects(&table, &key, &stored),
         table,
         partition_by,
         key,
@@ -141,8 +142,8 @@ fn assemble(
         leases,
     };
     inbox.apply_closings();
-    inbox
-        .partitions
-        .retain(|day| day.stage != Stage::Gone || inbox.stored.policy.retains(day, now));
+    let mut partitions = std::mem::take(&mut inbox.partitions);
+    partitions.retain(|day| day.stage != Stage::Gone || inbox.is_lost(day, now));
+    inbox.partitions = partitions;
     Ok(inbox)
 }

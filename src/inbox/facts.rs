@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use super::{
-    Day, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, StoredPolicy, marker,
+    Day, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, RoleFacts, StoredPolicy,
+    Trigger, marker,
 };
 
 /// The one column that inboxd adds to a table.
@@ -20,27 +21,33 @@ pub(crate) struct Table {
     pub(crate) owner: Owner,
     /// In the schema of the guard, or else in that of the table.
     pub(crate) owner_may_create: bool,
+    /// Whether `select`, `insert` or `update` was revoked from the owner.
+    pub(crate) owner_lacks_rights: bool,
+    pub(crate) schemas_closed_to_owner: Vec<Identifier>,
     pub(crate) owner_may_create_schemas: bool,
     pub(crate) owner_may_use_control_schema: bool,
+    pub(crate) database: DatabaseFacts,
     /// The column of `partition by range (column)`.
     pub(crate) range_column: Option<Identifier>,
     /// The comment on that column.
     pub(crate) policy_comment: Option<String>,
     pub(crate) columns: Vec<Column>,
     pub(crate) grants: Vec<Grant>,
+    pub(crate) roles: Vec<RoleFacts>,
     pub(crate) tablespace: Option<Identifier>,
     pub(crate) replica_identity: ReplicaIdentity,
     pub(crate) has_row_security: bool,
     pub(crate) forces_row_security: bool,
-    /// Whether Citus has distributed it over several nodes.
-    pub(crate) is_distributed: bool,
+    pub(crate) citus: Citus,
     /// The tables at the other end of foreign keys, in both directions.
     pub(crate) related_tables: Vec<QualifiedName>,
-    /// The user's row triggers that run before an insert.
-    pub(crate) insert_triggers: Vec<Identifier>,
-    /// The columns that the trigger `inboxd_key` protects, if it is enabled.
+    pub(crate) triggers: Vec<Trigger>,
+    /// The rules on inserts and updates.
+    pub(crate) rules: Vec<Identifier>,
+    /// The columns that the trigger `inboxd_key` protects.
     pub(crate) key_trigger_columns: Vec<Identifier>,
-    pub(crate) guard: Option<GuardFacts>,
+    /// `None` if it has no trigger of ours.
+    pub(crate) objects: Option<Objects>,
     pub(crate) partitions: Vec<Relation>,
 }
 
@@ -52,12 +59,33 @@ pub(crate) struct Owner {
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct DatabaseFacts {
+    pub(crate) name: Identifier,
+    /// Whether it refuses new connections.
+    pub(crate) is_closed: bool,
+}
+
+/// `postgres/citus.rs` lists what follows from this.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Citus {
+    #[default]
+    Absent,
+    Installed,
+    /// The table's rows are on the workers.
+    Distributed,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Column {
     pub(crate) name: Identifier,
     /// The type, or the type under its domain.
     pub(crate) base_type: QualifiedName,
     pub(crate) is_not_null: bool,
-    pub(crate) has_default: bool,
+    pub(crate) is_generated: bool,
+    /// These two are SQL, as the server prints it.
+    pub(crate) declared_type: String,
+    pub(crate) default: Option<String>,
     pub(crate) is_enum: bool,
 }
 
@@ -81,20 +109,31 @@ pub(crate) enum ReplicaIdentity {
     Key,
 }
 
-/// The trigger `inboxd_guard` of a parent, and the objects behind it.
+/// Our objects for an inbox, besides its partitions.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct GuardFacts {
-    pub(crate) is_enabled: bool,
+pub(crate) struct Objects {
     pub(crate) names: ObjectNames,
     /// The sequence's value, as [`Day::number`]. `None` if it has none, or cannot be read.
     pub(crate) latest_day: Option<i64>,
-    pub(crate) owner: Identifier,
-    pub(crate) comment: Option<String>,
-    pub(crate) others_may_execute: bool,
-    /// `None` if the server does not count calls (`track_functions`).
-    pub(crate) calls: Option<i64>,
+    pub(crate) functions: Vec<Function>,
     /// The sequence and the filters.
     pub(crate) relations: Vec<Relation>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Function {
+    pub(crate) name: QualifiedName,
+    pub(crate) owner: Identifier,
+    pub(crate) comment: Option<String>,
+    /// The SHA-256 of its body.
+    pub(crate) checksum: String,
+    pub(crate) is_definer: bool,
+    /// `i` for immutable, `s` for stable, or `v` for volatile.
+    pub(crate) volatility: char,
+    pub(crate) settings: Vec<String>,
+    pub(crate) owner_may_execute: bool,
+    pub(crate) all_may_execute: bool,
+    pub(crate) others_may_execute: bool,
 }
 
 /// A partition, a filter or a sequence.
@@ -103,11 +142,13 @@ pub(crate) struct Relation {
     pub(crate) oid: u32,
     pub(crate) name: QualifiedName,
     pub(crate) owner: Identifier,
+    pub(crate) owner_lacks_rights: bool,
     pub(crate) comment: Option<String>,
     pub(crate) grants: Vec<Grant>,
     /// The text of the partition bound.
     pub(crate) bound: Option<String>,
-    /// A value that changes whenever the partition is attached.
+    /// Two values around a slash. The first changes whenever the partition is attached, and the
+    /// second whenever its guard is enabled or disabled.
     pub(crate) attachment: String,
     pub(crate) is_detach_pending: bool,
     /// Whether it has partitions of its own, as an adopted table may.
@@ -115,22 +156,66 @@ pub(crate) struct Relation {
     pub(crate) replica_identity: ReplicaIdentity,
     pub(crate) index_count: u64,
     pub(crate) unique_indexes: Vec<UniqueIndex>,
-    pub(crate) has_enabled_guard: bool,
+    pub(crate) is_unlogged: bool,
+    /// Without the copies of the parent's triggers, unless only one of the two is enabled.
+    pub(crate) triggers: Vec<Trigger>,
+    pub(crate) rules: Vec<Identifier>,
+    /// The checks and foreign keys, in both directions, that do not come from the parent.
+    pub(crate) constraints: Vec<OnTable>,
+    /// The name and the type of each column. Empty for an attached partition.
+    pub(crate) columns: Vec<(Identifier, String)>,
+    /// The minimum and the maximum of a sequence.
+    pub(crate) limits: Option<[i64; 2]>,
+    /// Whether it has forced row-level security, or tables that inherit from it.
+    pub(crate) may_hide_or_add_rows: bool,
     /// Whether another role owns it, and a check of it calls a function that is not built in.
     pub(crate) has_check_with_foreign_code: bool,
-    pub(crate) estimated_rows: i64,
-    pub(crate) bytes: i64,
-    /// The rows that were inserted since the statistics were reset.
-    pub(crate) inserted_rows: i64,
 }
 
 /// A unique index or an exclusion constraint.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct UniqueIndex {
     pub(crate) name: QualifiedName,
     pub(crate) columns: Vec<Identifier>,
     /// Whether it is valid, immediate, not partial, and without expressions.
     pub(crate) is_plain: bool,
+    /// Whether it is deferrable, or an exclusion constraint.
+    pub(crate) is_unusual: bool,
+    pub(crate) origin: IndexOrigin,
+}
+
+/// The index of the parent that a partition's index belongs to, or else that index itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(crate) struct IndexOrigin {
+    pub(crate) table: QualifiedName,
+    pub(crate) name: Identifier,
+    pub(crate) is_constraint: bool,
+}
+
+/// A trigger, a rule or a constraint.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct OnTable {
+    pub(crate) table: QualifiedName,
+    pub(crate) name: Identifier,
+}
+
+impl OnTable {
+    pub(crate) fn new(table: &QualifiedName, name: &Identifier) -> Self {
+        Self {
+            table: table.clone(),
+            name: name.clone(),
+        }
+    }
+}
+
+impl Objects {
+    pub(crate) fn function(&self, name: &QualifiedName) -> Option<&Function> {
+        self.functions.iter().find(|found| found.name == *name)
+    }
+
+    pub(crate) fn relation(&self, name: &QualifiedName) -> Option<&Relation> {
+        self.relations.iter().find(|found| found.name == *name)
+    }
 }
 
 impl Column {
@@ -141,15 +226,29 @@ impl Column {
 
 impl Table {
     /// The tables of the guard's filters, also those that it no longer uses.
-    pub(crate) fn filters(&self) -> impl Iterator<Item = &QualifiedName> {
-        self.guard.iter().flat_map(|guard| {
-            let ours = guard
-                .relations
-                .iter()
-                .filter(|table| table.is_marked() && table.owner == self.owner.name);
-            ours.map(|table| &table.name)
-                .filter(|name| **name != guard.names.sequence())
+    pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
+        let relations = self.objects.iter().flat_map(|ours| &ours.relations);
+        relations.filter(|found| {
+            found.is_marked() && found.owner == self.owner.name && found.limits.is_none()
         })
+    }
+
+    pub(crate) fn functions(&self) -> impl Iterator<Item = &Function> {
+        self.objects.iter().flat_map(|ours| &ours.functions)
+    }
+
+    pub(crate) fn guard_function(&self) -> Option<&Function> {
+        let objects = self.objects.as_ref()?;
+        objects.function(&objects.names.guard())
+    }
+
+    /// Citus could not distribute a UUIDv7 inbox whose days have triggers.
+    pub(crate) fn takes_triggers(&self) -> bool {
+        let is_guarded = self
+            .range_column
+            .as_ref()
+            .is_some_and(|name| name.0 == DAY_COLUMN);
+        is_guarded || self.citus == Citus::Absent
     }
 
     /// `None` if the table is not partitioned as an inbox is.
@@ -166,10 +265,6 @@ impl Table {
 
     pub(crate) fn day_column(&self) -> Option<&Column> {
         self.column(&Identifier(DAY_COLUMN.into()))
-    }
-
-    pub(crate) fn has_day_default(&self) -> bool {
-        self.day_column().is_some_and(|column| column.has_default)
     }
 
     /// The days that have a partition with a unique index of its own.
@@ -203,7 +298,7 @@ impl Table {
 
     /// The partitions, filters and sequence that inboxd has made or adopted.
     pub(crate) fn our_relations(&self) -> impl Iterator<Item = &Relation> {
-        let of_guard = self.guard.iter().flat_map(|guard| &guard.relations);
+        let of_guard = self.objects.iter().flat_map(|ours| &ours.relations);
         self.partitions
             .iter()
             .chain(of_guard)

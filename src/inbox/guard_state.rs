@@ -15,6 +15,9 @@ use super::{Bound, Day, Key, Range, Relation, Table, marker};
 pub(crate) struct GuardState {
     /// The names and types in the function's text, to notice a change.
     pub(crate) signature: String,
+    /// The checksum of the function's body, as it was installed with this state.
+    #[serde(default)]
+    pub(crate) checksum: String,
     /// The seed of the hashes in locks and filter. Each inbox has its own.
     pub(crate) seed: i64,
     /// The bounds of the default of `inbox_day`.
@@ -54,6 +57,7 @@ impl GuardState {
     pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
             signature: String::new(),
+            checksum: String::new(),
             seed,
             open: OpenDays {
                 first_open: day,
@@ -68,7 +72,7 @@ impl GuardState {
     }
 
     pub(crate) fn of(table: &Table) -> Option<Self> {
-        marker::decode(table.guard.as_ref()?.comment.as_ref()?)
+        marker::decode(table.guard_function()?.comment.as_ref()?)
     }
 
     pub(crate) fn signature(table: &Table, key: &Key, schema: &str) -> String {
@@ -179,7 +183,23 @@ impl Filter {
         range.from < Bound::At(self.until.start())
     }
 
-    /// Whether the guard would miss the messages of a partition that was attached later.
+    /// Whether every partition is new to it, as after a restore or `pg_upgrade`. Those copy the
+    /// filter together with the days, so it is still right.
+    pub(crate) fn is_restored(&self, table: &Table) -> bool {
+        let is_known = |day: &Relation| {
+            let attached = day
+                .attachment
+                .split_inclusive('/')
+                .next()
+                .unwrap_or_default();
+            self.attachments
+                .iter()
+                .any(|known| known.starts_with(attached))
+        };
+        !table.partitions.iter().any(is_known)
+    }
+
+    /// Whether a partition may have got rows behind the guard's back since this filter was built.
     pub(crate) fn misses(&self, partition: &Relation) -> bool {
         !self.attachments.contains(&partition.attachment)
             && !partition.is_detach_pending

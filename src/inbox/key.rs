@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{Column, Identifier, PartitionBy, Relation, Table, UniqueIndex};
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) columns: Vec<Column>,
 }
@@ -21,12 +21,22 @@ impl Key {
             .map(|columns| Self { columns })
     }
 
-    /// The key of an inbox. The trigger's columns come first, because they follow a rename.
+    /// The key of an inbox. The trigger's columns come first, because they follow a rename. They
+    /// count only if a day has that key, because somebody may have replaced the trigger.
     pub(crate) fn of(table: &Table) -> Option<Self> {
         match table.partition_by()? {
             PartitionBy::MessageId => Self::new(table, table.range_column.as_slice()),
-            PartitionBy::InboxDay => Self::new(table, &table.key_trigger_columns)
-                .or_else(|| Self::new(table, &table.stored_policy()?.key)),
+            PartitionBy::InboxDay => {
+                let of_trigger = Self::new(table, &table.key_trigger_columns);
+                let is_unique =
+                    |key: &Self| table.partitions.iter().any(|day| key.is_unique_in(day));
+                let stored = || Self::new(table, &table.stored_policy()?.key);
+                of_trigger
+                    .clone()
+                    .filter(is_unique)
+                    .or_else(stored)
+                    .or(of_trigger)
+            }
         }
     }
 

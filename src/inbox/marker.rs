@@ -38,7 +38,11 @@ pub(crate) fn users_lines(comment: Option<&str>) -> Vec<&str> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct PartitionMarker {
     /// The reason of each hold. An adopted table has many days, and each can be held.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) holds: BTreeMap<Day, String>,
+    /// Whether it was truncated, or replaces a day that was dropped, until that is acknowledged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_damaged: bool,
 }
 
 impl PartitionMarker {
@@ -51,7 +55,7 @@ impl PartitionMarker {
     }
 
     pub(crate) fn to_comment(&self) -> String {
-        if self.holds.is_empty() {
+        if *self == Self::default() {
             MARKER.into()
         } else {
             encode(self)

@@ -1,5 +1,7 @@
 //! An inbox as plain values. Nothing here reads a clock or a database.
 
+mod access;
+mod damage;
 mod day;
 mod defects;
 mod discovery;
@@ -15,14 +17,20 @@ mod range;
 mod replica;
 mod runway;
 mod stored_policy;
+mod trigger;
 
 use chrono::{DateTime, Utc};
 
 pub(crate) use self::{
+    access::{Lack, RoleFacts, SessionSetting},
+    damage::{Damage, KEEP_KEY, NOTE_CHANGE, body_checksum},
     day::Day,
     defects::{Defect, defects, fit},
     discovery::{Catalog, Memory, Misfit, discover},
-    facts::{Column, DAY_COLUMN, Grant, Owner, Relation, ReplicaIdentity, Table, UniqueIndex},
+    facts::{
+        Citus, Column, DAY_COLUMN, Function, Grant, IndexOrigin, Objects, OnTable, Owner, Relation,
+        ReplicaIdentity, Table, UniqueIndex,
+    },
     guard_state::{Filter, GuardState, OpenDays},
     key::Key,
     marker::{MARKER, PartitionMarker},
@@ -30,8 +38,9 @@ pub(crate) use self::{
     partition::{DetachedBy, Expiry, Partition, SeenPartition, Stage},
     policy::{Maintenance, OnExpiry, PartitionBy, Policy, Settings},
     range::{Bound, Range, first_uuid},
-    replica::{Layer, Lease, Replica, ReplicaKind},
+    replica::{Audit, Layer, Lease, Replica, ReplicaKind},
     stored_policy::StoredPolicy,
+    trigger::Trigger,
 };
 pub(crate) use crate::name::{Identifier, QualifiedName};
 
@@ -103,20 +112,38 @@ impl Inbox {
             name: self.name().name.clone(),
         };
         self.table
-            .guard
+            .objects
             .as_ref()
-            .map_or(ObjectNames { prefix }, |guard| guard.names.clone())
+            .map_or(ObjectNames { prefix }, |ours| ours.names.clone())
     }
 
-    /// Whether the table, a column of its key or the partitions' schema was renamed.
-    pub(crate) fn is_guard_outdated(&self) -> bool {
-        self.guard
-            .as_ref()
-            .zip(self.table.guard.as_ref())
-            .is_some_and(|(state, facts)| {
-                state.signature
-                    != GuardState::signature(&self.table, &self.key, &facts.names.prefix.schema)
-            })
+    pub(crate) fn damage(&self) -> impl Iterator<Item = &Damage> {
+        self.defects.iter().filter_map(|defect| match defect {
+            Defect::Guard(damage) => Some(damage),
+            _ => None,
+        })
+    }
+
+    /// `None` unless the inbox has the defect of that name.
+    pub(crate) fn unwatched_days(&self) -> Option<&[QualifiedName]> {
+        self.defects.iter().find_map(|defect| match defect {
+            Defect::UnwatchedDays(days) => Some(&days[..]),
+            _ => None,
+        })
+    }
+
+    /// Why a stored message could be accepted again now. `None` if the inbox is exact.
+    pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
+        let defect = self
+            .defects
+            .iter()
+            .find(|defect| defect.can_double_messages());
+        let detached = self
+            .lost(now)
+            .find(|day| matches!(day.stage, Stage::Detached(_) | Stage::Detaching(_)));
+        defect
+            .map(ToString::to_string)
+            .or(detached.map(|day| format!("{} is detached", day.name)))
     }
 
     /// Lets each day's retention count from its closing. The last day may have grown for weeks.
@@ -143,11 +170,24 @@ impl Inbox {
             .filter(|partition| partition.stage == Stage::Attached)
     }
 
-    /// The past days that vanished within their retention, until an operator acknowledges that.
+    pub(crate) fn has_begun(&self, day: &Partition, now: DateTime<Utc>) -> bool {
+        day.range.from <= Bound::At(self.insert_time(now))
+    }
+
+    /// Whether a day was dropped, truncated or detached within its retention, and no operator has
+    /// acknowledged that.
+    pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
+        let is_lost = match day.stage {
+            Stage::Attached => day.marker.as_ref().is_some_and(|marker| marker.is_damaged),
+            _ => self.has_begun(day, now),
+        };
+        is_lost && self.policy().retains(day, now)
+    }
+
     pub(crate) fn lost(&self, now: DateTime<Utc>) -> impl Iterator<Item = &Partition> {
         self.partitions
             .iter()
-            .filter(move |day| day.stage == Stage::Gone && day.range.ends_by(now))
+            .filter(move |day| self.is_lost(day, now))
     }
 
     /// An inbox with a stored policy and these days, for tests of pure code.

@@ -44,7 +44,17 @@ impl ObjectNames {
         self.prefix.with_suffix("keep_key")
     }
 
-    pub(crate) fn functions(&self) -> [QualifiedName; 3] {
-        [self.guard(), self.day_function(), self.keep_key()]
+    /// The function that records a truncated day or a changed filter.
+    pub(crate) fn note_change(&self) -> QualifiedName {
+        self.prefix.with_suffix("note_change")
+    }
+
+    pub(crate) fn functions(&self) -> [QualifiedName; 4] {
+        [
+            self.guard(),
+            self.day_function(),
+            self.keep_key(),
+            self.note_change(),
+        ]
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{PartitionMarker, QualifiedName, Range, Relation, Table};
+use super::{Identifier, PartitionMarker, QualifiedName, Range, Relation, Table};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Partition {
@@ -20,6 +20,8 @@ pub(crate) struct Partition {
     pub(crate) expiry: Option<Expiry>,
     pub(crate) comment: Option<String>,
     pub(crate) oid: u32,
+    /// Empty unless it is detached.
+    pub(crate) columns: Vec<Identifier>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,15 @@ impl Partition {
             expiry: None,
             comment: None,
             oid: 0,
+            columns: Vec::new(),
+        }
+    }
+
+    pub(crate) fn gone(name: QualifiedName, range: Range) -> Self {
+        Self {
+            stage: Stage::Gone,
+            marker: None,
+            ..Self::new(name, range)
         }
     }
 
@@ -81,13 +92,18 @@ impl Partition {
         mut seen: Vec<SeenPartition>,
     ) -> Vec<Self> {
         let mut partitions = Vec::new();
+        let is_seen = |day: &Relation| seen.iter().any(|seen| seen.is_table(day));
+        let is_restored = !table.partitions.iter().any(is_seen);
         for relation in &table.partitions {
             let Some(range) = relation.range() else {
                 continue;
             };
-            // A restore keeps the name, and a rename keeps the oid.
+            // A rename keeps the oid, and a restore keeps the marker. An empty table that somebody
+            // has created in the place of a day has neither.
             let is_same = |seen: &mut SeenPartition| {
-                seen.name == relation.name || (seen.table_oid, seen.range) == (relation.oid, range)
+                seen.is_table(relation)
+                    || (seen.name == relation.name || seen.range == range)
+                        && (relation.is_marked() || is_restored)
             };
             let seen = seen.extract_if(.., is_same).last();
             let stage = if relation.is_detach_pending {
@@ -108,7 +124,11 @@ impl Partition {
         for seen in seen {
             let found = detached
                 .iter()
-                .find(|relation| relation.name == seen.name && relation.owner == table.owner.name)
+                .filter(|relation| relation.owner == table.owner.name)
+                .find(|relation| {
+                    relation.name == seen.name
+                        || relation.oid == seen.table_oid && !is_restored && !seen.is_removing
+                })
                 .map(|found| {
                     Self::found(
                         found,
@@ -118,11 +138,7 @@ impl Partition {
                     )
                 })
                 .filter(|partition| partition.marker.is_some());
-            let gone = Self {
-                stage: Stage::Gone,
-                marker: None,
-                ..Self::new(seen.name, seen.range)
-            };
+            let gone = Self::gone(seen.name, seen.range);
             partitions.extend(found.or((!seen.is_removing).then_some(gone)));
         }
         partitions.sort_by_key(|partition| partition.range);
@@ -137,6 +153,11 @@ impl Partition {
             expiry,
             comment: relation.comment.clone(),
             oid: relation.oid,
+            columns: relation
+                .columns
+                .iter()
+                .map(|(name, _)| name.clone())
+                .collect(),
             ..Self::new(relation.name.clone(), range)
         }
     }
@@ -157,6 +178,10 @@ impl Partition {
 }
 
 impl SeenPartition {
+    fn is_table(&self, day: &Relation) -> bool {
+        self.table_oid == day.oid && Some(self.range) == day.range()
+    }
+
     fn detached_by(&self) -> DetachedBy {
         if self.is_removing {
             DetachedBy::Run

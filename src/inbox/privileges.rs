@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Grant, Identifier, Relation, Table};
+use super::{Function, Grant, Identifier, Relation, Table};
 
 impl Table {
     /// The roles that can read every row. Row-level security does not apply to partitions.
@@ -24,6 +24,16 @@ impl Table {
         &self.readers() - &inserts.map(|grant| &grant.role).collect()
     }
 
+    /// Our functions that others could call with the owner's rights.
+    pub(crate) fn open_functions(&self) -> impl Iterator<Item = &Function> {
+        let day = self.objects.as_ref().map(|ours| ours.names.day_function());
+        self.functions().filter(move |found| {
+            found.others_may_execute
+                && found.owner == self.owner.name
+                && Some(&found.name) != day.as_ref()
+        })
+    }
+
     /// Our relations whose privileges break the rule of this module.
     pub(crate) fn wrong_privileges(&self) -> Vec<&Relation> {
         let readers = self.readers();
@@ -32,6 +42,7 @@ impl Table {
                 .grants
                 .iter()
                 .any(|grant| grant.privilege != "SELECT")
+                || relation.owner_lacks_rights
                 || readers != relation.grants.iter().map(|grant| &grant.role).collect()
         };
         let owned = self

@@ -24,6 +24,25 @@ pub(crate) struct Replica {
     pub(crate) layers: Vec<Layer>,
     /// The inbox that a command is limited to.
     pub(crate) only: Option<QualifiedName>,
+    pub(crate) audit: Audit,
+}
+
+/// The author of a change and the reason for it, as the history records them.
+#[derive(Debug, Clone)]
+pub(crate) struct Audit {
+    /// A person, or the name of a token.
+    pub(crate) actor: String,
+    pub(crate) reason: String,
+}
+
+/// The service acts by itself.
+impl Default for Audit {
+    fn default() -> Self {
+        Self {
+            actor: "inboxd".into(),
+            reason: String::new(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +76,16 @@ pub(crate) struct Lease {
 }
 
 impl Replica {
+    pub(crate) fn new(kind: ReplicaKind, layers: Vec<Layer>) -> Self {
+        Self {
+            id: Uuid::new_v4(),
+            kind,
+            layers,
+            only: None,
+            audit: Audit::default(),
+        }
+    }
+
     pub(crate) fn settings(&self, inbox: &QualifiedName) -> Settings {
         let applies = |layer: &&Layer| layer.table.as_ref().is_none_or(|table| table == inbox);
         let layers = self.layers.iter().filter(applies);

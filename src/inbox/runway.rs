@@ -31,7 +31,7 @@ impl Inbox {
     }
 
     /// An instant of the day that takes the messages of this moment.
-    fn insert_time(&self, now: DateTime<Utc>) -> DateTime<Utc> {
+    pub(crate) fn insert_time(&self, now: DateTime<Utc>) -> DateTime<Utc> {
         self.guard.as_ref().map_or(now, |guard| {
             guard.open.current(Day::containing(now)).start()
         })

@@ -2,7 +2,7 @@
 //!
 //! They are the last line of the comment on the column by which the table is partitioned.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,9 @@ pub(crate) struct StoredPolicy {
     /// The number of further unique keys that the table had when it was adopted.
     pub(crate) other_keys: usize,
     pub(crate) policy: Policy,
+    /// For each consumer role, the last role that was seen to log in with its privileges.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) logins: BTreeMap<Identifier, Identifier>,
     pub(crate) shortened: Option<Shortened>,
     /// The end of the latest removed day of a UUIDv7 inbox. No earlier day is created again.
     pub(crate) removed_until: Bound,
@@ -41,6 +44,7 @@ impl StoredPolicy {
             policy,
             key: Vec::new(),
             other_keys: 0,
+            logins: BTreeMap::new(),
             shortened: None,
             removed_until: Bound::Min,
         }

@@ -2,38 +2,62 @@
 
 use super::CommandError;
 use crate::{
-    inbox::{Day, Inbox},
+    inbox::{Audit, Day, Inbox, PartitionMarker, Stage},
     postgres::{
-        Session, Store, catalog,
-        store::{
-            events::{self, Audit},
-            partitions,
-        },
+        Role, Script, Session, catalog, comments,
+        store::{events, partitions},
     },
 };
 
+/// A detached day is left to its owner.
 pub(crate) async fn acknowledge(
     session: &mut Session,
     inbox: &Inbox,
-    day: Day,
+    days: &[Day],
     audit: &Audit,
 ) -> Result<(), CommandError> {
-    let now = catalog::server_state(session).await?.now;
-    let lost = inbox
-        .lost(now)
-        .filter(|partition| partition.range.overlaps(day.into()));
-    let mut statements: Vec<_> = lost
-        .map(|partition| partitions::delete(inbox, &partition.name))
-        .collect();
-    if statements.is_empty() {
-        return Err(CommandError::NotFound(format!(
-            "{day} of {} is not lost",
-            inbox.name()
-        )));
+    let (now, name) = (catalog::server_state(session).await?.now, inbox.name());
+    let mut statements = Vec::new();
+    for day in days {
+        if !inbox
+            .lost(now)
+            .any(|lost| lost.range.overlaps((*day).into()))
+        {
+            return Err(CommandError::NotFound(format!(
+                "{day} of {name} is not lost"
+            )));
+        }
+        statements.push(events::command(
+            audit,
+            Some(name),
+            &format!("acknowledge {name} {day}"),
+        ));
     }
-    statements.push(events::insert(
-        audit,
-        &format!("acknowledge {} {day}", inbox.name()),
-    ));
-    Ok(Store::open(session).await?.write(statements).await?)
+    for lost in inbox.lost(now) {
+        if !days.iter().any(|day| lost.range.overlaps((*day).into())) {
+            continue;
+        }
+        let forget = partitions::delete(inbox, &lost.name);
+        match (lost.stage, lost.marker.clone()) {
+            (Stage::Attached, Some(marker)) => {
+                let marker = PartitionMarker {
+                    is_damaged: false,
+                    ..marker
+                };
+                statements.push(comments::replace_marker(
+                    &lost.name,
+                    lost.comment.as_deref(),
+                    &marker,
+                ));
+            }
+            (Stage::Detaching(_), _) => {
+                let text = format!("{} is not lost: `inboxd run` attaches it again", lost.name);
+                return Err(CommandError::Invalid(text));
+            }
+            (Stage::Detached(_), _) => statements.extend([comments::unmark(&lost.name), forget]),
+            _ => statements.push(forget),
+        }
+    }
+    let script = Script::transaction(Role::owner_or_login(&inbox.table.owner), statements);
+    Ok(session.execute(&script).await?)
 }

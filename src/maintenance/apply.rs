@@ -1,13 +1,19 @@
 //! Applies one step of a plan, and tries again if a lock was not free.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ConstantBuilder};
 
 use crate::{
-    inbox::{Inbox, Table},
+    inbox::{Day, Inbox, Table},
     plan::{Action, Step},
-    postgres::{DbError, ErrorKind, Script, Session, blockers, ddl, guard},
+    postgres::{
+        DbError, ErrorKind, Script, Session,
+        blockers::{self, Awaited},
+        catalog, ddl, guard,
+        restore_key::restore_key,
+        schemas,
+    },
 };
 
 /// The time in which the sessions that queued behind an attempt can work.
@@ -18,28 +24,30 @@ pub(super) async fn apply(
     step: &Step,
     inbox: &Inbox,
 ) -> Result<(), DbError> {
-    let guard_change = match &step.action {
-        Action::Open { days, .. } => guard::open(session, inbox.name(), *days).await,
-        Action::Filter { until } => guard::close_before(session, inbox, *until).await,
-        Action::UpdateGuard => guard::follow_rename(session, inbox.name()).await,
-        Action::Reset { reopen } => guard::reset(session, inbox.name(), *reopen).await,
-        action if action.needs_reset(inbox) => guard::reset(session, inbox.name(), None).await,
-        _ => Ok(()),
+    let awaited = match step.action {
+        Action::Finalize(_) | Action::RestoreKey(_) => Awaited::Snapshots,
+        Action::Create(_) | Action::Filter { .. } | Action::Reset { .. } => Awaited::Writers,
+        _ => Awaited::Users,
     };
-    if let Err(error) = guard_change {
-        return Err(blockers::explain(session, &inbox.table, error).await);
-    }
-    let Some(script) = ddl::script(&step.action, inbox) else {
-        return Ok(());
+    let start = Instant::now();
+    let script = match prepare(session, &step.action, inbox).await {
+        Ok(Some(script)) => script,
+        Ok(None) => return Ok(()),
+        Err(error) => {
+            return Err(
+                blockers::explain(session, &inbox.table, awaited, start.elapsed(), error).await,
+            );
+        }
     };
     let retries = match step.action {
         // Inserts need these.
         Action::Create(_) | Action::Attach(_) => 4,
+        Action::RepairGuard => 10,
         // Its first half may be committed.
         Action::Detach(_) => 0,
         _ => 1,
     };
-    let result = execute_with_retries(session, &script, &inbox.table, retries).await;
+    let result = retry(session, &script, &inbox.table, retries, awaited).await;
     // A row has become unfinished during the detach, and its worker must find it again.
     if let (Err(error), Action::Drop(day) | Action::Keep(day)) = (&result, &step.action)
         && error.kind == ErrorKind::UnfinishedWork
@@ -53,6 +61,34 @@ pub(super) async fn apply(
     result
 }
 
+/// Does the part of an action that is more than a script, and returns the script for the rest.
+async fn prepare(
+    session: &mut Session,
+    action: &Action,
+    inbox: &Inbox,
+) -> Result<Option<Script>, DbError> {
+    // Somebody has dropped all our objects, and maybe their schema.
+    if matches!(action, Action::WatchDays | Action::RepairGuard) && inbox.table.objects.is_none() {
+        schemas::require_free_names(session, inbox).await?;
+        if let Some(create) = schemas::create_for(session, inbox).await? {
+            session.execute(&create).await?;
+        }
+    }
+    match action {
+        Action::RepairGuard => {
+            let today = Day::containing(catalog::server_state(session).await?.now);
+            return Ok(Some(guard::repair(inbox, today)));
+        }
+        Action::Open { days, .. } => guard::open(session, inbox.name(), *days).await?,
+        Action::Filter { until } => guard::close_before(session, inbox, *until).await?,
+        Action::RestoreKey(day) => restore_key(session, inbox, &day.partition).await?,
+        Action::Reset { reopen } => guard::reset(session, inbox.name(), *reopen).await?,
+        action if action.needs_reset(inbox) => guard::reset(session, inbox.name(), None).await?,
+        _ => {}
+    }
+    Ok(ddl::script(action, inbox))
+}
+
 /// Executes a script that needs locks on an inbox. The last error names who was in the way.
 pub(super) async fn execute_with_retries(
     session: &mut Session,
@@ -60,15 +96,31 @@ pub(super) async fn execute_with_retries(
     inbox: &Table,
     retries: usize,
 ) -> Result<(), DbError> {
+    retry(session, script, inbox, retries, Awaited::Users).await
+}
+
+async fn retry(
+    session: &mut Session,
+    script: &Script,
+    inbox: &Table,
+    retries: usize,
+    awaited: Awaited,
+) -> Result<(), DbError> {
     let mut delays = ConstantBuilder::new()
         .with_delay(RETRY_DELAY)
         .with_max_times(retries)
         .build();
-    while let Err(error) = session.execute(script).await {
+    loop {
+        let start = Instant::now();
+        let Err(error) = session.execute(script).await else {
+            return Ok(());
+        };
         match delays.next() {
             Some(delay) if error.kind == ErrorKind::Busy => tokio::time::sleep(delay).await,
-            _ => return Err(blockers::explain(session, inbox, error).await),
+            _ => {
+                let waited = start.elapsed().max(RETRY_DELAY);
+                return Err(blockers::explain(session, inbox, awaited, waited, error).await);
+            }
         }
     }
-    Ok(())
 }

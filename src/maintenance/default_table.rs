@@ -7,7 +7,7 @@ use crate::{
         Column, Day, Identifier, Inbox, Key, Owner, PartitionBy, QualifiedName, Settings,
         StoredPolicy, Table,
     },
-    postgres::{Role, Script, Sql, ddl, guard, sql},
+    postgres::{Role, Script, Sql, comments, ddl, guard, sql, truncation},
 };
 
 /// The inbox as it will be.
@@ -57,8 +57,9 @@ pub(super) fn create(inbox: &Inbox, today: Day) -> Script {
     };
     let statements = [
         parent,
+        truncation::create_function(inbox),
         ddl::create_day(inbox, today),
-        ddl::store_policy(inbox),
+        comments::store_policy(inbox),
     ];
     Script::transaction(Role::owner(&inbox.table.owner), statements.concat())
 }

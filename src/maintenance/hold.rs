@@ -5,13 +5,10 @@
 
 use super::CommandError;
 use crate::{
-    inbox::{Day, Inbox, PartitionMarker},
+    inbox::{Audit, Day, Inbox, PartitionMarker},
     postgres::{
-        Role, Script, Session, ddl,
-        store::{
-            events::{self, Audit},
-            partitions,
-        },
+        Role, Script, Session, comments,
+        store::{events, partitions},
     },
 };
 
@@ -67,7 +64,7 @@ fn change_markers(
         };
         let mut new = old.clone();
         if change(&mut new) {
-            statements.push(ddl::replace_marker(
+            statements.push(comments::replace_marker(
                 &partition.name,
                 partition.comment.as_deref(),
                 &new,
@@ -78,8 +75,9 @@ fn change_markers(
     if statements.is_empty() {
         return None;
     }
-    statements.push(events::insert(
+    statements.push(events::command(
         audit,
+        Some(inbox.name()),
         &format!("{verb} {} {day}", inbox.name()),
     ));
     Some(Script::transaction(

@@ -1,4 +1,4 @@
-//! `inboxd init`: creates the control schema and new inboxes, and reinstalls the guards of the
+//! `inboxd init`: creates the control schema and new inboxes, and upgrades the guards of the
 //! others. It can be repeated.
 
 use serde::Serialize;
@@ -8,17 +8,17 @@ use uuid::Uuid;
 use super::{apply::execute_with_retries, default_table, observe};
 use crate::{
     inbox::{
-        Day, Defect, Identifier, Inbox, Memory, Misfit, PartitionBy, Policy, QualifiedName,
+        Damage, Day, Defect, Identifier, Inbox, Memory, Misfit, Partition, Policy, QualifiedName,
         Replica, StoredPolicy, Table, discover,
     },
     postgres::{
-        DbError, ErrorKind, Role, Script, Session, Store, catalog, guard, lock, privileges,
-        schemas, store::inboxes,
+        DbError, ErrorKind, Role, Script, Session, Store, catalog, citus, guard, lock, privileges,
+        schemas,
+        store::{events, inboxes},
     },
 };
 
-/// Inserts wait while the guard's trigger waits for its lock, so each attempt is short.
-const TRIGGER_RETRIES: usize = 30;
+const LOCK_RETRIES: usize = 4;
 
 /// What `init` does for one inbox.
 #[derive(Serialize)]
@@ -49,13 +49,15 @@ pub(crate) async fn init(
     } in setups.iter().take_while(|_| !stop.is_cancelled())
     {
         for script in scripts {
-            let result = execute_with_retries(session, script, &inbox.table, TRIGGER_RETRIES).await;
+            let result = execute_with_retries(session, script, &inbox.table, LOCK_RETRIES).await;
             result.map_err(|error| error.context(format!("set up {}", inbox.name())))?;
         }
         if *is_new {
+            let name = inbox.name();
+            let event = events::command(&replica.audit, Some(name), &format!("init {name}"));
             Store::open(session)
                 .await?
-                .write(vec![inboxes::save(&inbox.stored)])
+                .write(vec![inboxes::save(&inbox.stored), event])
                 .await?;
             created.push(inbox.name().clone());
         }
@@ -77,8 +79,8 @@ pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec
         .filter(|inbox| inbox.table.owner.is_available)
     {
         // A renamed inbox must stop searching its old name before a successor takes it.
-        if replica.includes(inbox.name()) || inbox.is_guard_outdated() {
-            setups.push(update(session, inbox.clone(), today).await?);
+        if replica.includes(inbox.name()) || inbox.damage().any(|found| *found == Damage::Renamed) {
+            setups.push(update(session, inbox.clone()).await?);
         }
     }
     let named = replica.named_tables();
@@ -92,7 +94,7 @@ pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec
                 format!("See `inboxd adopt --dry-run --inbox {name}`"),
             ));
         }
-        let inbox = describe_new(session, name, &replica, &existing).await?;
+        let inbox = describe_new(session, name, &replica, &existing, today).await?;
         schemas::require_free_names(session, &inbox).await?;
         if let Some(other) = setups
             .iter()
@@ -169,11 +171,9 @@ async fn find_inboxes(
     }
 }
 
-async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup, DbError> {
+async fn update(session: &mut Session, inbox: Inbox) -> Result<Setup, DbError> {
     let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
-    if inbox.partition_by == PartitionBy::InboxDay {
-        scripts.push(guard::reinstall(&inbox, today));
-    }
+    scripts.extend(guard::upgrade(&inbox));
     for role in &inbox.policy().consumer_roles {
         let grant = privileges::grant_to_consumer(inbox.name(), role);
         scripts.push(Script::transaction(
@@ -195,6 +195,7 @@ async fn describe_new(
     name: QualifiedName,
     replica: &Replica,
     existing: &[Inbox],
+    today: Day,
 ) -> Result<Inbox, DbError> {
     let (usual_owner, known): (Option<Identifier>, _) = match Store::open(session).await {
         Ok(mut store) => (store.owner(), store.inboxes().await?),
@@ -204,15 +205,16 @@ async fn describe_new(
         known.table == name && existing.iter().all(|inbox| inbox.stored.id != known.id)
     };
     let stored = known.into_iter().find(is_dropped);
+    let was_dropped = stored.is_some();
     let stored = stored
         .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
     let owner = match usual_owner {
         Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,
         _ => session.backend.login.default_role.clone(),
     };
-    Ok(default_table::describe(
-        stored,
-        replica.settings(&name),
-        owner,
-    ))
+    let mut inbox = default_table::describe(stored, replica.settings(&name), owner);
+    inbox.table.citus = citus::of_new_table(session).await?;
+    let lost = Partition::gone(inbox.object_names().partition(today), today.into());
+    inbox.partitions.extend(was_dropped.then_some(lost));
+    Ok(inbox)
 }

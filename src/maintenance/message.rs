@@ -3,11 +3,11 @@
 use super::{CommandError, Observation};
 use crate::{
     format,
-    inbox::{Inbox, QualifiedName},
+    inbox::{Audit, Inbox, QualifiedName},
     postgres::{
         ErrorKind, Session,
         messages::{self, Deletion, Message},
-        store::events::{self, Audit},
+        store::events,
     },
 };
 
@@ -45,8 +45,9 @@ pub(crate) async fn forget(
             "{names} have this message: name one inbox"
         )));
     };
-    let event = events::insert(
+    let event = events::command(
         audit,
+        Some(inbox.name()),
         &format!("forget {} {}", inbox.name(), format::tuple(&search.key)),
     );
     match messages::delete(session, inbox, &search.key, event).await? {

@@ -4,16 +4,18 @@ pub(crate) mod acknowledge;
 pub(crate) mod adopt;
 mod apply;
 pub(crate) mod default_table;
+mod history;
 pub(crate) mod hold;
 pub(crate) mod init;
 pub(crate) mod message;
 mod observe;
 pub(crate) mod pause;
+pub(crate) mod policy;
 pub(crate) mod preview;
 pub(crate) mod run;
 pub(crate) mod unmanage;
 
-pub(crate) use self::observe::{Observation, observe};
+pub(crate) use self::observe::{Definitions, Observation, observe};
 use crate::postgres::DbError;
 
 /// Why an operator's command has changed nothing.

@@ -4,10 +4,12 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use super::CommandError;
 use crate::{
-    clock,
-    inbox::{Inbox, Memory, Misfit, QualifiedName, Replica, discover},
+    inbox::{Catalog, Inbox, Memory, Misfit, QualifiedName, Replica, discover},
     plan::{self, Conditions},
-    postgres::{DbError, Session, Store, catalog, store::pause::Pause},
+    postgres::{
+        DbError, Session, Store, catalog,
+        store::{inboxes::Exposure, pause::Pause},
+    },
 };
 
 /// While the clocks of host and database differ by more, nothing is removed.
@@ -21,53 +23,76 @@ pub(crate) struct Observation {
     /// The difference to the host's clock, if it is beyond the tolerance.
     pub(crate) clock_difference: Option<TimeDelta>,
     pub(crate) is_read_only: bool,
+    pub(crate) counts_rows: bool,
     pub(crate) lock_table: catalog::LockTable,
     pub(crate) pause: Option<Pause>,
+    pub(crate) exposures: Vec<Exposure>,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) misfits: Vec<Misfit>,
+}
+
+/// The costly part of an observation. It changes only with the catalog, a run or a command.
+#[derive(Clone)]
+pub(crate) struct Definitions {
+    catalog: Catalog,
+    memory: Memory,
 }
 
 pub(crate) async fn observe(
     session: &mut Session,
     replica: &Replica,
 ) -> Result<Observation, DbError> {
-    let catalog::ServerState {
-        now,
-        is_read_only,
-        lock_table,
-    } = catalog::server_state(session).await?;
-    let clock_difference = Some(now - clock::now()).filter(|by| by.abs() > CLOCK_TOLERANCE);
+    let server = catalog::server_state(session).await?;
+    Definitions::read(session, replica)
+        .await?
+        .observe(session, replica, server)
+        .await
+}
 
-    let mut store = Store::open(session).await?;
-    let pause = store.pause().await?;
-    let memory = Memory {
-        inboxes: store.inboxes().await?,
-        partitions: store.partitions().await?,
-        leases: store.leases().await?,
-    };
-    let mut names = replica.named_tables();
-    names.extend(memory.inboxes.iter().map(|known| known.table.clone()));
-    let (inboxes, misfits) = discover(
-        catalog::tables(session, &names).await?,
-        memory,
-        replica,
-        now,
-    );
-
-    let mut observation = Observation {
-        now,
-        clock_difference,
-        is_read_only,
-        lock_table,
-        pause,
-        inboxes,
-        misfits,
-    };
-    let conditions = observation.conditions();
-    for inbox in &mut observation.inboxes {
-        inbox.stored.removed_until = plan::removed_until(inbox, conditions);
+impl Definitions {
+    pub(crate) async fn read(session: &mut Session, replica: &Replica) -> Result<Self, DbError> {
+        let mut store = Store::open(session).await?;
+        let memory = Memory {
+            inboxes: store.inboxes().await?,
+            partitions: store.partitions().await?,
+            leases: Vec::new(),
+        };
+        let mut names = replica.named_tables();
+        names.extend(memory.inboxes.iter().map(|known| known.table.clone()));
+        Ok(Self {
+            catalog: catalog::tables(session, &names).await?,
+            memory,
+        })
     }
-    Ok(observation)
+
+    /// The state of the `server` is from before the definitions were read or confirmed.
+    pub(crate) async fn observe(
+        mut self,
+        session: &mut Session,
+        replica: &Replica,
+        server: catalog::ServerState,
+    ) -> Result<Observation, DbError> {
+        let mut store = Store::open(session).await?;
+        self.memory.leases = store.leases().await?;
+        let (inboxes, misfits) = discover(self.catalog, self.memory, replica, server.now);
+        let mut observation = Observation {
+            now: server.now,
+            clock_difference: Some(server.now - server.host_time)
+                .filter(|by| by.abs() > CLOCK_TOLERANCE),
+            is_read_only: server.is_read_only,
+            counts_rows: server.counts_rows,
+            lock_table: server.lock_table,
+            pause: store.pause().await?,
+            exposures: store.exposures().await?,
+            inboxes,
+            misfits,
+        };
+        let conditions = observation.conditions();
+        for inbox in &mut observation.inboxes {
+            inbox.stored.removed_until = plan::removed_until(inbox, conditions);
+        }
+        Ok(observation)
+    }
 }
 
 impl Observation {
@@ -84,6 +109,13 @@ impl Observation {
             clocks_agree: self.clock_difference.is_none(),
             ..Conditions::at(self.now)
         }
+    }
+
+    /// `None` unless the last run found that the inbox lets duplicates through.
+    pub(crate) fn stored_exposure(&self, inbox: &Inbox) -> Option<&Exposure> {
+        self.exposures
+            .iter()
+            .find(|known| known.id == inbox.stored.id)
     }
 
     /// The inbox with this name, or the only one.

@@ -5,11 +5,11 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::{CommandError, Observation};
 use crate::{
     format,
-    inbox::PartitionBy,
+    inbox::{Audit, PartitionBy},
     postgres::{
         Session, Store,
         store::{
-            events::{self, Audit},
+            events,
             pause::{self, Pause},
         },
     },
@@ -46,7 +46,7 @@ pub(crate) async fn pause(
             until,
             reason: audit.reason.clone(),
         }),
-        events::insert(audit, &format!("pause until {}", format::time(until))),
+        events::command(audit, None, &format!("pause until {}", format::time(until))),
     ];
     Ok(Store::open(session).await?.write(statements).await?)
 }
@@ -55,7 +55,7 @@ pub(crate) async fn pause(
 pub(crate) async fn resume(session: &mut Session, audit: &Audit) -> Result<bool, CommandError> {
     let mut store = Store::open(session).await?;
     let was_paused = store.pause().await?.is_some();
-    let event = was_paused.then(|| events::insert(audit, "resume"));
+    let event = was_paused.then(|| events::command(audit, None, "resume"));
     store
         .write([pause::delete()].into_iter().chain(event).collect())
         .await?;

@@ -3,22 +3,23 @@
 
 use tokio_util::sync::CancellationToken;
 
-use super::{Observation, apply::apply, init, observe};
+use super::{Observation, apply::apply, history, init, observe};
 use crate::{
     inbox::{Inbox, Replica},
     plan::{self, Action, Conditions, Phase, Step},
     postgres::{
         Database, DbError, ErrorKind, Session, Store, lock,
         store::{
+            events::{self, NewEvent},
             inboxes, leases, partitions,
             runs::{RunRecord, StepOutcome, StepRecord},
         },
     },
 };
 
-/// One step can call for others: a reset for a new filter, or a detach for an attach if a hold has
+/// One step can call for others: a repair for a new filter, or a detach for an attach if a hold has
 /// come meanwhile.
-const MAX_PASSES: u32 = 4;
+const MAX_PASSES: u32 = 6;
 
 /// A run that is recorded and has yet to do its work.
 pub(crate) struct Run {
@@ -71,6 +72,8 @@ impl Run {
             if error.is_some() {
                 self.session = self.database.connect().await?;
             }
+            self.record(history::of_run(self.id, &self.steps, &self.replica.audit))
+                .await?;
             Store::open(&mut self.session)
                 .await?
                 .finish_run(self.id, &self.steps, error.as_ref())
@@ -120,7 +123,9 @@ impl Run {
             }
             let outcome = match apply(&mut self.session, &step, inbox).await {
                 Ok(()) => {
-                    tracing::info!(reason = step.reason, "{step}");
+                    tracing::debug!(reason = step.reason, "{step}");
+                    self.record(history::of_step(&step, inbox, &self.replica.audit))
+                        .await?;
                     StepOutcome::Done
                 }
                 Err(error) if error.kind == ErrorKind::Unreachable => {
@@ -134,6 +139,18 @@ impl Run {
             self.steps.push(StepRecord { step, outcome });
         }
         Ok(())
+    }
+
+    async fn record(&mut self, event: Option<NewEvent>) -> Result<(), DbError> {
+        let Some(event) = event else { return Ok(()) };
+        let event = NewEvent {
+            run: Some(self.id),
+            ..event
+        };
+        Store::open(&mut self.session)
+            .await?
+            .write(vec![event.insert()])
+            .await
     }
 
     async fn remember(&mut self, observation: &Observation) -> Result<(), DbError> {
@@ -150,6 +167,8 @@ impl Run {
             statements.extend(leases::renew(&self.replica, inbox));
             statements.extend((clocks_agree && !is_paused).then(|| partitions::save(inbox, now)));
         }
+        statements.extend(history::track_exposures(observation));
+        statements.extend(clocks_agree.then(events::prune));
         statements.push(leases::delete_ended());
         let tables: Vec<_> = observation
             .inboxes

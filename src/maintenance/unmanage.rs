@@ -5,13 +5,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{CommandError, observe};
 use crate::{
-    inbox::{Defect, QualifiedName, Replica},
+    inbox::{Audit, Defect, QualifiedName, Replica},
     postgres::{
-        Role, Script, Session, Store, ddl, lock,
-        store::{
-            events::{self, Audit},
-            inboxes,
-        },
+        Role, Script, Session, Store, comments, lock,
+        store::{events, inboxes},
     },
 };
 
@@ -26,7 +23,7 @@ pub(crate) async fn unmanage(
     let forget = |name| {
         vec![
             inboxes::delete(name),
-            events::insert(audit, &format!("unmanage {name}")),
+            events::command(audit, Some(name), &format!("unmanage {name}")),
         ]
     };
     let observation = observe(session, replica).await?;
@@ -55,8 +52,10 @@ pub(crate) async fn unmanage(
         .partitions
         .iter()
         .filter(|partition| partition.marker.is_some());
-    let mut statements: Vec<_> = ours.map(|partition| ddl::unmark(&partition.name)).collect();
-    statements.push(ddl::remove_policy(&inbox.table));
+    let mut statements: Vec<_> = ours
+        .map(|partition| comments::unmark(&partition.name))
+        .collect();
+    statements.push(comments::remove_policy(&inbox.table));
     statements.extend(forget(inbox.name()));
     session
         .execute(&Script::transaction(

@@ -11,6 +11,8 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let (first, end) = needed(inbox, conditions);
     let will_be_attached = |partition: &&Partition| {
         matches!(partition.stage, Stage::Attached | Stage::Detaching(_))
+            // A past day stays missing until it is restored, or its loss is acknowledged.
+ || partition.stage == Stage::Gone && partition.range.ends_by(inbox.insert_time(now))
             || reason_to_attach(partition, inbox, conditions).is_some()
     };
     let present: Vec<Range> = inbox
@@ -40,7 +42,7 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
             "inserts need it soon"
         };
         let target = Target {
-            partition: free_name(inbox, from, now),
+            partition: free_name(inbox, from),
             range,
         };
         steps.push(Step::new(
@@ -73,13 +75,10 @@ fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
 }
 
 /// `inbox_2026_12_22`, or with the time behind it if that name is taken or would mislead.
-fn free_name(inbox: &Inbox, from: DateTime<Utc>, now: DateTime<Utc>) -> QualifiedName {
+fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
     let name = inbox.object_names().partition(day);
-    // A lost day keeps its name, so that it can be restored.
-    let uses_name = |other: &Partition| {
-        other.name == name && (other.stage != Stage::Gone || other.range.ends_by(now))
-    };
+    let uses_name = |other: &Partition| other.name == name && other.stage != Stage::Gone;
     if day.start() == from && !inbox.partitions.iter().any(uses_name) {
         return name;
     }

@@ -38,7 +38,8 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     inbox.table.partitions.clear();
     inbox.stored.policy.partition_schema.0 = inbox.object_names().prefix.schema;
     inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
-    inbox.table.guard = None;
+    inbox.table.objects = None;
+    inbox.defects.clear();
     steps
 }
 

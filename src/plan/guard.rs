@@ -39,60 +39,31 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     })
 }
 
-/// One transition repairs everything: the guard searches everywhere, until it has a new filter.
+/// A guard that is exact but slow or out of step searches everywhere, until it has a new filter.
 pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
-    let (guard, facts) = (inbox.guard.as_ref()?, inbox.table.guard.as_ref()?);
+    let (guard, objects) = (inbox.guard.as_ref()?, inbox.table.objects.as_ref()?);
     let today = Day::containing(now);
+    let step = |reopen, reason| Step::new(inbox, Phase::Close, Action::Reset { reopen }, reason);
     // A clock that is a day behind does no harm, so the next day counts as today.
-    let was_ahead = guard.open.first_open > today.plus(1)
-        && inbox.attached().any(|day| day.range == today.into());
-    let step = |phase, reason| {
-        Some(Step::new(
-            inbox,
-            phase,
-            Action::Reset {
-                reopen: was_ahead.then_some(today),
-            },
-            reason,
-        ))
-    };
-
-    let filter_table = guard
-        .filter
-        .as_ref()
-        .map(|filter| facts.names.filter(filter.number));
-    let mut needed = filter_table.into_iter().chain([facts.names.sequence()]);
-    if !needed.all(|name| facts.relations.iter().any(|found| found.name == name)) {
-        return step(
-            Phase::RepairGuard,
-            "the filter or the sequence of the guard is gone",
-        );
+    if guard.open.first_open > today.plus(1)
+        && inbox.attached().any(|day| day.range == today.into())
+    {
+        return Some(step(
+            Some(today),
+            "the clock has stepped back into closed days",
+        ));
     }
-    let is_missed = |day| {
-        guard
-            .filter
-            .as_ref()
-            .is_some_and(|filter| filter.misses(day))
-    };
-    if inbox.table.partitions.iter().any(is_missed) {
-        return step(
-            Phase::RepairGuard,
-            "the filter does not know a partition that was attached",
-        );
-    }
-    if was_ahead {
-        return step(Phase::Close, "the clock has stepped back into closed days");
-    }
-    let (latest, justified) = (facts.latest_day?, guard.filter.as_ref()?.latest_day);
-    if latest < justified {
-        return step(Phase::RepairGuard, "the sequence of the guard was lowered");
+    let filter = guard.filter.as_ref()?;
+    if filter.is_restored(&inbox.table) {
+        return Some(step(None, "the inbox was restored"));
     }
     let expected = today.plus(1).max(guard.open.first_open).number();
-    step(
-        Phase::Close,
-        "an insert was dated ahead, which slows down the others",
-    )
-    .filter(|_| latest > justified.max(expected))
+    (objects.latest_day? > filter.latest_day.max(expected)).then(|| {
+        step(
+            None,
+            "an insert was dated ahead, which slows down the others",
+        )
+    })
 }
 
 pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {

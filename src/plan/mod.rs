@@ -14,6 +14,7 @@ use chrono::{DateTime, Utc};
 pub(crate) use self::{
     expire::{expiry, removal_at, removed_until},
     forecast::{MAX_FORECAST_DAYS, forecast},
+    repair::store_policy,
     step::{Action, Phase, Step, Target},
 };
 use crate::inbox::Inbox;
@@ -45,10 +46,11 @@ impl Conditions {
 /// 1. A changed policy is stored.
 /// 2. A detached partition that is retained or held is attached again. A removal that is no longer
 ///    due is undone. During a pause, the plan ends here.
-/// 3. The guard follows a rename, and our objects follow the privileges of the inbox.
+/// 3. Our objects follow the privileges of the inbox.
 /// 4. The time from today to `ahead` days after it has partitions without a gap. For UUIDv7 ids it
 ///    begins `retention` ago, but a day that was removed is never created again.
-/// 5. The guard is reset if its filter or its sequence is wrong, or if a clock was far ahead.
+/// 5. Our days and the guard are repaired. A damaged guard is not changed in any other way. It is
+///    reset if a clock or an insert was far ahead, and after a restore.
 /// 6. The days that follow today without a gap are opened for inserts.
 /// 7. A partition is removed if it has our marker and no hold, every run for `removal_delay` found
 ///    it expired, no replica would keep it, and the clocks agree. Its retention counts from its
@@ -61,12 +63,17 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return steps;
     }
-    steps.extend(repair::follow_rename(inbox));
     steps.extend(repair::follow_privileges(inbox));
     steps.extend(create::create(inbox, conditions));
-    steps.extend(guard::reset(inbox, conditions.now));
-    steps.extend(guard::open(inbox, &steps, conditions.now));
+    if let Some(repair) = repair::guard(inbox) {
+        steps.push(repair);
+    } else {
+        steps.extend(guard::reset(inbox, conditions.now));
+        steps.extend(guard::open(inbox, &steps, conditions.now));
+        steps.extend(guard::close(inbox, conditions.now));
+    }
+    steps.extend(repair::days(inbox));
     steps.extend(expire::remove(inbox, conditions));
-    steps.extend(guard::close(inbox, conditions.now));
+    steps.sort_by_key(|step| step.phase);
     steps
 }

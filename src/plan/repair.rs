@@ -1,9 +1,9 @@
-//! The steps that follow a change by a person: new settings, a rename, a grant, a detach, a hold.
+//! The steps that follow a change by a person: new settings, a grant, a detach, any damage.
 
 use super::{Action, Conditions, Phase, Step, expire::reason_to_attach};
-use crate::inbox::{Inbox, Stage};
+use crate::inbox::{Defect, Inbox, Stage};
 
-pub(super) fn store_policy(inbox: &Inbox) -> Option<Step> {
+pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
     let reason = match inbox.table.stored_policy() {
         Some(old) if old == inbox.stored => return None,
         Some(old) if old.table != inbox.stored.table => {
@@ -11,6 +11,7 @@ pub(super) fn store_policy(inbox: &Inbox) -> Option<Step> {
         }
         Some(old) if old.policy != inbox.stored.policy => changes(&old.policy, inbox.policy()),
         Some(old) if old.key != inbox.stored.key => "a column of its key was renamed".into(),
+        Some(old) if old.logins != inbox.stored.logins => "a consumer can log in".into(),
         Some(_) => "removed days are never created again".into(),
         None => "the table had none".into(),
     };
@@ -34,20 +35,40 @@ fn changes<T: serde::Serialize>(old: &T, new: &T) -> String {
     texts.collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn follow_rename(inbox: &Inbox) -> Option<Step> {
-    let reason = "a name or a type in the guard has changed";
-    inbox
-        .is_guard_outdated()
-        .then(|| Step::new(inbox, Phase::RepairGuard, Action::UpdateGuard, reason))
+pub(super) fn guard(inbox: &Inbox) -> Option<Step> {
+    let reason = inbox.damage().next()?.to_string();
+    Some(Step::new(
+        inbox,
+        Phase::RepairGuard,
+        Action::RepairGuard,
+        reason,
+    ))
+}
+
+/// Gives our days their triggers and their keys again.
+pub(super) fn days(inbox: &Inbox) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for defect in &inbox.defects {
+        let step = |phase, action| Step::new(inbox, phase, action, defect.to_string());
+        match defect {
+            Defect::UnwatchedDays(_) => steps.push(step(Phase::Configure, Action::WatchDays)),
+            Defect::MissingKey { tables, .. } => {
+                let ours = inbox
+                    .attached()
+                    .filter(|day| day.marker.is_some() && tables.contains(&day.name));
+                steps.extend(
+                    ours.map(|day| step(Phase::RestoreKey, Action::RestoreKey(day.into()))),
+                );
+            }
+            _ => {}
+        }
+    }
+    steps
 }
 
 pub(super) fn follow_privileges(inbox: &Inbox) -> Option<Step> {
-    let is_wrong = !inbox.table.wrong_privileges().is_empty()
-        || inbox
-            .table
-            .guard
-            .as_ref()
-            .is_some_and(|guard| guard.others_may_execute);
+    let table = &inbox.table;
+    let is_wrong = !table.wrong_privileges().is_empty() || table.open_functions().next().is_some();
     let reason = "its objects are read by its readers, and written by its owner alone";
     is_wrong.then(|| Step::new(inbox, Phase::Configure, Action::SetPrivileges, reason))
 }

@@ -19,8 +19,12 @@ pub(crate) struct Step {
 #[serde(tag = "action", rename_all = "snake_case")]
 pub(crate) enum Action {
     StorePolicy,
-    /// Write new names into the guard.
-    UpdateGuard,
+    /// Install the guard again. It searches everywhere until it has a new filter.
+    RepairGuard,
+    /// Create the triggers that record a truncated day.
+    WatchDays,
+    /// Build the unique index of a day again.
+    RestoreKey(Target),
     SetPrivileges,
     Create(Target),
     Attach(Target),
@@ -61,6 +65,7 @@ pub(crate) enum Phase {
     Configure,
     Provide,
     RepairGuard,
+    RestoreKey,
     Open,
     Remove,
     Close,
@@ -98,6 +103,7 @@ impl Step {
             | Action::Detach(target)
             | Action::Finalize(target)
             | Action::Drop(target)
+            | Action::RestoreKey(target)
             | Action::Keep(target) => Some(target),
             _ => None,
         }
@@ -114,7 +120,9 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = match self.action {
             Action::StorePolicy => "store the policy of",
-            Action::UpdateGuard => "update the guard of",
+            Action::RepairGuard => "repair the guard of",
+            Action::WatchDays => "watch the days of",
+            Action::RestoreKey(_) => "restore the key of",
             Action::SetPrivileges => "set privileges for",
             Action::Create(_) => "create",
             Action::Attach(_) => "attach",

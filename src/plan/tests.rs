@@ -109,7 +109,10 @@ fn lease(inbox: &mut Inbox, settings: &str) {
 
 fn hold(inbox: &mut Inbox) {
     let holds = [("2026-12-10".parse().unwrap(), String::new())].into();
-    inbox.partitions[0].marker = Some(PartitionMarker { holds });
+    inbox.partitions[0].marker = Some(PartitionMarker {
+        holds,
+        is_damaged: false,
+    });
 }
 
 type Change = fn(&mut Inbox, &mut Conditions);

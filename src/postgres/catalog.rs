@@ -3,7 +3,9 @@
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
-use super::{DbError, ErrorKind, Role, Session, Sql, script::STATEMENT_TIMEOUT, sql, sql_file};
+use super::{
+    DbError, ErrorKind, Role, Session, Sql, citus, script::STATEMENT_TIMEOUT, sql, sql_file,
+};
 use crate::inbox::{Catalog, Identifier, QualifiedName, Table};
 
 /// The argument of `pg_has_role` that stands for `set role`.
@@ -13,7 +15,12 @@ pub(super) const SET_ROLE_PRIVILEGE: &str =
 #[derive(Deserialize)]
 pub(crate) struct ServerState {
     pub(crate) now: DateTime<Utc>,
+    /// Our own clock when the answer came.
+    #[serde(default = "crate::clock::now")]
+    pub(crate) host_time: DateTime<Utc>,
     pub(crate) is_read_only: bool,
+    /// The setting `track_counts`.
+    pub(crate) counts_rows: bool,
     #[serde(flatten)]
     pub(crate) lock_table: LockTable,
 }
@@ -28,6 +35,7 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState, D
     let query = sql!(
         "select clock_timestamp() as now,
            current_setting('transaction_read_only')::boolean as is_read_only,
+           current_setting('track_counts')::boolean as counts_rows,
            current_setting('max_locks_per_transaction')::int as locks_per_connection,
            current_setting('max_connections')::int as connections"
     );
@@ -40,6 +48,19 @@ pub(crate) async fn tables(
     names: &[QualifiedName],
 ) -> Result<Catalog, DbError> {
     read(session, names, true).await
+}
+
+/// A text that stays the same as long as [`tables`] would return the same.
+pub(crate) async fn version(
+    session: &mut Session,
+    names: &[QualifiedName],
+) -> Result<String, DbError> {
+    let query = sql!(
+        sql_file!("catalog/version"),
+        names = Vec::from_iter(names.iter().map(|name| &name.name)),
+        locked = sql!(sql_file!("catalog/locked")),
+    );
+    session.fetch_value(&Role::Login, query).await
 }
 
 pub(crate) async fn find_table(
@@ -71,6 +92,9 @@ async fn read(
         sql_file!("catalog/tables"),
         names = sql!("$1::json"),
         with_marked = sql!("$2::boolean"),
+        locked = sql!(sql_file!("catalog/locked")),
+        roles = sql!(sql_file!("catalog/roles")),
+        citus = sql!(citus::STATE),
         set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
     );
     let statement = session.prepare(query).await?;
@@ -95,6 +119,14 @@ pub(crate) async fn may_create_in(
         "select has_schema_privilege({role}, {schema}, 'create')",
         role = role.0,
         schema
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
+pub(crate) async fn has_role(session: &mut Session, role: &Identifier) -> Result<bool, DbError> {
+    let query = sql!(
+        "select exists (select from pg_roles where rolname::text = {role})",
+        role = role.0
     );
     session.fetch_value(&Role::Login, query).await
 }

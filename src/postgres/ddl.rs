@@ -1,4 +1,4 @@
-//! The statements that create, attach, detach and drop partitions, and that change our comments.
+//! The statements that create, attach, detach and drop partitions.
 //!
 //! None of them queues for an exclusive lock on the inbox, as `create table … partition of` and
 //! `drop table` of an attached partition would: every insert would queue behind them.
@@ -6,37 +6,27 @@
 use std::time::Duration;
 
 use super::{
-    Part, Role, Script, Sql, ToSql, keep_while, key,
+    Part, Role, Script, Sql, ToSql, citus, comments, keep_while, key,
     lock::PAUSE_LOCK,
     privileges,
     script::{LOCK_TIMEOUT, SCAN_TIMEOUT, SHORT_LOCK_TIMEOUT},
-    sql, sql_file, store,
+    sql, sql_file, store, truncation,
 };
 use crate::{
     inbox::{
-        Bound, Day, Identifier, Inbox, MARKER, PartitionBy, PartitionMarker, QualifiedName,
-        ReplicaIdentity, Table, first_uuid, marker,
+        Bound, Day, Inbox, PartitionBy, PartitionMarker, QualifiedName, Range, ReplicaIdentity,
+        Stage, Table, first_uuid, marker,
     },
     plan::{Action, Target},
 };
 
-/// The script of an action. `None` if it is the work of the module `guard`.
+/// The script of an action. `None` if only a run can take it.
 pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
     let table = &inbox.table;
     let statements = match action {
-        Action::StorePolicy => store_policy(inbox),
-        Action::SetPrivileges => {
-            let wrong = table
-                .wrong_privileges()
-                .iter()
-                .map(|relation| &relation.name)
-                .collect();
-            let guard = table
-                .guard
-                .iter()
-                .map(|guard| privileges::close_function(&guard.names.guard(), ""));
-            guard.chain(privileges::restrict(table, wrong)).collect()
-        }
+        Action::StorePolicy => comments::store_policy(inbox),
+        Action::SetPrivileges => privileges::correct(table),
+        Action::WatchDays => return Some(as_owner(table, truncation::repair(inbox))),
         Action::Create(target) => [create(target, inbox), attach(target, inbox)].concat(),
         Action::Attach(target) => {
             [lock_if_unused(&target.partition), attach(target, inbox)].concat()
@@ -58,10 +48,15 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
         .concat(),
         Action::Keep(Target { partition, .. }) => [
             check_removal(partition, inbox, false),
-            vec![unmark(partition)],
+            lock_if_unused(partition),
+            vec![
+                truncation::stop_watching(partition),
+                comments::unmark(partition),
+            ],
         ]
         .concat(),
-        Action::UpdateGuard
+        Action::RepairGuard
+        | Action::RestoreKey(_)
         | Action::Open { .. }
         | Action::Reset { .. }
         | Action::Filter { .. } => return None,
@@ -110,7 +105,12 @@ pub(crate) fn create_day(inbox: &Inbox, day: Day) -> Vec<Sql> {
 }
 
 /// A table like the inbox, with its unique keys. The attach adds the other indexes.
-fn create(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Sql> {
+fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
+    let mut replaced = inbox.partitions.iter().filter(|day| day.range == *range);
+    let marker = PartitionMarker {
+        is_damaged: replaced.any(|day| day.stage == Stage::Gone),
+        ..PartitionMarker::default()
+    };
     let table = &inbox.table;
     let tablespace = table
         .tablespace
@@ -133,11 +133,12 @@ fn create(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Sql> {
             add_key = key::constraint(&inbox.key)
         ),
         sql!(
-            "comment on table {partition} is {MARKER}",
+            "comment on table {partition} is {marker}",
             partition,
-            MARKER
+            marker = marker.to_comment()
         ),
     ]);
+    statements.extend(truncation::watch_day(inbox, partition));
     let newest = table.partitions.iter().max_by_key(|day| day.range());
     let others = newest
         .into_iter()
@@ -163,6 +164,26 @@ fn create(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Sql> {
 
 /// A check constraint that matches the bounds spares the attach a scan under its locks.
 fn attach(target @ Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
+    let default = inbox.table.default_partition();
+    let mut statements =
+        Vec::from_iter(default.map(|default| yield_to_dump(&default.name, inbox.name())));
+    statements.extend([
+        sql!(
+            "alter table {partition} add constraint inboxd_bounds check ({within})",
+            partition,
+            within = within(*range, inbox)
+        ),
+        attach_partition(target, inbox),
+        sql!(
+            "alter table {partition} drop constraint inboxd_bounds",
+            partition
+        ),
+    ]);
+    statements
+}
+
+/// The condition for the rows of a range.
+pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {
     let column = &inbox.table.range_column;
     let [from, to] = [range.from, range.to].map(|bound| literal(bound, inbox.partition_by));
     let mut within = vec![sql!("{column} is not null", column)];
@@ -178,22 +199,7 @@ fn attach(target @ Target { partition, range }: &Target, inbox: &Inbox) -> Vec<S
             .instant()
             .map(|_| sql!("{column} < {to}", column, to)),
     );
-    let default = inbox.table.default_partition();
-    let mut statements =
-        Vec::from_iter(default.map(|default| yield_to_dump(&default.name, inbox.name())));
-    statements.extend([
-        sql!(
-            "alter table {partition} add constraint inboxd_bounds check ({within})",
-            partition,
-            within = Sql::join(within, " and ")
-        ),
-        attach_partition(target, inbox),
-        sql!(
-            "alter table {partition} drop constraint inboxd_bounds",
-            partition
-        ),
-    ]);
-    statements
+    Sql::join(within, " and ")
 }
 
 pub(crate) fn attach_partition(Target { partition, range }: &Target, inbox: &Inbox) -> Sql {
@@ -238,7 +244,7 @@ fn detach(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Part> {
 /// Citus refuses a concurrent detach. And that statement evaluates the partition's checks, but
 /// cannot be confined to the owner's rights.
 fn needs_plain_detach(table: &Table) -> bool {
-    table.is_distributed
+    citus::refuses_concurrent_detach(table)
         || table
             .partitions
             .iter()
@@ -278,83 +284,31 @@ fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
     ]
 }
 
+/// Locks a table that inserts use, with its partitions. They wait for 80 ms in all, and for the
+/// rest of the transaction. The first lock makes autovacuum give way, and blocks no insert.
+pub(super) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql> {
+    vec![
+        sql!("lock table {table} in share update exclusive mode", table),
+        sql!("set local synchronous_commit = off"),
+        sql!(
+            "set local statement_timeout = {SHORT_LOCK_TIMEOUT}",
+            SHORT_LOCK_TIMEOUT
+        ),
+        sql!(
+            "lock table {table} in {mode} mode",
+            table,
+            mode = sql!(mode)
+        ),
+        sql!("set local statement_timeout = {LOCK_TIMEOUT}", LOCK_TIMEOUT),
+        sql!("set local lock_timeout = '5ms'"),
+    ]
+}
+
 pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql {
     sql!(
         sql_file!("templates/yield_to_dump"),
         table = table.quoted(),
         inbox = inbox.quoted()
-    )
-}
-
-pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
-    sql!("comment on table {partition} is null", partition)
-}
-
-/// Stores the policy with the table, and puts new consumer roles and a new condition into effect.
-pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
-    let (table, policy) = (&inbox.table, inbox.policy());
-    let comment = inbox.stored.to_comment(table.policy_comment.as_deref());
-    let mut statements = vec![replace_policy_comment(table, &comment)];
-    let granted = table
-        .stored_policy()
-        .map(|old| old.policy.consumer_roles)
-        .unwrap_or_default();
-    let new_roles = policy
-        .consumer_roles
-        .iter()
-        .filter(|role| !granted.contains(role));
-    statements.extend(new_roles.map(|role| privileges::grant_to_consumer(&table.name, role)));
-    if let Some(condition) = &inbox.settings.keep_while
-        && policy.keep_while.as_ref() == Some(condition)
-    {
-        statements.extend(keep_while::compile(inbox, condition));
-    }
-    statements
-}
-
-pub(crate) fn remove_policy(table: &Table) -> Sql {
-    replace_policy_comment(
-        table,
-        &marker::users_lines(table.policy_comment.as_deref()).join("\n"),
-    )
-}
-
-fn replace_policy_comment(table: &Table, new: &str) -> Sql {
-    replace_comment(
-        &table.name,
-        table.range_column.as_ref(),
-        table.policy_comment.as_deref(),
-        new,
-    )
-}
-
-pub(crate) fn replace_marker(
-    partition: &QualifiedName,
-    old: Option<&str>,
-    new: &PartitionMarker,
-) -> Sql {
-    replace_comment(partition, None, old, &new.to_comment())
-}
-
-fn replace_comment(
-    table: &QualifiedName,
-    column: Option<&Identifier>,
-    old: Option<&str>,
-    new: &str,
-) -> Sql {
-    let object = match column {
-        Some(column) => sql!("column {table}.{column}", table, column),
-        None => sql!("table {table}", table),
-    };
-    let (table_name, column) = (table.quoted(), column.map(|column| &column.0));
-    sql!(
-        sql_file!("templates/replace_comment"),
-        table,
-        table_name,
-        column,
-        object,
-        old,
-        new
     )
 }
 

@@ -18,6 +18,8 @@ pub(crate) struct DbError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ErrorKind {
+    /// The test insert has found that a stored message is accepted again.
+    AcceptedTwice,
     /// Another session is in the way, or the time is up. A later attempt may succeed.
     Busy,
     /// The control schema or one of its tables does not exist.
@@ -91,6 +93,7 @@ impl From<sqlx::Error> for DbError {
             code if code.starts_with("23") || code.starts_with("22") => ErrorKind::InvalidData,
             // The server shuts down, starts, or has ended the session.
             code if code.starts_with("57P") => ErrorKind::Unreachable,
+            "IX005" => ErrorKind::AcceptedTwice,
             "IX004" => ErrorKind::UnfinishedWork,
             _ => ErrorKind::Refused,
         };

@@ -71,7 +71,7 @@ pub(super) fn literals(key: &Key, texts: &[String]) -> Vec<Sql> {
 }
 
 /// Makes the key unique in a partition. Logical replication needs an identity to publish a move.
-pub(super) fn constraint(key: &Key) -> Sql {
+pub(crate) fn constraint(key: &Key) -> Sql {
     let template = if key.is_nullable() {
         "add unique ({key}), replica identity full"
     } else {

@@ -2,6 +2,8 @@
 
 pub(crate) mod blockers;
 pub(crate) mod catalog;
+pub(crate) mod citus;
+pub(crate) mod comments;
 mod connection_string;
 pub(crate) mod ddl;
 mod deadline;
@@ -9,17 +11,20 @@ mod error;
 mod failover;
 pub(crate) mod guard;
 pub(crate) mod keep_while;
-mod key;
+pub(crate) mod key;
 pub(crate) mod lock;
 pub(crate) mod messages;
 mod pooler;
 pub(crate) mod privileges;
+pub(crate) mod restore_key;
 mod role;
 pub(crate) mod schemas;
 mod script;
 mod session;
+pub(crate) mod statistics;
 pub(crate) mod store;
 mod template;
+pub(crate) mod truncation;
 
 pub(crate) use self::{
     connection_string::ConnectionString,

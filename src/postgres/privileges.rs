@@ -5,6 +5,25 @@ use std::collections::BTreeSet;
 use super::{Sql, sql, sql_file};
 use crate::inbox::{Identifier, QualifiedName, Table};
 
+/// Corrects the privileges on all our objects for an inbox.
+pub(super) fn correct(inbox: &Table) -> Vec<Sql> {
+    let (wrong, owner) = (inbox.wrong_privileges(), &inbox.owner.name);
+    let revoked = wrong.iter().filter(|found| found.owner_lacks_rights);
+    let grants =
+        revoked.map(|found| sql!("grant all on {name} to {owner}", name = found.name, owner));
+    let mut statements = Vec::from_iter(grants);
+    statements.extend(
+        inbox
+            .open_functions()
+            .map(|found| close_function(&found.name, "")),
+    );
+    statements.extend(restrict(
+        inbox,
+        wrong.iter().map(|found| &found.name).collect(),
+    ));
+    statements
+}
+
 /// Leaves these relations of an inbox to its owner, and lets its readers read them.
 pub(super) fn restrict(inbox: &Table, relations: Vec<&QualifiedName>) -> Vec<Sql> {
     let mut statements = vec![close_relations(&relations)];

@@ -51,14 +51,19 @@ fn describe() {
         "Time until the last partition ends."
     );
     describe_gauge!("inboxd_size_bytes", "Size of an inbox on disk.");
+    describe_gauge!("inboxd_dead_rows", "Dead rows in the days of an inbox.");
+    describe_gauge!(
+        "inboxd_vacuums",
+        "Vacuums of the days that an inbox has now."
+    );
     describe_gauge!("inboxd_partitions", "Partitions by state.");
     describe_counter!(
         "inboxd_messages_total",
-        "New messages since the start of this process."
+        "Committed new messages since the start of this process."
     );
     describe_counter!(
         "inboxd_duplicates_total",
-        "Duplicates since the start of this process, with track_functions = 'pl'."
+        "Duplicates since the start of this process, without unique violations."
     );
 }
 
@@ -92,10 +97,16 @@ fn record_inbox(inbox: &InboxView) {
         gauge!("inboxd_inbox_status", "inbox" => name(), "status" => status.to_string())
             .set(u8::from(inbox.status == *status));
     }
-    if let Some(seconds) = inbox.runway_seconds {
-        gauge!("inboxd_runway_seconds", "inbox" => name()).set(seconds as f64);
+    for (metric, value) in [
+        ("inboxd_runway_seconds", inbox.runway_seconds),
+        ("inboxd_size_bytes", inbox.bytes),
+        ("inboxd_dead_rows", inbox.dead_rows),
+        ("inboxd_vacuums", inbox.vacuums),
+    ] {
+        if let Some(value) = value {
+            gauge!(metric, "inbox" => name()).set(value as f64);
+        }
     }
-    gauge!("inboxd_size_bytes", "inbox" => name()).set(inbox.bytes as f64);
     for state in PartitionState::VARIANTS {
         let count = inbox
             .partitions
@@ -105,7 +116,9 @@ fn record_inbox(inbox: &InboxView) {
         gauge!("inboxd_partitions", "inbox" => name(), "state" => state.to_string())
             .set(count as f64);
     }
-    counter!("inboxd_messages_total", "inbox" => name()).absolute(inbox.messages);
+    if let Some(messages) = inbox.messages {
+        counter!("inboxd_messages_total", "inbox" => name()).absolute(messages);
+    }
     if let Some(duplicates) = inbox.duplicates {
         counter!("inboxd_duplicates_total", "inbox" => name()).absolute(duplicates);
     }

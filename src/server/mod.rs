@@ -5,6 +5,7 @@ mod metrics;
 mod observer;
 mod page;
 mod rates;
+mod recorder;
 mod scheduler;
 mod watchdog;
 mod webhook;
@@ -41,6 +42,7 @@ pub(crate) async fn serve(
         cron,
         http,
         webhook_url,
+        observer_interval,
         ..
     } = config;
     let access = Access::read(&http)?;
@@ -69,7 +71,7 @@ pub(crate) async fn serve(
         listen.await;
         Ok(())
     });
-    tasks.spawn(until(stop.clone(), observer.run()));
+    tasks.spawn(until(stop.clone(), observer.run(observer_interval)));
     if let Some(url) = webhook_url {
         tasks.spawn(until(stop.clone(), webhook::run(url, place, snapshots)));
     }

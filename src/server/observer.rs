@@ -1,4 +1,4 @@
-//! Observes the database, and keeps one snapshot that is at most 15 seconds old.
+//! Observes the database, and keeps one snapshot. By default it is at most 15 seconds old.
 //!
 //! What a run can repair is repaired first: a problem is shown only if that did not help.
 
@@ -9,28 +9,33 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, timeout_at},
 };
+use uuid::Uuid;
 
-use super::{rates::Rates, scheduler::Worker, watchdog};
+use super::{rates::Rates, recorder::Recorder, scheduler::Worker, watchdog};
 use crate::{
     clock,
     config::cron::Cron,
     health::{
         Problem, Snapshot,
-        check::{check, unreadable},
+        check::{Checker, unreadable},
     },
     inbox::Replica,
     maintenance::{Observation, run::is_duty},
     plan::{Phase, plan},
-    postgres::{Database, DbError, ErrorKind, Session, store::leases},
+    postgres::{
+        Database, DbError, ErrorKind, Store,
+        store::{inboxes, leases},
+    },
 };
 
-const INTERVAL: Duration = Duration::from_secs(5);
-
-/// Together with the interval, below 15 seconds.
+/// Together with the default interval, below 15 seconds.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
 /// The last part of the timeout belongs to the second check, after a run.
 const SECOND_CHECK: Duration = Duration::from_secs(2);
+
+/// With many inboxes, the test inserts after a run are spread over several checks.
+const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
 
 /// What a run could not repair is tried again after this time.
 const RETRY: Duration = Duration::from_secs(60);
@@ -74,10 +79,11 @@ pub(crate) struct Observer {
     sender: watch::Sender<Option<Arc<Snapshot>>>,
     /// Who waits for the next snapshot.
     refresh: mpsc::Receiver<oneshot::Sender<()>>,
-    session: Option<Session>,
+    checker: Option<Checker>,
+    recorder: Recorder,
     rates: Rates,
-    /// The first time that each problem was seen.
-    since: HashMap<String, DateTime<Utc>>,
+    /// The inboxes that the last check found exact, with its time.
+    exact_at: HashMap<Uuid, DateTime<Utc>>,
     /// What the last run that the observer started was to repair.
     attempted: Vec<String>,
     attempted_at: Instant,
@@ -101,8 +107,9 @@ impl Observer {
             worker,
             sender,
             refresh: waiters,
-            session: None,
-            since: HashMap::new(),
+            checker: None,
+            recorder: Recorder::new(),
+            exact_at: HashMap::new(),
             attempted: Vec::new(),
             attempted_at: Instant::now(),
         };
@@ -110,16 +117,15 @@ impl Observer {
     }
 
     /// Observes for ever.
-    pub(crate) async fn run(mut self) -> anyhow::Result<()> {
+    pub(crate) async fn run(mut self, interval: Duration) -> anyhow::Result<()> {
         let mut waiters = Vec::new();
         loop {
             waiters.extend(std::iter::from_fn(|| self.refresh.try_recv().ok()));
             let snapshot = self.observe().await;
-            log_changes(self.sender.borrow().as_deref(), &snapshot);
             self.sender.send_replace(Some(Arc::new(snapshot)));
             waiters.clear();
             tokio::select! {
-                () = sleep(INTERVAL) => {}
+                () = sleep(interval) => {}
                 waiter = self.refresh.recv() => waiters.extend(waiter),
                 () = self.worker.run_ended() => {}
             }
@@ -135,8 +141,7 @@ impl Observer {
             result = self.check(deadline).await.or(result);
         }
         let mut snapshot = match result {
-            Ok((mut snapshot, observation)) => {
-                self.rates.add(&observation, &mut snapshot.inboxes);
+            Ok((mut snapshot, _)) => {
                 if let Some(problem) = self.overdue(&snapshot) {
                     snapshot.add(problem);
                 }
@@ -148,29 +153,34 @@ impl Observer {
             ),
         };
         snapshot.next_run_at = self.cron.next_after(clock::now());
-        self.date_problems(&mut snapshot);
+        self.record(&mut snapshot, deadline).await;
         snapshot
     }
 
     /// A session that fails, is silent or is read-only is replaced.
     async fn check(&mut self, deadline: Instant) -> CheckResult {
-        let last = self.session.take();
+        let last = self.checker.take();
         let attempt = async {
-            if let Some(mut session) = last
-                && let Ok(checked) = check(&mut session, &self.replica).await
+            if let Some(mut checker) = last
+                && let Ok(checked) = checker.check(&self.replica).await
             {
-                return Ok((session, checked));
+                return Ok((checker, checked));
             }
-            let mut session = self.database.connect().await?;
-            leases::keep_alive(&mut session, &self.replica).await?;
-            check(&mut session, &self.replica)
+            let mut checker = Checker::new(self.database.connect().await?, TIME_FOR_TESTS);
+            leases::keep_alive(&mut checker.session, &self.replica).await?;
+            checker
+                .check(&self.replica)
                 .await
-                .map(|checked| (session, checked))
+                .map(|checked| (checker, checked))
         };
-        let (session, (snapshot, observation)) = timeout_at(deadline, attempt)
+        let (checker, (mut snapshot, observation)) = timeout_at(deadline, attempt)
             .await
             .map_err(|_| DbError::no_answer(TIMEOUT))??;
-        self.session = (!observation.is_read_only).then_some(session);
+        self.rates
+            .add(&observation, &checker.statistics, &mut snapshot.inboxes);
+        self.checker = (!observation.is_read_only).then_some(checker);
+        // If this fails, the history names a longer time.
+        let _ = timeout_at(deadline, self.note_exposures(&observation)).await;
         Ok((snapshot, observation))
     }
 
@@ -193,7 +203,14 @@ impl Observer {
             let steps = plan(inbox, observation.conditions()).into_iter();
             let urgent = steps
                 .filter(|step| step.phase != Phase::Remove && is_duty(&self.replica, inbox, step));
-            reasons.extend(urgent.map(|step| step.to_string()));
+            reasons.extend(urgent.map(|step| format!("{step}: {}", step.reason)));
+            let is_exposed = inbox.exposure(observation.now).is_some();
+            if is_exposed != observation.stored_exposure(inbox).is_some() {
+                reasons.push(format!(
+                    "record that {} is exposed: {is_exposed}",
+                    inbox.name()
+                ));
+            }
         }
         reasons
     }
@@ -215,42 +232,40 @@ impl Observer {
         watchdog::overdue(snapshot, &self.cron, self.worker.last_error())
     }
 
-    /// A problem keeps the time at which it was first seen. While the database is away, the others
-    /// are not forgotten.
-    fn date_problems(&mut self, snapshot: &mut Snapshot) {
-        if !snapshot.stale {
-            self.since
-                .retain(|id, _| snapshot.problems.iter().any(|problem| problem.id == *id));
+    /// Tells the run that repairs an inbox when it was last exact, which limits the time in doubt.
+    async fn note_exposures(&mut self, observation: &Observation) -> Result<(), DbError> {
+        let last_exact = std::mem::take(&mut self.exact_at);
+        let mut statements = Vec::new();
+        for inbox in &observation.inboxes {
+            let id = inbox.stored.id;
+            if inbox.exposure(observation.now).is_some() {
+                statements.extend(last_exact.get(&id).map(|at| inboxes::was_exact_at(id, *at)));
+            } else if observation.stored_exposure(inbox).is_none() {
+                self.exact_at.insert(id, observation.now);
+            }
         }
-        for problem in &mut snapshot.problems {
-            problem.since = *self
-                .since
-                .entry(problem.id.clone())
-                .or_insert_with(clock::now);
+        match &mut self.checker {
+            Some(checker) if !statements.is_empty() => {
+                Store::open(&mut checker.session)
+                    .await?
+                    .write(statements)
+                    .await
+            }
+            _ => Ok(()),
         }
     }
-}
 
-/// One line for each problem that begins or ends.
-fn log_changes(before: Option<&Snapshot>, now: &Snapshot) {
-    let known = before.map_or(&[][..], |before| &before.problems);
-    let is_in = |problems: &[Problem], id: &str| problems.iter().any(|problem| problem.id == id);
-    for problem in now
-        .problems
-        .iter()
-        .filter(|problem| !is_in(known, &problem.id))
-    {
-        tracing::warn!(
-            detail = problem.detail,
-            remedy = problem.remedy,
-            "{}",
-            problem.title
-        );
-    }
-    for problem in known
-        .iter()
-        .filter(|problem| !is_in(&now.problems, &problem.id) && !now.stale)
-    {
-        tracing::info!("solved: {}", problem.title);
+    async fn record(&mut self, snapshot: &mut Snapshot, deadline: Instant) {
+        self.recorder.note(snapshot);
+        let Some(checker) = &mut self.checker else {
+            return;
+        };
+        let flush = self
+            .recorder
+            .flush(&mut checker.session, &self.replica, snapshot);
+        // The next check tries again.
+        if let Ok(Err(error)) = timeout_at(deadline, flush).await {
+            tracing::debug!(%error, "could not write the history");
+        }
     }
 }

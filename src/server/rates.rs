@@ -1,113 +1,159 @@
-//! Messages per minute, from the counters that PostgreSQL keeps for each partition and for the
-//! guard.
+//! Messages and duplicates per minute, from the counters that PostgreSQL keeps for every table.
+//! Consumers pay nothing for this, and no server setting is needed. The rules are on [`count`].
 
 use std::collections::{HashMap, VecDeque};
 
 use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
-    health::snapshot::InboxView,
-    inbox::{QualifiedName, Table},
+    health::snapshot::{InboxView, NO_COUNTS},
+    inbox::{Citus, Inbox, QualifiedName},
     maintenance::Observation,
+    postgres::statistics::{Statistics, StatisticsByTable},
 };
 
 /// What was counted in each inbox since the start of this process.
 #[derive(Default)]
-pub(super) struct Rates(HashMap<QualifiedName, Counts>);
-
-#[derive(Default)]
-struct Counts {
-    /// The server's counters at the last check. A partition may come or go without changing the
-    /// rates.
-    inserted: HashMap<u32, i64>,
-    calls: Option<i64>,
-    /// Calls of the guard.
-    called: i64,
-    /// The sums at each check of the last hour.
-    sums: VecDeque<Sum>,
+pub(super) struct Rates {
+    before: StatisticsByTable,
+    /// The sums at the checks of the last hour.
+    sums: HashMap<QualifiedName, VecDeque<Sum>>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Sum {
     at: DateTime<Utc>,
-    messages: i64,
-    duplicates: i64,
+    messages: u64,
+    duplicates: u64,
+}
+
+/// How the counters of a table have changed between two checks.
+#[derive(Clone, Copy, Default)]
+struct Growth {
+    live: i64,
+    inserted: i64,
+    deleted: i64,
+    scans: i64,
+    fetched: i64,
+}
+
+/// Returns the new messages and the duplicates. `guard_calls` are the scans of the filters.
+///
+/// 1. The guard reads the filter once for each row. A row that it has seen and that was not
+///    inserted is a duplicate, if a stored row was found too. A dump of the filter finds none.
+/// 2. Inserted rows count as far as the live rows have grown, so rollbacks do not.
+/// 3. A duplicate of an earlier day moves a row, which is an insert but no message.
+fn count(days: &[Growth], guard_calls: i64) -> (u64, u64) {
+    let sum = |part: fn(&Growth) -> i64| days.iter().map(part).sum::<i64>();
+    let duplicates = (guard_calls - sum(|day| day.inserted)).clamp(0, sum(|day| day.fetched));
+    let committed = sum(|day| (day.live + day.deleted).clamp(0, day.inserted));
+    let moved = sum(|day| (-day.live).clamp(0, day.deleted)).min(duplicates);
+    (
+        (committed - moved).max(0).unsigned_abs(),
+        duplicates.unsigned_abs(),
+    )
 }
 
 impl Rates {
     /// Takes the counters of a check, and writes the rates into its inboxes.
-    pub(super) fn add(&mut self, observed: &Observation, inboxes: &mut [InboxView]) {
-        let positive = |count: i64| u64::try_from(count).unwrap_or_default();
-        self.0
-            .retain(|name, _| inboxes.iter().any(|view| view.name == *name));
-        for table in observed.inboxes.iter().map(|inbox| &inbox.table) {
-            let Some(inbox) = inboxes.iter_mut().find(|view| view.name == table.name) else {
+    pub(super) fn add(
+        &mut self,
+        observation: &Observation,
+        statistics: &StatisticsByTable,
+        views: &mut [InboxView],
+    ) {
+        self.sums
+            .retain(|name, _| views.iter().any(|view| view.name == *name));
+        for (inbox, view) in observation.inboxes.iter().zip(views) {
+            if let Some(reason) = why_uncounted(inbox, observation) {
+                view.forget_rates(reason);
                 continue;
-            };
-            let counts = self.0.entry(table.name.clone()).or_default();
-            let now = counts.add(table, observed.now);
-            let minute_ago = counts
-                .sum_at(observed.now - TimeDelta::minutes(1))
-                .unwrap_or(counts.sums[0]);
-            let seconds = (now.at - minute_ago.at).num_seconds();
-            let per_minute = |growth: i64| (seconds > 0).then(|| positive(growth * 60 / seconds));
-            inbox.messages = positive(now.messages);
-            inbox.new_per_minute = per_minute(now.messages - minute_ago.messages);
-            inbox.last_hour = counts
-                .by_minute(observed.now)
-                .into_iter()
-                .map(positive)
-                .collect();
-            if counts.calls.is_some() {
-                inbox.duplicates = Some(positive(now.duplicates));
-                inbox.duplicates_per_minute = per_minute(now.duplicates - minute_ago.duplicates);
             }
+            let counted = self.count(inbox, statistics);
+            let sums = self.sums.entry(inbox.name().clone()).or_default();
+            let now = append(sums, observation.now, counted);
+            let then = sum_at(sums, now.at - TimeDelta::minutes(1)).unwrap_or(sums[0]);
+            let milliseconds = (now.at - then.at).num_milliseconds().unsigned_abs();
+            let per_minute = |growth: u64| {
+                (growth * 60_000)
+                    .checked_div(milliseconds)
+                    .ok_or("Counting has just begun.")
+            };
+            let duplicates = match &inbox.guard {
+                None => Err("A UUIDv7 inbox has no guard that would count them."),
+                Some(guard) if guard.filter.is_none() => Err("The filter is being built."),
+                Some(_) => per_minute(now.duplicates - then.duplicates),
+            };
+            view.set_rates(per_minute(now.messages - then.messages), duplicates);
+            view.messages = Some(now.messages);
+            view.duplicates = inbox.guard.as_ref().map(|_| now.duplicates);
+            view.last_hour = by_minute(sums, now.at);
+        }
+        self.before.clone_from(statistics);
+    }
+
+    fn count(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> (u64, u64) {
+        let of_day = |oid| Some(Growth::between(self.before.get(oid)?, statistics.get(oid)?));
+        let days = Vec::from_iter(inbox.attached().filter_map(|day| of_day(&day.oid)));
+        let scans = inbox.table.filters().filter_map(|filter| {
+            // A filter that was built since the last check has begun at zero.
+            let before = self.before.get(&filter.oid).copied().unwrap_or_default();
+            Some(Growth::between(&before, statistics.get(&filter.oid)?).scans)
+        });
+        count(&days, scans.sum())
+    }
+}
+
+impl Growth {
+    /// Counters fall if the statistics are reset.
+    fn between(before: &Statistics, now: &Statistics) -> Self {
+        Self {
+            live: now.live - before.live,
+            inserted: (now.inserted - before.inserted).max(0),
+            deleted: (now.deleted - before.deleted).max(0),
+            scans: (now.scans - before.scans).max(0),
+            fetched: (now.fetched - before.fetched).max(0),
         }
     }
 }
 
-impl Counts {
-    fn add(&mut self, table: &Table, now: DateTime<Utc>) -> Sum {
-        let partitions = table.partitions.iter();
-        let inserted: HashMap<u32, i64> = partitions
-            .map(|partition| (partition.oid, partition.inserted_rows))
-            .collect();
-        let growth =
-            |(table, count): (&u32, &i64)| Some((count - self.inserted.get(table)?).max(0));
-        let last = self.sums.back().copied().unwrap_or_default();
-        let messages = last.messages + inserted.iter().filter_map(growth).sum::<i64>();
-        let calls = table.guard.as_ref().and_then(|guard| guard.calls);
-        self.called += calls
-            .zip(self.calls)
-            .map_or(0, |(calls, before)| (calls - before).max(0));
-        let duplicates = last.duplicates.max(self.called - messages);
-        (self.inserted, self.calls) = (inserted, calls);
-        // After a step of the clock, the rates begin again.
-        self.sums
-            .retain(|sum| sum.at < now && sum.at > now - TimeDelta::minutes(62));
-        self.sums.push_back(Sum {
-            at: now,
-            messages,
-            duplicates,
-        });
-        self.sums[self.sums.len() - 1]
+fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static str> {
+    if !observation.counts_rows {
+        Some(NO_COUNTS)
+    } else if observation.is_read_only {
+        Some("A read-only server counts no inserts.")
+    } else {
+        (inbox.table.citus == Citus::Distributed).then_some("Citus counts on its workers.")
     }
+}
 
-    /// The last sum until an instant.
-    fn sum_at(&self, instant: DateTime<Utc>) -> Option<Sum> {
-        self.sums
-            .iter()
-            .rev()
-            .find(|sum| sum.at <= instant)
-            .copied()
-    }
+fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, (messages, duplicates): (u64, u64)) -> Sum {
+    let last = sums.back().copied().unwrap_or_default();
+    let sum = Sum {
+        at,
+        messages: last.messages + messages,
+        duplicates: last.duplicates + duplicates,
+    };
+    // After a step of the clock, the rates begin again.
+    sums.retain(|sum| sum.at < at && sum.at > at - TimeDelta::minutes(62));
+    sums.push_back(sum);
+    sum
+}
 
-    /// New messages in each whole minute of the last hour, the oldest first.
-    fn by_minute(&self, now: DateTime<Utc>) -> Vec<i64> {
-        let minutes = (0..=60)
-            .rev()
-            .filter_map(|minutes| self.sum_at(now - TimeDelta::minutes(minutes)));
-        let sums: Vec<i64> = minutes.map(|sum| sum.messages).collect();
-        sums.windows(2).map(|pair| pair[1] - pair[0]).collect()
-    }
+/// The last sum until an instant.
+fn sum_at(sums: &VecDeque<Sum>, instant: DateTime<Utc>) -> Option<Sum> {
+    sums.get(
+        sums.partition_point(|sum| sum.at <= instant)
+            .checked_sub(1)?,
+    )
+    .copied()
+}
+
+/// New messages in each whole minute of the last hour, the oldest first.
+fn by_minute(sums: &VecDeque<Sum>, now: DateTime<Utc>) -> Vec<u64> {
+    let minutes = (0..=60)
+        .rev()
+        .filter_map(|ago| sum_at(sums, now - TimeDelta::minutes(ago)));
+    let sums = Vec::from_iter(minutes.map(|sum| sum.messages));
+    sums.windows(2).map(|pair| pair[1] - pair[0]).collect()
 }

@@ -55,7 +55,8 @@ pub(super) fn overdue(
     {
         return None;
     }
-    let problem = Problem::warning(ProblemKind::Overdue, "Maintenance does not run");
+    let mut problem = Problem::warning(ProblemKind::Overdue, "Maintenance does not run");
+    problem.since = snapshot.observed_at?;
     Some(match last_error {
         Some(error) => problem.caused_by(&error),
         None => problem.detail("The last run has not ended."),

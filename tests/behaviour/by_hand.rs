@@ -19,7 +19,7 @@ async fn a_message_that_was_added_to_a_detached_day_is_found_after_a_run() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     add_while_detached(&scenario).await;
-    assert_eq!(scenario.run().await.done("reset"), ["inbox"]);
+    assert_eq!(scenario.run().await.done("repair_guard"), ["inbox"]);
     assert_eq!(scenario.deliver(2).await, Ok(0));
     scenario.live_days(1).await;
     assert_eq!(scenario.deliver(2).await, Ok(0), "by the next filter");

@@ -194,7 +194,7 @@ async fn the_exit_code_of_status_is_the_verdict() {
     let database = inbox().await;
     let status = run(&database, &["status"]).await.success();
     assert!(
-        status.stdout.contains("public.inbox is healthy"),
+        status.stdout.contains("public.inbox  healthy"),
         "{status:?}"
     );
     drop_day(&database, 2).await;
@@ -263,7 +263,9 @@ async fn operators_can_hold_a_day_pause_and_forget_a_message() {
     .success();
     database.execute(&insert).await;
     let acts: i64 = database
-        .value("select count(*) from inboxd.events where actor <> ''")
+        .value(
+            "select count(*) from inboxd.events where kind = 'command' and description !~ '^init'",
+        )
         .await;
     assert_eq!(acts, 3, "hold, release and forget");
 }
@@ -497,4 +499,20 @@ async fn a_retention_that_does_not_fit_the_lock_table_is_a_warning() {
         scenario.problems().await,
         ["inbox: the retention is too long for the lock table"]
     );
+}
+
+#[tokio::test]
+async fn with_json_errors_are_json_too() {
+    let database = database().await;
+    for (arguments, message) in [
+        (&["history", "--json"][..], "inboxd init"),
+        (&["hold", "--json", "yesterday"], "YYYY-MM-DD"),
+        (&["run", "--json", "--retention=1s"], "1d to 3660d"),
+    ] {
+        let output = inboxd(&database, arguments).run().await;
+        assert!(
+            output.json()["error"].as_str().unwrap().contains(message),
+            "{output:?}"
+        );
+    }
 }

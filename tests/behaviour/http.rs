@@ -219,6 +219,8 @@ async fn tokens_decide_who_reads_and_who_changes() {
         ("GET", "/"),
         ("GET", "/v1/status"),
         ("GET", "/v1/plan"),
+        ("GET", "/history"),
+        ("GET", "/message?key=1"),
         ("POST", "/v1/runs"),
     ] {
         let response = call(&service, method, path, None, 401).await;
@@ -295,7 +297,7 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
     );
     assert_eq!(
         document["paths"].as_object().unwrap().len(),
-        10,
+        13,
         "{:?}",
         document["paths"]
     );
@@ -303,16 +305,7 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
 
 #[tokio::test]
 async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_dashboard() {
-    let (database, service) = start("").await;
-    database
-        .execute(
-            "do $$ begin execute format('alter database %I set track_functions = pl', \
-         current_database()); end $$",
-        )
-        .await;
-    let end = "select pg_terminate_backend(pid) from pg_stat_activity
-               where application_name = 'inboxd' and datname = current_database()";
-    database.execute(end).await;
+    let (_database, service) = start("").await;
     let metrics = eventually("duplicates are counted", async || {
         let metrics = call(&service, "GET", "/metrics", None, 200)
             .await
@@ -378,6 +371,8 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         config +=
             &format!("parameters.'path.{name}' = {{ dictionary = '{name}', probability = 0.8 }}\n");
     }
+    // The other operations need the inbox to stay.
+    config += "[[operations]]\ninclude-operation-id = 'unmanage'\nparameters.'path.name' = 'other'";
     std::fs::write(service.folder().join("schemathesis.toml"), config).unwrap();
     let mut schemathesis = Command::new("python3");
     schemathesis
@@ -409,7 +404,7 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         String::from_utf8_lossy(&output.stderr)
     );
     let acts: i64 = database
-        .value("select count(distinct description) from inboxd.events")
+        .value("select count(distinct description) from inboxd.events where actor = 'local'")
         .await;
     assert!(acts >= 3, "only {acts} acts were accepted");
 }

@@ -2,32 +2,27 @@
 
 use tokio::{process::Command, time::timeout};
 
-use crate::support::{PATIENCE, Server, eventually, inboxd};
+use crate::support::{
+    PATIENCE,
+    scenario::{Scenario, message_id},
+};
 
 #[tokio::test]
-async fn the_page_is_accessible_asks_nobody_else_and_acts_with_the_keyboard() {
-    // The browser has the real clock.
-    let server = Server::start(&[]);
-    let database = server.database().await;
-    inboxd(&database, &["init"]).run().await.success();
-    let service = inboxd(&database, &["serve"]).start();
-    database
-        .execute("alter table inbox disable trigger inboxd_guard")
-        .await;
-    eventually("the page shows the problem", async || {
-        let page = service.request("GET", "/").send().await.ok()?;
-        page.text()
-            .await
-            .ok()?
-            .contains("inboxd init")
-            .then_some(())
-    })
-    .await;
+async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    let service = scenario.serve().await;
 
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/behaviour/page.mjs");
     let mut browser = Command::new("node");
     let browser = browser
-        .args([script, &service.url])
+        .args([
+            script,
+            &service.url,
+            &scenario.app.url,
+            &message_id(1).to_string(),
+        ])
         .kill_on_drop(true)
         .output();
     let output = timeout(PATIENCE * 3, browser)
@@ -39,4 +34,5 @@ async fn the_page_is_accessible_asks_nobody_else_and_acts_with_the_keyboard() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+    assert_eq!(scenario.deliver(1).await, Ok(1), "it was forgotten");
 }

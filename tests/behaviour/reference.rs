@@ -88,10 +88,9 @@ async fn commands(database: &Database) -> String {
             continue;
         };
         let description = description.split_whitespace().collect::<Vec<_>>().join(" ");
-        let options = usage
-            .lines()
-            .map(str::trim)
-            .filter(|line| line.starts_with("--") && !line.starts_with("--json"));
+        let options = usage.lines().map(str::trim).filter(|line| {
+            line.starts_with("--") && !line.starts_with("--json") && !line.starts_with("--reason")
+        });
         let options = options
             .map(|line| format!("`{}`", line.split("  ").next().unwrap()))
             .collect::<Vec<_>>()
@@ -126,7 +125,7 @@ fn metrics(text: &str) -> String {
 /// `UPDATE=1` writes the page anew.
 #[tokio::test]
 async fn the_reference_is_what_the_program_says() {
-    let server = Server::start(&[("track_functions", "pl")]);
+    let server = Server::start(&[]);
     let database = server.database().await;
     inboxd(&database, &["init"]).run().await.success();
     let service = inboxd(&database, &["serve"]).start();

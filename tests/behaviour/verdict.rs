@@ -130,18 +130,18 @@ async fn partition(database: &Database, days: i32) -> String {
 async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
     let faces = Faces::start(database().await).await;
     let database = &faces.database;
-    let (today, third, fourth) = (
-        partition(database, 0).await,
+    let (first, third, fourth) = (
+        partition(database, 1).await,
         partition(database, 3).await,
         partition(database, 4).await,
     );
     database
-        .execute(&format!("drop table {today}, {third}"))
+        .execute(&format!("drop table {first}, {third}"))
         .await;
     eventually("the partitions are there again", async || {
         database
             .value::<bool>(&format!(
-                "select to_regclass('{today}') is not null and to_regclass('{third}') is not null"
+                "select to_regclass('{first}') is not null and to_regclass('{third}') is not null"
             ))
             .await
             .then_some(())
@@ -185,37 +185,6 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_advice_is_followe
     let faces = Faces::start(database().await).await;
     let database = &faces.database;
     let today = partition(database, 0).await;
-
-    database
-        .execute(&format!("alter table {today} drop constraint {today}_pkey"))
-        .await;
-    let problem = faces
-        .agree(
-            "failing",
-            Some("inbox: a partition has no unique index on the key"),
-        )
-        .await;
-    let statement = problem["remedy"]
-        .as_str()
-        .unwrap()
-        .split('`')
-        .nth(1)
-        .unwrap();
-    database.execute(statement).await;
-    faces.agree("healthy", None).await;
-
-    database
-        .execute("alter table inbox disable trigger inboxd_guard")
-        .await;
-    faces
-        .agree("failing", Some("inbox: the guard is missing or disabled"))
-        .await;
-    inboxd(database, &["init"])
-        .config(CONFIG)
-        .run()
-        .await
-        .success();
-    faces.agree("healthy", None).await;
 
     database
         .execute(&format!(
@@ -362,18 +331,16 @@ async fn a_change_of_the_verdict_is_posted_to_the_webhook() {
         .success();
     let _service = inboxd(&database, &["serve"]).config(&config).start();
     database
-        .execute("alter table inbox disable trigger inboxd_guard")
+        .execute("create rule mine as on insert to inbox do instead nothing")
         .await;
     let failing = next().await;
     assert_eq!(failing["status"], "failing");
     let text = failing["text"].as_str().unwrap();
     assert!(
-        text.ends_with("failing\n• inbox: the guard is missing or disabled"),
+        text.ends_with("failing\n• inbox: a rule rewrites inserts or updates"),
         "{text}"
     );
-    database
-        .execute("alter table inbox enable trigger inboxd_guard")
-        .await;
+    database.execute("drop rule mine on inbox").await;
     assert_eq!(next().await["status"], "healthy");
 }
 

@@ -27,12 +27,13 @@ use self::{
 use super::apply::execute_with_retries;
 use crate::{
     inbox::{
-        Day, Identifier, Inbox, Key, MARKER, PartitionBy, Policy, QualifiedName, Relation,
+        Audit, Day, Identifier, Inbox, Key, MARKER, PartitionBy, Policy, QualifiedName, Relation,
         Settings, StoredPolicy, Table, UniqueIndex, fit,
     },
     postgres::{
-        DbError, ErrorKind, Part, Role, Script, Session, Store, catalog, ddl, keep_while, lock,
-        schemas, sql, store::inboxes,
+        DbError, ErrorKind, Part, Role, Script, Session, Store, catalog, comments, keep_while,
+        lock, schemas, sql,
+        store::{events, inboxes},
     },
 };
 
@@ -46,6 +47,7 @@ pub(crate) struct Adoption {
     pub(crate) settings: Settings,
     /// The longest that inserts wait at a time.
     pub(crate) lock_timeout: Duration,
+    pub(crate) audit: Audit,
 }
 
 #[derive(Default, Serialize)]
@@ -111,13 +113,23 @@ impl Adoption {
             progress(&step.title);
             take(&mut session, &table, step).await?;
         }
-        Ok(())
+        self.record(&mut session, "adopt").await
     }
 
     pub(crate) async fn undo(&self, mut session: Session) -> Result<(), DbError> {
         let table = self.lock(&mut session).await?;
         let step = undo::plan(&mut session, &table, self.lock_timeout).await?;
-        take(&mut session, &table, &step).await
+        take(&mut session, &table, &step).await?;
+        self.record(&mut session, "undo the adoption of").await
+    }
+
+    async fn record(&self, session: &mut Session, verb: &str) -> Result<(), DbError> {
+        let event = events::command(
+            &self.audit,
+            Some(&self.name),
+            &format!("{verb} {}", self.name),
+        );
+        Store::open(session).await?.write(vec![event]).await
     }
 
     /// Waits for runs, and for a statement of an adoption that was interrupted.
@@ -167,7 +179,7 @@ impl Adoption {
         let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
         let mut inbox = Inbox::planned(
             Table {
-                guard: None,
+                objects: None,
                 partitions: Vec::new(),
                 ..table.clone()
             },
@@ -201,6 +213,7 @@ impl Adoption {
                     name: index.name.clone(),
                     columns: index.columns.clone(),
                     is_plain: true,
+                    ..UniqueIndex::default()
                 })
                 .collect(),
             ..Relation::default()
@@ -226,6 +239,7 @@ impl Adoption {
         if table.is_managed() {
             return Ok(plan);
         }
+        plan.bytes = Source::read(session, &table).await?.bytes;
         let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
         stored.other_keys = key.count_other_keys(&table);
         let inbox = Inbox::planned(
@@ -237,7 +251,7 @@ impl Adoption {
                 ..self.settings.clone()
             },
         );
-        let mut statements = ddl::store_policy(&inbox);
+        let mut statements = comments::store_policy(&inbox);
         for day in inbox
             .table
             .partitions
@@ -249,7 +263,6 @@ impl Adoption {
                 day = day.name,
                 MARKER
             ));
-            plan.bytes += day.bytes;
         }
         statements.extend([inboxes::delete(&self.name), inboxes::save(&inbox.stored)]);
         plan.warnings = vec![

@@ -16,7 +16,9 @@ use crate::{
         Bound, Day, Identifier, Inbox, PartitionBy, QualifiedName, Range, ReplicaIdentity, Table,
     },
     plan::Target,
-    postgres::{Part, Sql, ddl, guard, privileges, sql, sql_file, store::inboxes},
+    postgres::{
+        Part, Sql, comments, ddl, guard, privileges, sql, sql_file, store::inboxes, truncation,
+    },
 };
 
 /// The name of the old table within the transaction of a switch.
@@ -158,9 +160,11 @@ impl Switch<'_> {
                 ),
             ],
             statements(&self.definitions.properties),
-            ddl::store_policy(inbox),
+            comments::store_policy(inbox),
         ]
         .concat();
+        before.extend(truncation::create_function(inbox));
+        locked.extend(truncation::watch_day(inbox, &old));
         if self.is_guarded() {
             before.extend(guard::create(inbox, first_open));
             locked.push(sql!(

@@ -9,7 +9,9 @@ use super::{
 };
 use crate::{
     inbox::{Bound, GuardState, Relation, ReplicaIdentity, Table},
-    postgres::{DbError, Part, Session, Sql, keep_while, privileges, sql, store::inboxes},
+    postgres::{
+        DbError, Part, Session, Sql, keep_while, privileges, sql, store::inboxes, truncation,
+    },
 };
 
 const TOO_LATE: &str = "`inboxd unmanage` ends the maintenance of an inbox";
@@ -87,6 +89,7 @@ fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql>
     // The old table's indexes have the same names.
     locked.extend(statements(&definitions.drop_indexes));
     locked.extend([
+        truncation::stop_watching(&old.name),
         rename(&old.name, &in_transit),
         move_sequences(table, &in_transit),
         sql!("drop table {table}", table),
@@ -101,7 +104,7 @@ fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql>
 }
 
 fn drop_guard(table: &Table) -> Vec<Sql> {
-    let Some(guard) = &table.guard else {
+    let Some(guard) = &table.objects else {
         return Vec::new();
     };
     let sequence = guard.names.sequence();
@@ -112,7 +115,7 @@ fn drop_guard(table: &Table) -> Vec<Sql> {
     let mut statements = Vec::from_iter(
         table
             .filters()
-            .map(|filter| sql!("drop table {filter}", filter)),
+            .map(|filter| sql!("drop table {filter}", filter = filter.name)),
     );
     statements.push(sql!(
         "drop function if exists {functions};\ndrop sequence if exists {sequence}",

@@ -9,7 +9,7 @@ use crate::{
 
 /// Removes the old guard's objects, and the row that it needed in each day.
 pub(super) fn remove_old_guard(table: &Table, inbox: &Inbox) -> Vec<Sql> {
-    let Some(guard) = &table.guard else {
+    let (Some(objects), Some(guard)) = (&table.objects, table.guard_function()) else {
         return Vec::new();
     };
     let mut statements = vec![sql!(
@@ -23,15 +23,12 @@ pub(super) fn remove_old_guard(table: &Table, inbox: &Inbox) -> Vec<Sql> {
             "drop function if exists {guard}(),
   {search}(uuid, timestamptz, oid, bytea, timestamptz);
 drop sequence if exists {sequence}",
-            guard = guard.names.guard(),
-            search = guard.names.prefix.with_suffix("search"),
-            sequence = guard.names.sequence(),
+            guard = objects.names.guard(),
+            search = objects.names.prefix.with_suffix("search"),
+            sequence = objects.names.sequence(),
         ));
     }
-    let filters = guard
-        .relations
-        .iter()
-        .filter(|filter| filter.is_marked() && filter.owner == table.owner.name);
+    let filters = table.filters();
     statements
         .extend(filters.map(|filter| sql!("drop table if exists {filter}", filter = filter.name)));
     statements
@@ -45,5 +42,6 @@ pub(super) fn marker(table: &Table) -> PartitionMarker {
         .filter_map(|day| PartitionMarker::parse(day.comment.as_ref()?));
     PartitionMarker {
         holds: markers.flat_map(|marker| marker.holds).collect(),
+        is_damaged: false,
     }
 }

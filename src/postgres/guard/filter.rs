@@ -8,7 +8,7 @@ use crate::{
     inbox::{Bound, Filter, MARKER},
     postgres::{
         DbError, ErrorKind, Script, Session, Sql, ToSql, catalog, ddl, key, privileges,
-        script::SCAN_TIMEOUT, sql, sql_file,
+        script::SCAN_TIMEOUT, sql, sql_file, truncation,
     },
 };
 
@@ -45,6 +45,8 @@ impl Guard {
             },
         };
         let mut statements = self.create_filter(&filter, base.as_ref());
+        let table = self.names.filter(filter.number);
+        statements.push(truncation::watch_filter(&self.names, &table));
         // Retention counts from this time, so a clock that is behind must not decide it.
         let now = catalog::server_state(session).await?.now.max(clock::now());
         statements.extend(self.save(self.state.clone().use_filter(filter, now, oldest)));
@@ -61,6 +63,7 @@ impl Guard {
         for old in self
             .table
             .filters()
+            .map(|filter| &filter.name)
             .filter(|name| Some(*name) != current.as_ref())
         {
             match session
@@ -114,7 +117,7 @@ impl Guard {
     }
 
     fn free_filter_number(&self) -> u32 {
-        let relations = self.table.guard.iter().flat_map(|guard| &guard.relations);
+        let relations = self.table.objects.iter().flat_map(|ours| &ours.relations);
         let is_free = |number: &u32| {
             relations
                 .clone()
@@ -131,7 +134,7 @@ impl Guard {
         };
         let filter = self.names.filter(last.number);
         if self.table.partitions.iter().any(|day| last.misses(day))
-            || self.table.filters().all(|found| *found != filter)
+            || self.table.filters().all(|found| found.name != filter)
         {
             return Ok(None);
         }

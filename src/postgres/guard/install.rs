@@ -1,11 +1,9 @@
-//! Installs the guard of an inbox, or brings it up to date. `init` and `adopt` share this.
+//! Installs, upgrades and repairs the guard of an inbox. `init`, `adopt` and runs share this.
 
 use super::Guard;
 use crate::{
-    inbox::{Day, Defect, GuardState, Inbox, MARKER, QualifiedName},
-    postgres::{
-        DbError, Script, Session, Sql, key, privileges, script::SHORT_LOCK_TIMEOUT, sql, sql_file,
-    },
+    inbox::{Damage, Day, GuardState, Inbox, KEEP_KEY, MARKER},
+    postgres::{Script, Sql, ddl, key, privileges, sql, sql_file},
 };
 
 /// The default of `inbox_day` until there is a guard. It is a function from the start, because an
@@ -37,64 +35,97 @@ pub(crate) fn triggers(inbox: &Inbox) -> Sql {
     )
 }
 
-/// The script that updates a working guard, or replaces any other by one that searches everywhere.
-pub(crate) fn reinstall(inbox: &Inbox, today: Day) -> Script {
+/// Replaces the functions by those of this version of inboxd. `None` if a run must repair them.
+pub(crate) fn upgrade(inbox: &Inbox) -> Option<Script> {
+    let mut guard = Guard::new(inbox, inbox.guard.clone()?);
+    let is_sound = inbox.damage().all(|damage| *damage == Damage::Renamed);
+    is_sound.then(|| Script::transaction(guard.role(), guard.save(guard.state.clone())))
+}
+
+/// Replaces a damaged guard by one that searches everywhere, in one transaction. It locks the
+/// inbox only for the parts that need it.
+pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
     let attached = inbox.table.attached_days();
     let state = inbox.guard.clone().unwrap_or_else(|| {
         let day = attached.range(today..).next().or(attached.last());
         GuardState::new(fastrand::i64(0..), day.copied().unwrap_or(today))
     });
-    let mut guard = Guard::new(inbox, state.clone());
-    if !inbox.defects.contains(&Defect::MissingGuard) {
-        return Script::transaction(guard.role(), guard.save(state));
-    }
-    guard.state = state.search_everywhere().know(&attached);
-    let mut statements = guard.create();
-    if !inbox.table.has_day_default() {
-        statements.push(sql!(
-            "alter table only {inbox} alter inbox_day set default {function}()",
-            inbox = inbox.name(),
+    let mut guard = Guard::new(inbox, state.search_everywhere().know(&attached));
+    let (table, has) = (inbox.name(), |damage| {
+        inbox.damage().any(|found| *found == damage)
+    });
+
+    let stray = inbox.table.stray_triggers();
+    let mut locked = Vec::from_iter(
+        stray.map(|stray| sql!("drop trigger {name} on {table}", name = stray.name, table)),
+    );
+    if has(Damage::Default) {
+        locked.push(sql!(
+            "alter table only {table} alter inbox_day set default {function}()",
+            table,
             function = guard.names.day_function(),
         ));
     }
-    statements.push(triggers(inbox));
-    Script {
-        lock_timeout: SHORT_LOCK_TIMEOUT,
-        ..Script::transaction(guard.role(), statements)
+    let must_stop_readers = !locked.is_empty();
+    if has(Damage::Sequence) {
+        locked.push(guard.restore_sequence());
     }
-}
+    if has(Damage::Triggers) {
+        locked.push(triggers(inbox));
+    }
 
-pub(crate) async fn follow_rename(
-    session: &mut Session,
-    inbox: &QualifiedName,
-) -> Result<(), DbError> {
-    let mut guard = Guard::load(session, inbox).await?;
-    session
-        .execute(&Script::transaction(
-            guard.role(),
-            guard.save(guard.state.clone()),
-        ))
-        .await
+    let mut statements = guard.create();
+    if must_stop_readers {
+        statements.push(ddl::yield_to_dump(table, table));
+        statements.extend(ddl::lock_briefly(table, "access exclusive"));
+    } else if !locked.is_empty() {
+        statements.extend(ddl::lock_briefly(table, "share row exclusive"));
+    }
+    Script::transaction(guard.role(), [statements, locked].concat())
 }
 
 impl Guard {
     fn create(&mut self) -> Vec<Sql> {
-        let privileges = vec![
-            privileges::close_function(&self.names.guard(), ""),
+        let [guard, day, keep_key, _] = self.names.functions();
+        let mut statements = [self.create_sequence(), self.save(self.state.clone())].concat();
+        statements.extend([
+            sql!(KEEP_KEY, function = keep_key),
+            privileges::close_function(&guard, ""),
+            privileges::close_function(&keep_key, ""),
+            sql!("grant execute on function {day}() to public", day),
+        ]);
+        let revoked = self
+            .table
+            .functions()
+            .filter(|found| !found.owner_may_execute);
+        statements.extend(revoked.map(|found| {
             sql!(
-                "grant execute on function {day}() to public",
-                day = self.names.day_function()
-            ),
-        ];
-        [
-            self.create_sequence(),
-            self.save(self.state.clone()),
-            privileges,
-        ]
-        .concat()
+                "grant execute on function {name}() to {owner}",
+                name = found.name,
+                owner = found.owner
+            )
+        }));
+        statements
     }
 
-    pub(super) fn create_sequence(&self) -> Vec<Sql> {
+    /// The next closing gives the sequence its value again.
+    fn restore_sequence(&self) -> Sql {
+        let sequence = self.names.sequence();
+        let facts = self
+            .table
+            .objects
+            .as_ref()
+            .and_then(|ours| ours.relation(&sequence));
+        // PostgreSQL 14 has no unlogged sequences, and no `set logged` for them.
+        let template = if facts.is_some_and(|facts| facts.is_unlogged) {
+            "alter sequence {sequence} set logged"
+        } else {
+            "alter sequence {sequence} as bigint increment 1 no minvalue no maxvalue start 1 restart"
+        };
+        sql!(template, sequence)
+    }
+
+    fn create_sequence(&self) -> Vec<Sql> {
         let sequence = self.names.sequence();
         let comment = format!("{MARKER}: the latest day with messages");
         let create = vec![

@@ -10,14 +10,16 @@ mod writers;
 
 pub(crate) use self::{
     closing::close_before,
-    install::{create, create_day_function, follow_rename, reinstall, triggers},
+    install::{create, create_day_function, repair, triggers, upgrade},
     opening::{open, open_by_hand},
     reset::reset,
 };
 use super::{
     DbError, Role, Script, Session, Sql, ToSql, catalog, key, lock::SEQUENCE_LOCKS, sql, sql_file,
 };
-use crate::inbox::{Defect, GuardState, Inbox, Key, ObjectNames, QualifiedName, Table, marker};
+use crate::inbox::{
+    Damage, GuardState, Inbox, Key, ObjectNames, QualifiedName, Table, body_checksum, marker,
+};
 
 struct Guard {
     table: Table,
@@ -39,7 +41,7 @@ impl Guard {
     /// Reads the guard as it is now. Earlier steps of a run may have changed it.
     async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self, DbError> {
         let table = catalog::table(session, inbox).await?;
-        match (&table.guard, Key::of(&table), GuardState::of(&table)) {
+        match (&table.objects, Key::of(&table), GuardState::of(&table)) {
             (Some(facts), Some(key), Some(state)) => Ok(Self {
                 names: facts.names.clone(),
                 table,
@@ -47,8 +49,8 @@ impl Guard {
                 state,
             }),
             _ => Err(DbError::refused(
-                Defect::MissingGuard.to_string(),
-                "Run `inboxd init`",
+                Damage::Triggers.to_string(),
+                "Run `inboxd run`",
             )),
         }
     }
@@ -82,7 +84,9 @@ impl Guard {
             old_transactions: None,
             ..state
         };
-        vec![self.functions(), self.comment()]
+        let functions = self.functions();
+        self.state.checksum = body_checksum(&functions.to_string());
+        vec![functions, self.comment()]
     }
 
     fn functions(&self) -> Sql {

@@ -1,4 +1,4 @@
-//! The one repair of the guard: it searches everywhere, until the next closing builds a new filter.
+//! The reset of the guard: it searches everywhere, until the next closing builds a new filter.
 
 use super::Guard;
 use crate::{
@@ -13,9 +13,6 @@ pub(crate) async fn reset(
     reopen: Option<Day>,
 ) -> Result<(), DbError> {
     let mut guard = Guard::load(session, inbox).await?;
-    session
-        .execute(&Script::transaction(guard.role(), guard.create_sequence()))
-        .await?;
     let attached = guard.table.attached_days();
     guard
         .change(session, |state| state.search_everywhere().know(&attached))

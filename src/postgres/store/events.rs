@@ -1,46 +1,166 @@
-//! `inboxd.events`: the audit log of operators' commands.
+//! `inboxd.events`: the history of problems, repairs, runs, policies and operators' commands.
 
 use chrono::{DateTime, Utc};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use strum::Display;
+use utoipa::ToSchema;
 
 use super::Store;
-use crate::postgres::{DbError, Sql, sql};
+use crate::{
+    inbox::{Audit, QualifiedName},
+    postgres::{DbError, Sql, sql},
+};
 
-/// The operator who gives a command, and the reason.
-#[derive(Debug, Clone)]
-pub(crate) struct Audit {
-    /// A person, or the name of a token.
+/// How long events and runs are kept.
+const HISTORY_DAYS: u32 = 90;
+
+/// Something that happened.
+#[derive(Debug, Clone, Deserialize, Serialize, ToSchema)]
+pub(crate) struct Event {
+    pub(crate) id: i64,
+    pub(crate) at: DateTime<Utc>,
+    pub(crate) kind: EventKind,
+    pub(crate) level: Level,
+    /// Empty if it is about the whole database.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) inboxes: Vec<QualifiedName>,
+    /// One line.
+    pub(crate) description: String,
+    pub(crate) detail: Option<String>,
+    /// A person, the name of a token, or `inboxd`.
     pub(crate) actor: String,
-    pub(crate) reason: String,
+    /// The reason that the actor gave.
+    pub(crate) reason: Option<String>,
+    /// The number of the run that did it.
+    pub(crate) run: Option<i64>,
 }
 
-#[derive(Debug, Deserialize)]
-pub(crate) struct Event {
-    pub(crate) at: DateTime<Utc>,
-    pub(crate) actor: String,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum EventKind {
+    ProblemBegan,
+    ProblemEnded,
+    Repair,
+    /// A time has ended in which messages may have been processed twice.
+    Exposure,
+    Run,
+    Policy,
+    Command,
+}
+
+/// The level of an event's line in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Level {
+    Info,
+    Warning,
+    Error,
+}
+
+/// An [`Event`] before it is stored.
+pub(crate) struct NewEvent {
+    /// `None` for now.
+    pub(crate) at: Option<DateTime<Utc>>,
+    pub(crate) kind: EventKind,
+    pub(crate) level: Level,
+    pub(crate) inboxes: Vec<QualifiedName>,
     pub(crate) description: String,
-    pub(crate) reason: Option<String>,
+    pub(crate) detail: String,
+    pub(crate) audit: Audit,
+    pub(crate) run: Option<i64>,
+}
+
+/// A part of the history.
+#[derive(Debug, Default)]
+pub(crate) struct Selection {
+    /// Events about the whole database are included.
+    pub(crate) inbox: Option<QualifiedName>,
+    pub(crate) before: Option<i64>,
+    pub(crate) limit: u32,
 }
 
 impl Store<'_> {
-    /// The latest events, newest first.
-    pub(crate) async fn events(&mut self, limit: u32) -> Result<Vec<Event>, DbError> {
+    /// The newest event comes first.
+    pub(crate) async fn events(&mut self, selection: &Selection) -> Result<Vec<Event>, DbError> {
         self.read(sql!(
-            "select at, actor, description, reason from inboxd.events order by id \
-         desc limit {limit}",
-            limit
+            "select id, at, kind, level, inboxes, description, detail, actor, reason, run
+             from inboxd.events
+             where id < {before} and (cardinality(inboxes) = 0 or {inbox} = any (inboxes))
+               is not false
+             order by id desc limit {limit}",
+            before = selection.before.unwrap_or(i64::MAX),
+            inbox = selection.inbox.as_ref().map(ToString::to_string),
+            limit = selection.limit,
         ))
         .await
     }
 }
 
-/// Belongs in the transaction of the command. A `from` clause may follow.
-pub(crate) fn insert(Audit { actor, reason }: &Audit, description: &str) -> Sql {
+impl Event {
+    /// `by alice: “audit”`. `None` if inboxd has acted by itself.
+    pub(crate) fn signature(&self) -> Option<String> {
+        match &self.reason {
+            Some(reason) => Some(format!("by {}: “{reason}”", self.actor)),
+            None => (self.actor != Audit::default().actor).then(|| format!("by {}", self.actor)),
+        }
+    }
+}
+
+impl NewEvent {
+    pub(crate) fn new(kind: EventKind, inbox: Option<&QualifiedName>, description: String) -> Self {
+        Self {
+            at: None,
+            kind,
+            level: match kind {
+                EventKind::Exposure => Level::Error,
+                EventKind::Repair | EventKind::ProblemBegan => Level::Warning,
+                _ => Level::Info,
+            },
+            inboxes: Vec::from_iter(inbox.cloned()),
+            description,
+            detail: String::new(),
+            audit: Audit::default(),
+            run: None,
+        }
+    }
+
+    /// A `from` clause may follow.
+    pub(crate) fn insert(&self) -> Sql {
+        sql!(
+            "insert into inboxd.events
+               (at, kind, level, inboxes, description, detail, actor, reason, run)
+             select coalesce({at}, clock_timestamp()), {kind}, {level}, array[{inboxes}]::text[],
+               {description}, nullif({detail}, ''), {actor}, nullif({reason}, ''), {run}::bigint",
+            at = self.at,
+            kind = self.kind.to_string(),
+            level = self.level.to_string(),
+            inboxes = Vec::from_iter(self.inboxes.iter().map(ToString::to_string)),
+            description = self.description,
+            detail = self.detail,
+            actor = self.audit.actor,
+            reason = self.audit.reason,
+            run = self.run,
+        )
+    }
+}
+
+/// Records an operator's command. It belongs in the transaction of that command.
+pub(crate) fn command(audit: &Audit, inbox: Option<&QualifiedName>, description: &str) -> Sql {
+    let event = NewEvent::new(EventKind::Command, inbox, description.into());
+    NewEvent {
+        audit: audit.clone(),
+        ..event
+    }
+    .insert()
+}
+
+pub(crate) fn prune() -> Sql {
     sql!(
-        "insert into inboxd.events (actor, description, reason)
-         select {actor}, {description}, nullif({reason}, '')",
-        actor,
-        description,
-        reason,
+        "delete from inboxd.events where at < now() - {HISTORY_DAYS} * interval '1 day';
+         delete from inboxd.runs where started_at < now() - {HISTORY_DAYS} * interval '1 day'
+           and id < (select max(id) from inboxd.runs)",
+        HISTORY_DAYS
     )
 }

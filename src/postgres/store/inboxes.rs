@@ -1,6 +1,8 @@
 //! `inboxd.inboxes`: the inboxes that runs have seen, each with a copy of its policy.
 
+use chrono::{DateTime, Utc};
 use serde::Deserialize;
+use uuid::Uuid;
 
 use super::Store;
 use crate::{
@@ -13,7 +15,23 @@ struct Row {
     policy: StoredPolicy,
 }
 
+/// An inbox that a run has found to let duplicates through.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Exposure {
+    pub(crate) id: Uuid,
+    /// When it was last seen to be exact.
+    pub(crate) exact_at: Option<DateTime<Utc>>,
+    pub(crate) exposed_by: String,
+}
+
 impl Store<'_> {
+    pub(crate) async fn exposures(&mut self) -> Result<Vec<Exposure>, DbError> {
+        self.read(sql!(
+            "select id, exact_at, exposed_by from inboxd.inboxes where exposed_by is not null"
+        ))
+        .await
+    }
+
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>, DbError> {
         let mut rows: Vec<Row> = self.read(sql!("select policy from inboxd.inboxes")).await?;
         // These names would reach a statement.
@@ -36,6 +54,32 @@ pub(crate) fn save(stored: &StoredPolicy) -> Sql {
          where old.policy <> excluded.policy",
         id = stored.id,
         policy = Sql::json(stored),
+    )
+}
+
+pub(crate) fn expose(id: Uuid, cause: &str) -> Sql {
+    sql!(
+        "update inboxd.inboxes set exposed_by = {cause} where id = {id}",
+        id,
+        cause
+    )
+}
+
+pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
+    sql!(
+        "update inboxd.inboxes set exact_at = {at}, exposed_by = null
+         where id = any (array[{ids}]::uuid[])",
+        ids,
+        at
+    )
+}
+
+/// Shortens an exposure. The observer has seen the inbox more recently than the last run.
+pub(crate) fn was_exact_at(id: Uuid, at: DateTime<Utc>) -> Sql {
+    sql!(
+        "update inboxd.inboxes set exact_at = greatest(exact_at, {at}) where id = {id}",
+        id,
+        at
     )
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod inboxes;
 pub(crate) mod leases;
 pub(crate) mod partitions;
 pub(crate) mod pause;
+pub(crate) mod problems;
 pub(crate) mod runs;
 pub(crate) mod schema;
 

@@ -44,10 +44,14 @@ pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
         expiry: expiry(partition, inbox.policy(), now),
         is_removing: partition.is_removing(),
     };
+    let gone = inbox
+        .partitions
+        .iter()
+        .filter(|day| day.stage == Stage::Gone);
     let rows: Vec<_> = inbox
         .partitions
         .iter()
-        .filter(|day| day.stage != Stage::Gone)
+        .filter(|day| gone.clone().all(|gone| gone.name != day.name))
         .map(seen)
         .collect();
     sql!(

@@ -1,4 +1,4 @@
-//! `inboxd.runs`: the history of the runs of the last 90 days.
+//! `inboxd.runs`: the steps of each run. They are kept as long as the events.
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -46,10 +46,6 @@ impl StepRecord {
 
 impl Store<'_> {
     pub(crate) async fn begin_run(&mut self) -> Result<i64, DbError> {
-        self.write(vec![sql!(
-            "delete from inboxd.runs where started_at < now() - interval '90 days'"
-        )])
-        .await?;
         self.session
             .fetch_value(
                 &self.role,

@@ -16,7 +16,15 @@ use crate::{
 
 static MIGRATIONS: Migrator = sqlx::migrate!();
 
-const TABLES: [&str; 6] = ["events", "inboxes", "leases", "partitions", "pause", "runs"];
+const TABLES: [&str; 7] = [
+    "events",
+    "inboxes",
+    "leases",
+    "partitions",
+    "pause",
+    "problems",
+    "runs",
+];
 
 #[derive(Deserialize)]
 struct ControlSchema {

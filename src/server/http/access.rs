@@ -21,7 +21,7 @@ use subtle::ConstantTimeEq;
 use super::ApiError;
 use crate::{
     config::{Http, InvalidConfig},
-    postgres::store::events::Audit,
+    inbox::Audit,
 };
 
 /// The tokens that give access.

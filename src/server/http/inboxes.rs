@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::{
     Api, ApiError,
     access::Actor,
-    error::{Body, Path},
+    error::{Body, Path, Query},
 };
 use crate::{
     health::snapshot::{InboxView, PartitionView, Snapshot},
-    inbox::{Day, QualifiedName},
-    maintenance::hold,
+    inbox::{Day, Policy, QualifiedName, Settings},
+    maintenance::{self, acknowledge::acknowledge, hold, policy},
 };
 
 /// A list.
@@ -27,6 +27,15 @@ pub(super) struct Items<T> {
 #[derive(Deserialize, Serialize, ToSchema)]
 pub(super) struct Reason {
     reason: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Why {
+    /// Recorded in the history.
+    #[serde(default)]
+    #[param(required = false)]
+    pub(super) reason: String,
 }
 
 /// The state of everything.
@@ -56,7 +65,7 @@ pub(super) async fn read(
     inbox
         .cloned()
         .map(Json)
-        .ok_or_else(|| ApiError::not_found(format!("{name} is not an inbox")))
+        .ok_or_else(|| ApiError::not_found(format!("There is no inbox {name}")))
 }
 
 /// The partitions of an inbox, also the missing ones.
@@ -95,15 +104,92 @@ pub(super) async fn hold_day(
 /// Lets a day's partition be removed again.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}/partitions/{day}/hold",
-    params(("name" = String, Path), ("day" = String, Path)), responses((status = 204))
+    params(("name" = String, Path), ("day" = String, Path), Why), responses((status = 204))
 )]
 pub(super) async fn release_day(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
     Path((name, day)): Path<(QualifiedName, Day)>,
+    Query(why): Query<Why>,
 ) -> Result<StatusCode, ApiError> {
     let (mut slot, inbox) = api.inbox(&name).await?;
-    hold::release(&mut slot.session, &inbox, day, &actor.audit("")).await?;
+    hold::release(&mut slot.session, &inbox, day, &actor.audit(&why.reason)).await?;
+    api.snapshots.refresh().await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Accepts that the messages of a day are lost.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/partitions/{day}/acknowledge",
+    params(("name" = String, Path), ("day" = String, Path)),
+    request_body = Reason, responses((status = 204))
+)]
+pub(super) async fn acknowledge_day(
+    State(api): State<Api>,
+    Extension(actor): Extension<Actor>,
+    Path((name, day)): Path<(QualifiedName, Day)>,
+    Body(body): Body<Reason>,
+) -> Result<StatusCode, ApiError> {
+    let (mut slot, inbox) = api.inbox(&name).await?;
+    acknowledge(
+        &mut slot.session,
+        &inbox,
+        &[day],
+        &actor.audit(&body.reason),
+    )
+    .await?;
+    api.snapshots.refresh().await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Changes the settings in the body, such as `{"retention": "30d"}`, and returns the policy.
+#[utoipa::path(
+    patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), Why),
+    request_body = Object, responses((status = 200, body = Object))
+)]
+pub(super) async fn change_policy(
+    State(api): State<Api>,
+    Extension(actor): Extension<Actor>,
+    Path(name): Path<QualifiedName>,
+    Query(why): Query<Why>,
+    Body(settings): Body<Settings>,
+) -> Result<Json<Policy>, ApiError> {
+    // A token must not be enough to run any SQL as the owner.
+    if settings
+        .keep_while
+        .as_ref()
+        .is_some_and(|condition| !condition.is_empty())
+    {
+        return Err(ApiError::invalid(
+            "keep_while is SQL: set it with `inboxd run --keep-while`",
+        ));
+    }
+    if settings.partition_by.is_some() || settings.partition_schema.is_some() {
+        return Err(ApiError::invalid(
+            "partition_by and partition_schema are for new inboxes",
+        ));
+    }
+    let (mut slot, audit) = (api.connect().await?, actor.audit(&why.reason));
+    let policy = policy::change(&mut slot.session, &name, settings, &audit).await?;
+    api.snapshots.refresh().await;
+    Ok(Json(policy))
+}
+
+/// Stops managing an inbox. Its table, its messages and its guard stay.
+#[utoipa::path(
+    delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), Why),
+    responses((status = 204))
+)]
+pub(super) async fn unmanage(
+    State(api): State<Api>,
+    Extension(actor): Extension<Actor>,
+    Path(name): Path<QualifiedName>,
+    Query(why): Query<Why>,
+) -> Result<StatusCode, ApiError> {
+    let (mut slot, audit) = (api.connect().await?, actor.audit(&why.reason));
+    maintenance::unmanage::unmanage(&mut slot.session, &api.replica, Some(&name), &audit).await?;
+    // The session has the run lock.
+    drop(slot);
     api.snapshots.refresh().await;
     Ok(StatusCode::NO_CONTENT)
 }

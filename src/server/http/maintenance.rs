@@ -12,6 +12,7 @@ use super::{
     Api, ApiError,
     access::Actor,
     error::{Body, Path, Query},
+    inboxes::Why,
 };
 use crate::{
     health::snapshot::RunView,
@@ -19,7 +20,10 @@ use crate::{
         self,
         preview::{PlannedStep, preview},
     },
-    postgres::{Store, store::pause::Pause},
+    postgres::{
+        Store,
+        store::{events, pause::Pause},
+    },
 };
 
 const RUNS_PER_PAGE: u8 = 50;
@@ -91,8 +95,14 @@ pub(super) async fn runs(
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
 pub(super) async fn start_run(
     State(api): State<Api>,
+    Extension(actor): Extension<Actor>,
 ) -> Result<(StatusCode, [(HeaderName, String); 1]), ApiError> {
     let id = api.worker.clone().start().await?;
+    let event = events::command(&actor.audit(""), None, &format!("start run {id}"));
+    Store::open(&mut api.connect().await?.session)
+        .await?
+        .write(vec![event])
+        .await?;
     Ok((
         StatusCode::ACCEPTED,
         [(header::LOCATION, format!("/v1/runs/{id}"))],
@@ -138,12 +148,14 @@ pub(super) async fn pause(
 }
 
 /// Ends the pause.
-#[utoipa::path(delete, path = "/v1/pause", responses((status = 204)))]
+#[utoipa::path(delete, path = "/v1/pause", params(Why), responses((status = 204)))]
 pub(super) async fn resume(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
+    Query(why): Query<Why>,
 ) -> Result<StatusCode, ApiError> {
-    if !maintenance::pause::resume(&mut api.connect().await?.session, &actor.audit("")).await? {
+    let audit = actor.audit(&why.reason);
+    if !maintenance::pause::resume(&mut api.connect().await?.session, &audit).await? {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }
     api.snapshots.refresh().await;

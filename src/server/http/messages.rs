@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// A query in which a name may be repeated.
-type Pairs = Vec<(String, String)>;
+pub(super) type Pairs = Vec<(String, String)>;
 
 /// Finds a message in all inboxes, or in one. Repeat `key` for each column of the key.
 #[utoipa::path(
@@ -57,7 +57,7 @@ pub(super) async fn forget_message(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn search(query: &Pairs) -> Result<Search, ApiError> {
+pub(super) fn search(query: &Pairs) -> Result<Search, ApiError> {
     let inbox = values(query, "inbox")
         .pop()
         .map(|name| name.parse())

@@ -2,6 +2,7 @@
 
 mod access;
 mod error;
+mod events;
 mod inboxes;
 mod listener;
 mod maintenance;
@@ -121,6 +122,7 @@ fn describe_errors(document: &mut openapi::OpenApi) {
             &mut path.get,
             &mut path.put,
             &mut path.post,
+            &mut path.patch,
             &mut path.delete,
         ];
         for operation in operations.into_iter().flatten() {
@@ -135,7 +137,10 @@ pub(super) fn router(api: Api, access: Access) -> Router {
     let (protected, mut document) = OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(inboxes::status))
         .routes(routes!(inboxes::list))
-        .routes(routes!(inboxes::read))
+        .routes(routes!(inboxes::read, inboxes::unmanage))
+        .routes(routes!(inboxes::change_policy))
+        .routes(routes!(inboxes::acknowledge_day))
+        .routes(routes!(events::events))
         .routes(routes!(inboxes::partitions))
         .routes(routes!(inboxes::hold_day, inboxes::release_day))
         .routes(routes!(messages::find_message, messages::forget_message))
@@ -145,7 +150,11 @@ pub(super) fn router(api: Api, access: Access) -> Router {
         .routes(routes!(maintenance::pause, maintenance::resume))
         .split_for_parts();
     let protected = protected
-        .route("/", get(page::show))
+        .route("/", get(page::overview))
+        .route("/inbox", get(page::inbox))
+        .route("/message", get(page::message))
+        .route("/history", get(page::history))
+        .route("/run", get(page::run))
         .layer(middleware::from_fn_with_state(
             Arc::new(access),
             access::check,

@@ -75,12 +75,7 @@ mod tests {
     async fn liveness_fails_for_a_stuck_scheduler_and_not_for_an_absent_database() {
         let watchdog = Watchdog::new();
         let database = Database::new(ConnectionString::parse("host=/nowhere", |_| None).unwrap());
-        let replica = Replica {
-            id: uuid::Uuid::nil(),
-            kind: ReplicaKind::Service,
-            layers: Vec::new(),
-            only: None,
-        };
+        let replica = Replica::new(ReplicaKind::Service, Vec::new());
         let (scheduler, _worker) = Scheduler::new(&database, replica, watchdog.scheduler.clone());
         let task = tokio::spawn(scheduler.run(Default::default(), CancellationToken::new()));
         for expected in [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE] {

@@ -1,41 +1,93 @@
-//! The page at `/`: the snapshot as HTML. It is complete without its script, which keeps it current
+//! The views of the operator's page. Each is complete without the script, which keeps it current
 //! and acts through the API.
 
-use std::cmp::Reverse;
+mod text;
+mod tiles;
+
+use std::{cmp::Reverse, sync::Arc};
 
 use askama::Template;
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
+use strum::VariantArray;
 
+use self::{
+    text::{escape, line, number, plain, size},
+    tiles::{Tile, tiles},
+};
 use crate::{
-    format::{bytes, date, rounded},
     health::{
         Problem, Status,
-        snapshot::{InboxView, PartitionState, PartitionView, Snapshot},
+        snapshot::{InboxView, PartitionState, PartitionView, RunView, Snapshot},
     },
+    inbox::{Day, QualifiedName},
+    maintenance::message::Search,
+    postgres::{messages::Message, store::events::Event},
 };
 
-/// Past days that are drawn for an inbox. A retention may be years.
-const PAST_DAYS: usize = 14;
-
-#[derive(Template)]
-#[template(path = "page.html", config = "src/server/page/askama.toml")]
-struct Page<'a> {
-    snapshot: &'a Snapshot,
-    place: String,
-}
-
-/// The page's style.
 pub(super) const STYLE: &str = include_str!("page.css");
-
-/// The page's script.
 pub(super) const SCRIPT: &str = include_str!("page.js");
 
-/// The page for a snapshot. `place` names the database.
-pub(super) fn render(snapshot: &Snapshot, place: String) -> askama::Result<String> {
-    Page { snapshot, place }.render()
+/// Past days that the overview draws for an inbox. A retention may be years.
+const PAST_DAYS: usize = 14;
+
+/// What all views share.
+pub(super) struct Frame {
+    pub(super) snapshot: Arc<Snapshot>,
+    /// The database and its host.
+    pub(super) place: String,
 }
 
-impl Page<'_> {
+#[derive(Template)]
+#[template(path = "overview.html", config = "src/server/page/askama.toml")]
+pub(super) struct Overview<'a> {
+    pub(super) frame: &'a Frame,
+}
+
+#[derive(Template)]
+#[template(path = "inbox.html", config = "src/server/page/askama.toml")]
+pub(super) struct InboxPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) inbox: InboxView,
+}
+
+#[derive(Template)]
+#[template(path = "message.html", config = "src/server/page/askama.toml")]
+pub(super) struct MessagePage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) search: Search,
+    pub(super) result: Result<Vec<Message>, String>,
+}
+
+#[derive(Template)]
+#[template(path = "history.html", config = "src/server/page/askama.toml")]
+pub(super) struct HistoryPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) inbox: Option<QualifiedName>,
+    pub(super) events: Vec<Event>,
+    pub(super) older: Option<i64>,
+}
+
+#[derive(Template)]
+#[template(path = "run.html", config = "src/server/page/askama.toml")]
+pub(super) struct RunPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) run: RunView,
+}
+
+#[derive(Template)]
+#[template(path = "error.html", config = "src/server/page/askama.toml")]
+pub(super) struct ErrorPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) text: String,
+}
+
+struct SearchForm {
+    inbox: Option<QualifiedName>,
+    /// The label and the value of a field for each column of the longest key.
+    fields: Vec<(String, String)>,
+}
+
+impl Frame {
     fn headline(&self) -> String {
         let problems = &self.snapshot.problems;
         match (self.snapshot.status, problems.len()) {
@@ -47,16 +99,57 @@ impl Page<'_> {
         }
     }
 
+    fn problems(&self, inbox: &InboxView) -> Vec<&Problem> {
+        let problems = self.snapshot.problems.iter();
+        problems
+            .filter(|problem| problem.inboxes.contains(&inbox.name))
+            .collect()
+    }
+
+    /// `21:24`, or with the date if it was another day.
+    fn time(&self, instant: &DateTime<Utc>) -> String {
+        let is_today =
+            self.snapshot.observed_at.map(Day::containing) == Some(Day::containing(*instant));
+        instant
+            .format(if is_today { "%H:%M" } else { "%a %-d %b %H:%M" })
+            .to_string()
+    }
+
+    fn search_form(&self, inbox: Option<&QualifiedName>, values: &[String]) -> SearchForm {
+        let searched = self
+            .snapshot
+            .inboxes
+            .iter()
+            .filter(|view| inbox.is_none_or(|name| view.name == *name));
+        let mut keys = Vec::from_iter(searched.map(|view| &view.key));
+        keys.dedup();
+        let field = |index: usize| {
+            let label = match (&keys[..], index) {
+                ([key], _) => key[index].clone(),
+                (_, 0) => "key".into(),
+                _ => format!("part {}, if it has one", index + 1),
+            };
+            (label, values.get(index).cloned().unwrap_or_default())
+        };
+        let length = keys.iter().map(|key| key.len()).max().unwrap_or(1);
+        SearchForm {
+            inbox: inbox.cloned(),
+            fields: (0..length).map(field).collect(),
+        }
+    }
+}
+
+impl Overview<'_> {
     fn summary(&self) -> String {
-        let inboxes = &self.snapshot.inboxes;
+        let inboxes = &self.frame.snapshot.inboxes;
         let affected = inboxes
             .iter()
             .filter(|inbox| inbox.status == Status::Failing)
             .count();
         let all = inboxes.len();
-        match self.snapshot.observed_at {
+        match self.frame.snapshot.observed_at {
             None => "The inboxes have not been read yet.".into(),
-            Some(at) if self.snapshot.stale => {
+            Some(at) if self.frame.snapshot.stale => {
                 format!(
                     "{affected} of {all} inboxes affected. Below: the last known state, of {} UTC.",
                     at.format("%H:%M:%S")
@@ -70,120 +163,72 @@ impl Page<'_> {
 
     /// The inboxes with problems first.
     fn inboxes(&self) -> Vec<&InboxView> {
-        let mut inboxes: Vec<&InboxView> = self.snapshot.inboxes.iter().collect();
+        let mut inboxes: Vec<&InboxView> = self.frame.snapshot.inboxes.iter().collect();
         inboxes.sort_by_key(|inbox| Reverse(inbox.status));
         inboxes
     }
 
-    fn messages(&self) -> String {
-        count(&sum(self
-            .snapshot
-            .inboxes
+    fn search_form(&self) -> SearchForm {
+        self.frame.search_form(None, &[])
+    }
+}
+
+impl InboxPage<'_> {
+    fn tiles(&self) -> [Tile; 5] {
+        tiles(
+            std::slice::from_ref(&self.inbox),
+            &self.frame.snapshot.observed_at,
+        )
+    }
+
+    fn search_form(&self) -> SearchForm {
+        self.frame.search_form(Some(&self.inbox.name), &[])
+    }
+
+    /// In percent. An empty day is still visible.
+    fn bar_height(&self, day: &PartitionView) -> i64 {
+        let most = self
+            .inbox
+            .partitions
             .iter()
-            .map(|inbox| inbox.new_per_minute)))
+            .filter_map(|day| day.rows_estimate)
+            .fold(1, Ord::max);
+        (100 * day.rows_estimate.unwrap_or_default() / most).max(3)
     }
 
-    fn duplicates(&self) -> String {
-        count(&sum(self
-            .snapshot
-            .inboxes
+    /// An adopted table has many days, and any of them can be on hold.
+    fn day_to_act_on(&self, row: &PartitionView) -> Option<Day> {
+        let is_within =
+            |day: &&Day| row.from < Some(day.end()) && row.to.is_none_or(|to| day.start() < to);
+        self.inbox.holds.keys().find(is_within).copied().or(row.day)
+    }
+
+    /// The settings by the names that flags and files have.
+    fn policy(&self) -> Vec<(String, String)> {
+        let mut policy = serde_json::json!(self.inbox.policy);
+        policy["retention"] = self.inbox.retention().into();
+        policy["partition_by"] = self.inbox.partition_by.to_string().into();
+        let settings = policy.as_object().into_iter().flatten();
+        settings
+            .map(|(key, value)| (key.clone(), plain(value)))
+            .collect()
+    }
+}
+
+impl MessagePage<'_> {
+    fn search_form(&self) -> SearchForm {
+        self.frame
+            .search_form(self.search.inbox.as_ref(), &self.search.key)
+    }
+
+    /// The query by which the API finds this message.
+    fn query(&self, message: &Message) -> String {
+        let key = self
+            .search
+            .key
             .iter()
-            .map(|inbox| inbox.duplicates_per_minute)))
-    }
-
-    fn disk(&self) -> String {
-        bytes(self.snapshot.inboxes.iter().map(|inbox| inbox.bytes).sum())
-    }
-
-    fn total_hour(&self) -> Vec<u64> {
-        let hours = self.snapshot.inboxes.iter().map(|inbox| &inbox.last_hour);
-        hours.fold(Vec::new(), |mut sum, hour| {
-            sum.resize(sum.len().max(hour.len()), 0);
-            // The last minute is the same in all.
-            sum.iter_mut()
-                .rev()
-                .zip(hour.iter().rev())
-                .for_each(|(sum, minute)| *sum += minute);
-            sum
-        })
-    }
-
-    /// How long partitions are ready in every inbox, and what comes then.
-    fn runway(&self) -> (String, String) {
-        let shortest = self
-            .snapshot
-            .inboxes
-            .iter()
-            .filter_map(|inbox| inbox.runway_seconds)
-            .min();
-        let (Some(seconds), Some(now)) = (shortest, self.snapshot.observed_at) else {
-            return ("–".into(), "partitions ready".into());
-        };
-        let end = now + TimeDelta::seconds(seconds);
-        let is_missing = |partition: &PartitionView| {
-            partition.state == PartitionState::Missing
-                && partition
-                    .from
-                    .is_some_and(|from| from >= end - TimeDelta::seconds(1))
-        };
-        let value = if seconds == 0 {
-            "none".into()
-        } else {
-            rounded(end - now)
-        };
-        let text = if self
-            .snapshot
-            .inboxes
-            .iter()
-            .flat_map(|inbox| &inbox.partitions)
-            .any(is_missing)
-        {
-            format!(
-                "partitions ready; {} is missing",
-                date(end + TimeDelta::seconds(1))
-            )
-        } else {
-            format!(
-                "partitions ready, until {}",
-                date(end - TimeDelta::seconds(1))
-            )
-        };
-        (value, text)
-    }
-
-    fn next_removal(&self) -> String {
-        let partitions = || {
-            self.snapshot
-                .inboxes
-                .iter()
-                .flat_map(|inbox| &inbox.partitions)
-        };
-        let Some(next) = partitions()
-            .filter_map(|partition| partition.removal_at)
-            .min()
-        else {
-            return "on disk".into();
-        };
-        let is_next = |partition: &&PartitionView| {
-            partition
-                .removal_at
-                .is_some_and(|at| date(at) == date(next))
-        };
-        let freed = partitions()
-            .filter(is_next)
-            .map(|partition| partition.bytes)
-            .sum();
-        format!("on disk; next removal {}, {}", date(next), bytes(freed))
-    }
-
-    /// What is wrong with an inbox, in a few words.
-    fn note(&self, inbox: &InboxView) -> &str {
-        let has = |problem: &&Problem| problem.inboxes.contains(&inbox.name);
-        self.snapshot
-            .problems
-            .iter()
-            .find(has)
-            .map_or("", |problem| &problem.summary)
+            .map(|part| format!("&key={}", escape(part)));
+        format!("inbox={}{}", escape(&message.inbox), String::from_iter(key))
     }
 }
 
@@ -204,50 +249,4 @@ fn strip(inbox: &InboxView) -> (usize, &[PartitionView]) {
         .unwrap_or_default();
     let hidden = hidden.min(first);
     (hidden, &inbox.partitions[hidden..])
-}
-
-/// The points of a line, 110 by 22, with the oldest minute at the left.
-fn line(minutes: &[u64]) -> String {
-    let highest = minutes.iter().max().copied().unwrap_or_default().max(1);
-    let point = |(index, minute): (usize, &u64)| {
-        let x = 110.0 * index as f64 / (minutes.len().max(2) - 1) as f64;
-        format!(
-            "{x:.1},{:.1}",
-            20.0 - 18.0 * *minute as f64 / highest as f64
-        )
-    };
-    minutes
-        .iter()
-        .enumerate()
-        .map(point)
-        .collect::<Vec<_>>()
-        .join(" ")
-}
-
-/// The sum of what is known; `None` if nothing is.
-fn sum(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
-    values.flatten().reduce(|sum, value| sum + value)
-}
-
-/// `3,410`
-fn count(count: &Option<u64>) -> String {
-    let Some(count) = count else {
-        return "–".into();
-    };
-    let digits = count.to_string();
-    let groups: Vec<&str> = digits
-        .as_bytes()
-        .rchunks(3)
-        .rev()
-        .filter_map(|group| std::str::from_utf8(group).ok())
-        .collect();
-    groups.join(",")
-}
-
-/// `21:24`, or with the date if it was another day.
-fn time(instant: &DateTime<Utc>, now: &Option<DateTime<Utc>>) -> String {
-    let is_today = now.is_some_and(|now| now.date_naive() == instant.date_naive());
-    instant
-        .format(if is_today { "%H:%M" } else { "%a %-d %b %H:%M" })
-        .to_string()
 }

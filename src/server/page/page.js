@@ -1,60 +1,102 @@
-// Keeps the page current, and acts through the API. Everything is rendered by the server.
-const INTERVAL_MS = 3000;
-const message = document.getElementById('message');
-const dialog = document.getElementById('pause-dialog');
-let shown;
-let observedAt;
+// Keeps the page current, and sends the request that a button names. The server renders all views.
+const REFRESH_MS = 3000;
+const ANSWER_MS = 15000;
+const NO_ANSWER = 'inboxd does not answer. This is its last known state.';
 
-async function call(method, path, body) {
+const byId = (id) => document.getElementById(id);
+const message = byId('message');
+const dialog = document.querySelector('dialog');
+let shown = content(document);
+let hideAnswer;
+
+// A view without the time of its observation, which changes even if nothing else does.
+function content(page) {
+  return page.getElementById('state').outerHTML.replace(page.getElementById('age')?.outerHTML, '');
+}
+
+function say(text) {
+  clearTimeout(hideAnswer);
+  message.textContent = text;
+}
+
+async function call(method, url, body) {
   const headers = body && { 'content-type': 'application/json' };
-  const response = await fetch(path, { method, headers, body: body && JSON.stringify(body) });
-  if (!response.ok) throw new Error((await response.json()).detail);
-  return response;
+  const response = await fetch(url, { method, headers, body: body && JSON.stringify(body) });
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({}));
+  throw new Error(problem.detail ?? `The request has failed with status ${response.status}.`);
 }
 
 async function refresh() {
-  const { observed_at, next_run_at, ...state } = await (await call('GET', 'v1/status')).json();
-  observedAt = Date.parse(observed_at);
-  // What did not change stays as it is, with its focus and selection.
-  const text = JSON.stringify(state);
-  if (text === shown) return;
-  const page = new DOMParser().parseFromString(await (await call('GET', './')).text(), 'text/html');
-  const focused = document.activeElement?.id;
-  document.getElementById('state').replaceWith(page.getElementById('state'));
+  const html = await (await fetch(location.href)).text();
+  const page = new DOMParser().parseFromString(html, 'text/html');
+  const isInUse = document.activeElement?.closest('form') || !getSelection().isCollapsed;
   document.title = page.title;
-  if (focused) document.getElementById(focused)?.focus();
-  shown = text;
+  if (content(page) === shown) return byId('age')?.replaceWith(page.getElementById('age'));
+  if (isInUse && byId('state').className === page.getElementById('state').className) return;
+
+  shown = content(page);
+  const controls = () => [...document.querySelectorAll('#state :is(a, button, input)')];
+  const focused = controls().indexOf(document.activeElement);
+  for (const input of page.querySelectorAll('[name=key]')) input.value = byId(input.id)?.value ?? '';
+  byId('state').replaceWith(page.getElementById('state'));
+  controls()[focused]?.focus({ preventScroll: true });
 }
 
-async function attempt(action) {
-  try {
-    await action();
-    message.textContent = '';
-  } catch (error) {
-    message.textContent = error instanceof TypeError ? 'inboxd does not answer. This is its last known state.' : error.message;
+// Returns the body of the request, or nothing if the operator cancels.
+async function confirmWithReason(button) {
+  const form = dialog.querySelector('form');
+  const hasHours = 'hours' in button.dataset;
+  form.reset();
+  byId('question').textContent = button.dataset.title;
+  byId('effect').textContent = button.dataset.effect;
+  byId('confirm').textContent = button.textContent.replace('…', '');
+  byId('hours').hidden = !hasHours;
+  dialog.returnValue = '';
+  dialog.showModal();
+  await new Promise((closed) => dialog.addEventListener('close', closed, { once: true }));
+  if (dialog.returnValue !== 'confirm') return;
+  const { hours, reason } = Object.fromEntries(new FormData(form));
+  // The database's clock decides, and the browser's may differ.
+  const until = new Date(Date.parse(byId('age')?.dateTime) + hours * 3600_000);
+  return hasHours ? { reason, until } : { reason };
+}
+
+async function outcomeOfRun(path) {
+  for (;;) {
+    const { id, state, steps, error } = await (await call('GET', `.${path}`)).json();
+    const failed = steps.filter((step) => step.outcome !== 'done').length;
+    if (error) return `Run ${id} has failed: ${error}`;
+    if (steps.length) return `Run ${id}: ${steps.length - failed} steps done, ${failed} failed.`;
+    if (state !== 'running') return `Run ${id} had nothing to do.`;
+    await new Promise((later) => setTimeout(later, 500));
   }
-  const seconds = Math.max(0, Math.round((Date.now() - observedAt) / 1000));
-  if (observedAt) document.getElementById('age').textContent = `updated ${seconds} s ago`;
 }
 
-const acts = {
-  run: () => call('POST', 'v1/runs'),
-  resume: () => call('DELETE', 'v1/pause'),
-  pause: () => dialog.showModal(),
-};
+async function act(button) {
+  const [method, path] = button.dataset.request.split(' ');
+  const url = new URL(path, location.href);
+  const body = button.dataset.title && (await confirmWithReason(button));
+  if (button.dataset.title && !body) return;
+  if (body && method === 'DELETE') url.searchParams.set('reason', body.reason);
+  say('Working…');
+  const response = await call(method, url, method === 'DELETE' ? undefined : body);
+  const answer = button.dataset.done ?? (await outcomeOfRun(response.headers.get('location')));
+  getSelection().removeAllRanges();
+  await refresh();
+  say(answer);
+  hideAnswer = setTimeout(() => say(''), ANSWER_MS);
+}
 
-document.addEventListener('click', (event) => {
-  const act = acts[event.target.dataset?.act];
-  if (act) attempt(async () => { await act(); await refresh(); });
+document.addEventListener('click', ({ target }) => {
+  if (target === message) say('');
+  if (!target.dataset?.request) return;
+  act(target).catch((error) => say(error instanceof TypeError ? NO_ANSWER : error.message));
 });
 
-dialog.addEventListener('close', () => {
-  if (dialog.returnValue !== 'pause') return;
-  const { hours, reason } = Object.fromEntries(new FormData(dialog.querySelector('form')));
-  const until = new Date(Date.now() + hours * 3600_000).toISOString();
-  attempt(async () => { await call('PUT', 'v1/pause', { reason, until }); await refresh(); });
-});
+setInterval(() => {
+  if (document.hidden || !document.querySelector('[data-live]')) return;
+  refresh().then(() => message.textContent === NO_ANSWER && say(''), () => say(NO_ANSWER));
+}, REFRESH_MS);
 
 document.documentElement.classList.add('script');
-attempt(refresh);
-setInterval(() => document.hidden || attempt(refresh), INTERVAL_MS);

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
+use chrono::{DateTime, Utc};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -190,7 +191,12 @@ impl Service {
     pub(crate) fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         // reqwest wants one even for plain HTTP. All but the first call do nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        reqwest::Client::new().request(method.parse().unwrap(), format!("{}{path}", self.url))
+        // Loading the system's certificates would take longer than the request.
+        let client = reqwest::Client::builder()
+            .tls_certs_only([])
+            .build()
+            .unwrap();
+        client.request(method.parse().unwrap(), format!("{}{path}", self.url))
     }
 
     /// The answer to `GET /v1/status`. `None` while the service does not listen.
@@ -212,6 +218,16 @@ impl Service {
                 .filter(|status| status["status"] == verdict)
         };
         eventually(verdict, has_it).await
+    }
+
+    /// Waits for a status in which a time, such as `/observed_at`, is later than `instant`.
+    pub(crate) async fn status_after(&self, pointer: &str, instant: DateTime<Utc>) -> Value {
+        eventually(pointer, async || {
+            let status = self.status().await?;
+            let time: DateTime<Utc> = status.pointer(pointer)?.as_str()?.parse().ok()?;
+            (time > instant).then_some(status)
+        })
+        .await
     }
 
     pub(crate) fn folder(&self) -> &Path {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
 use uuid::Uuid;
 
-use super::{Database, Output, Program, Server, consumer::code, eventually, inboxd};
+use super::{Database, Output, Program, Server, Service, consumer::code, eventually, inboxd};
 
 /// Every scenario begins at noon of this day.
 pub(crate) const FIRST_DAY: &str = "2027-03-01";
@@ -73,6 +73,24 @@ impl Scenario {
 
     pub(crate) fn inboxd_as(&self, role: &str, arguments: &[&str]) -> Program {
         inboxd(&self.admin.as_role(role), arguments).clock(&self.server.clock)
+    }
+
+    pub(crate) async fn serve(&self) -> Service {
+        self.serve_on(&self.admin).await
+    }
+
+    /// A service of `app` that checks often and logs JSON. Its first run has ended, and the
+    /// schedule starts no other before the night.
+    pub(crate) async fn serve_on(&self, database: &Database) -> Service {
+        let config =
+            "observer.interval = '300ms'\nschedule.cron = '0 3 * * *'\nlog.format = 'json'";
+        let (program, clock) = (
+            inboxd(&database.as_role("app"), &["serve"]),
+            &self.server.clock,
+        );
+        let (started, service) = (clock.now(), program.config(config).clock(clock).start());
+        service.status_after("/last_run/started_at", started).await;
+        service
     }
 
     /// Runs a command as `app`, which must succeed.

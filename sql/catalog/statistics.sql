@@ -1,0 +1,35 @@
+-- statistics: the server's counters for tables, each with those of its own partitions.
+with recursive tree (root, oid) as (
+  select oid, oid from unnest({tables}::oid[]) as oid
+  union all
+  select root, inhrelid from tree join pg_inherits on inhparent = oid
+),
+of_indexes as (
+  select
+    indrelid as oid,
+    sum(pg_stat_get_numscans(indexrelid)::float8) as scans,
+    sum(pg_stat_get_tuples_fetched(indexrelid)::float8) as fetched
+  from pg_index where indrelid in (select oid from tree) group by indrelid
+)
+select
+  root::bigint as oid,
+  sum(case
+    when root = any ({to_measure}::oid[]) and oid not in ({locked}) then pg_total_relation_size(oid)
+  end) as bytes,
+  -- After a crash or a failover, the counter begins at 0 until the table is analyzed.
+  sum(case
+    when relkind = 'p' then 0
+    when pg_stat_get_tuples_inserted(oid) >= reltuples then pg_stat_get_live_tuples(oid)
+    else greatest(pg_stat_get_live_tuples(oid), reltuples::bigint)
+  end) as rows,
+  sum(pg_stat_get_live_tuples(oid)) as live,
+  sum(pg_stat_get_dead_tuples(oid)) as dead,
+  sum(pg_stat_get_tuples_inserted(oid)) as inserted,
+  sum(pg_stat_get_tuples_deleted(oid)) as deleted,
+  sum(pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)) as vacuums,
+  sum(pg_stat_get_numscans(oid) + coalesce(scans, 0)::bigint) as scans,
+  sum(coalesce(fetched, 0)::bigint) as fetched
+from tree
+join pg_class using (oid)
+left join of_indexes using (oid)
+group by root

@@ -1,0 +1,17 @@
+-- note_change: writes into our comment on a table that a day is truncated, or a filter changed.
+-- The catalog alone cannot tell `truncate` from `vacuum full`.
+create or replace function {function}() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
+declare
+  marker constant text := obj_description(tg_relid, 'pg_class');
+  state  constant text := coalesce(substring(marker from '^Managed by inboxd: ([{].*)$'), '{}');
+  has_rows boolean;
+begin
+  execute format('select exists (select from %s)', tg_relid::regclass) into has_rows;
+  if (has_rows or tg_op <> 'TRUNCATE') and starts_with(marker, 'Managed by inboxd') then
+    execute format('comment on table %s is %L', tg_relid::regclass,
+      'Managed by inboxd: ' || (state::jsonb || '{"is_damaged": true}')::text);
+  end if;
+  return null;
+end
+$body$

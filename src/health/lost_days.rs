@@ -1,0 +1,98 @@
+//! A day that has begun and was dropped, truncated or detached is a failure, until it is back or
+//! an operator has acknowledged the loss.
+
+use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
+use crate::{
+    format,
+    inbox::{Column, Day, Inbox, Partition, Stage},
+    maintenance::Observation,
+    plan::Phase,
+    postgres::{Sql, sql},
+};
+
+const DOUBLED: &str = "These messages are processed again if they are delivered again.";
+
+pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps) -> Vec<Problem> {
+    let is_gone = |day: &&Partition| matches!(day.stage, Stage::Gone | Stage::Attached);
+    let (gone, detached): (Vec<_>, Vec<_>) = inbox.lost(observation.now).partition(is_gone);
+    let mut problems = Vec::new();
+    if let Some((days, acknowledge)) = describe(inbox, &gone) {
+        let tables = format::list(&Vec::from_iter(gone.iter().map(|day| &day.name)));
+        let summary = format!("the messages of {days} are gone");
+        problems.push(
+            Problem::failing(ProblemKind::LostPartition, summary)
+                .detail(format!(
+                    "Somebody has dropped or truncated {tables}. {DOUBLED}"
+                ))
+                .remedy(format!(
+                    "Restore what you can from a backup, and accept the rest with {acknowledge}."
+                )),
+        );
+    }
+    if let Some((days, acknowledge)) = describe(inbox, &detached) {
+        let summary = format!("the messages of {days} are detached");
+        let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(DOUBLED);
+        let problem = due.with_cause(Phase::Provide, problem);
+        let changes = Vec::from_iter(detached.iter().flat_map(|day| align_columns(inbox, day)));
+        problems.push(if !changes.is_empty() {
+            problem.remedy(format!("{} Then run `inboxd run`.", remedies::run(changes)))
+        } else if due.has_failed(Phase::Provide) {
+            problem.remedy(format!(
+                "Remove the cause, or give the day up with {acknowledge}."
+            ))
+        } else {
+            problem
+        });
+    }
+    problems
+}
+
+/// `Fri 25 Dec and 2 more days`, and the command that acknowledges them.
+fn describe(inbox: &Inbox, lost: &[&Partition]) -> Option<(String, String)> {
+    let mut days: Vec<Day> = lost.iter().filter_map(|day| day.range.day()).collect();
+    days.dedup();
+    let mut text = format::date(days.first()?.start());
+    if days.len() > 1 {
+        text += &format!(" and {}", format::count(days.len() - 1, "more day"));
+    }
+    let days = Vec::from_iter(days.iter().map(Day::to_string)).join(" ");
+    Some((
+        text,
+        format!(
+            "`inboxd acknowledge {days} {}`",
+            remedies::flag(inbox.name())
+        ),
+    ))
+}
+
+/// Adds the columns that the inbox has got while a day was detached.
+fn align_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
+    let is_missing = |column: &&Column| {
+        matches!(day.stage, Stage::Detached(_)) && !day.columns.contains(&column.name)
+    };
+    let add = |column: &Column| {
+        sql!(
+            "alter table {day} add {name} {declared} default {default}{not_null}",
+            day = day.name,
+            name = column.name,
+            declared = Sql::from_catalog(&column.declared_type),
+            default = column.default.as_deref().map(Sql::from_catalog),
+            not_null = sql!(if column.is_not_null { " not null" } else { "" }),
+        )
+    };
+    // If the day has a column that the inbox lacks, one may have been renamed.
+    if day
+        .columns
+        .iter()
+        .any(|name| inbox.table.column(name).is_none())
+    {
+        return Vec::new();
+    }
+    inbox
+        .table
+        .columns
+        .iter()
+        .filter(is_missing)
+        .map(add)
+        .collect()
+}

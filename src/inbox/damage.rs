@@ -1,0 +1,174 @@
+//! Compares our own objects with those that inboxd would have made. A run repairs each difference.
+
+use sha2::{Digest, Sha256};
+
+use super::{
+    Function, GuardState, Key, Objects, OpenDays, PartitionMarker, QualifiedName, Relation, Table,
+    Trigger,
+};
+
+pub(crate) const KEEP_KEY: &str = include_str!("../../sql/templates/keep_key.sql");
+pub(crate) const NOTE_CHANGE: &str = include_str!("../../sql/templates/note_change.sql");
+
+/// What is wrong with a guard.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Damage {
+    #[error("the guard is missing or disabled")]
+    Triggers,
+    #[error("the default of inbox_day is missing or was changed")]
+    Default,
+    #[error("the function {0} is missing or was changed")]
+    Function(QualifiedName),
+    #[error("a name or a type in the guard has changed")]
+    Renamed,
+    #[error("a privilege that the guard needs was revoked")]
+    Privileges,
+    #[error("the sequence of the guard is missing or was changed")]
+    Sequence,
+    #[error("the filter of the guard is missing or was changed")]
+    Filter,
+    #[error("a past day was attached by hand, or its guard was disabled for a while")]
+    UnknownRows,
+}
+
+impl Damage {
+    /// The other kinds only make inserts fail.
+    pub(crate) fn can_double_messages(&self) -> bool {
+        !matches!(self, Self::Renamed | Self::Privileges)
+    }
+}
+
+/// The damage to the guard of a table that is partitioned by `inbox_day`.
+pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
+    let (Some(objects), Some(state)) = (&table.objects, GuardState::of(table)) else {
+        return vec![Damage::Triggers, Damage::Default, Damage::Sequence];
+    };
+    let names = &objects.names;
+    let default = table.day_column().and_then(|day| day.default.as_deref());
+    let default = default.and_then(|call| call.strip_suffix("()")?.parse().ok());
+    let function = |name: QualifiedName, checksum: &str, attributes| {
+        let is_same = |found: &Function| {
+            found.checksum == checksum
+                && (found.is_definer, found.volatility) == attributes
+                && found.settings.is_empty()
+        };
+        (
+            objects.function(&name).is_some_and(is_same),
+            Damage::Function(name),
+        )
+    };
+    let signature = GuardState::signature(table, key, &names.prefix.schema);
+    let filter = state
+        .filter
+        .as_ref()
+        .filter(|filter| !filter.is_restored(table));
+    let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
+
+    let comparisons = [
+        (has_triggers(table, objects, key), Damage::Triggers),
+        (default == Some(names.day_function()), Damage::Default),
+        function(names.guard(), &state.checksum, (true, 'v')),
+        function(
+            names.day_function(),
+            &day_checksum(state.open),
+            (false, 's'),
+        ),
+        function(names.keep_key(), &body_checksum(KEEP_KEY), (false, 'v')),
+        (state.signature == signature, Damage::Renamed),
+        (has_privileges(objects), Damage::Privileges),
+        (has_sequence(objects, &state), Damage::Sequence),
+        (has_filter(objects, &state), Damage::Filter),
+        (!table.partitions.iter().any(is_missed), Damage::UnknownRows),
+    ];
+    let differences = comparisons.into_iter().filter(|(is_same, _)| !is_same);
+    differences.map(|(_, damage)| damage).collect()
+}
+
+fn has_triggers(table: &Table, objects: &Objects, key: &Key) -> bool {
+    let expected = Trigger::of_guard(&objects.names);
+    let mut copies = table.partitions.iter().flat_map(|day| &day.triggers);
+    expected
+        .iter()
+        .all(|trigger| table.triggers.contains(trigger))
+        && table.key_trigger_columns == key.names()
+        && table.stray_triggers().next().is_none()
+        && copies.all(|copy| copy.is_enabled || expected.iter().all(|ours| ours.name != copy.name))
+}
+
+fn has_privileges(objects: &Objects) -> bool {
+    let day = objects.function(&objects.names.day_function());
+    let mut relations = objects.relations.iter().filter(|found| found.is_marked());
+    day.is_none_or(|day| day.all_may_execute)
+        && objects
+            .functions
+            .iter()
+            .all(|found| found.owner_may_execute)
+        && !relations.any(|found| found.owner_lacks_rights)
+}
+
+fn has_sequence(objects: &Objects, state: &GuardState) -> bool {
+    let needed = state.filter.as_ref().map_or(0, |filter| filter.latest_day);
+    let sequence = objects.relation(&objects.names.sequence());
+    sequence.is_some_and(|found| found.limits == Some([1, i64::MAX]) && !found.is_unlogged)
+        && objects.latest_day.is_none_or(|latest| latest >= needed)
+}
+
+fn has_filter(objects: &Objects, state: &GuardState) -> bool {
+    let Some(filter) = &state.filter else {
+        return true;
+    };
+    let is_intact = |found: &Relation| {
+        let columns = found.columns.iter().map(|(name, kind)| (&*name.0, &**kind));
+        let marker = found.comment.as_deref().and_then(PartitionMarker::parse);
+        columns.eq([("bucket", "bigint"), ("fingerprints", "bytea")])
+            && found.is_marked()
+            && found.triggers.contains(&Trigger::of_filter(&objects.names))
+            && !found.may_hide_or_add_rows
+            && marker.is_none_or(|marker| !marker.is_damaged)
+    };
+    objects
+        .relation(&objects.names.filter(filter.number))
+        .is_some_and(is_intact)
+}
+
+/// Our days whose truncation would not be recorded. `None` if the function and all triggers for
+/// that are in place.
+pub(super) fn unwatched_days(table: &Table) -> Option<Vec<QualifiedName>> {
+    let objects = table.objects.as_ref();
+    let function = objects.and_then(|ours| ours.function(&ours.names.note_change()));
+    let has_function = function.is_some_and(|found| {
+        found.checksum == body_checksum(NOTE_CHANGE)
+            && (found.is_definer, found.volatility) == (true, 'v')
+            && found.settings == ["search_path=pg_catalog, pg_temp"]
+    });
+    let is_watched = |day: &Relation| {
+        objects.is_some_and(|ours| day.triggers.contains(&Trigger::of_day(&ours.names)))
+    };
+    let ours = table.partitions.iter().filter(|day| day.is_marked());
+    let days = Vec::from_iter(
+        ours.filter(|day| !is_watched(day))
+            .map(|day| day.name.clone()),
+    );
+    (!has_function || !days.is_empty()).then_some(days)
+}
+
+/// The checksum of the last function in a statement, whose last line is its dollar quote.
+pub(crate) fn body_checksum(statement: &str) -> String {
+    let quote = statement.lines().last().unwrap_or_default();
+    hex::encode(Sha256::digest(
+        statement.rsplit(quote).nth(1).unwrap_or_default(),
+    ))
+}
+
+/// The server stores this function parsed, and prints it in this form.
+fn day_checksum(
+    OpenDays {
+        first_open,
+        last_day,
+    }: OpenDays,
+) -> String {
+    hex::encode(Sha256::digest(format!(
+        "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
+         '{first_open}'::date), '{last_day}'::date)"
+    )))
+}

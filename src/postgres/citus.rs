@@ -1,0 +1,83 @@
+//! All that is different on Citus, which keeps the rows of a distributed inbox on its workers.
+//!
+//! 1. It distributes no table that has a trigger, so the days of a UUIDv7 inbox get none.
+//! 2. It refuses a concurrent detach.
+//! 3. It locks no rows across shards, so the test insert has no row. Each check reads from every
+//!    shard instead.
+//! 4. The coordinator's tables are empty, so sizes and row counts come from the workers.
+
+use std::time::Duration;
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use super::{DbError, Role, Session, sql, sql_file, statistics::Statistics};
+use crate::inbox::{Citus, Table, first_uuid};
+
+/// Citus itself waits half a minute for a silent worker.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The [`Citus`] of the table `parent`. Its catalog cannot be named where it is not installed.
+pub(super) const STATE: &str = "case
+  when exists (
+    select from pg_trigger join pg_proc on pg_proc.oid = tgfoid
+    where tgrelid = parent.oid and proname = 'citus_truncate_trigger'
+  ) then 'distributed'
+  when current_setting('citus.version', true) is not null then 'installed'
+  else 'absent'
+end";
+
+/// The state of a table that is about to be created.
+pub(crate) async fn of_new_table(session: &mut Session) -> Result<Citus, DbError> {
+    let query = sql!(
+        "select {state} from (select 0 as oid) as parent",
+        state = sql!(STATE)
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
+pub(super) fn refuses_concurrent_detach(table: &Table) -> bool {
+    table.citus == Citus::Distributed
+}
+
+pub(crate) fn refuses_row_locks(table: &Table) -> bool {
+    table.citus == Citus::Distributed
+}
+
+/// Reads the ids of one millisecond from every shard. A range of ids excludes no shard.
+pub(crate) async fn reach_all_shards(
+    session: &mut Session,
+    table: &Table,
+    now: DateTime<Utc>,
+) -> Result<(), DbError> {
+    if table.citus != Citus::Distributed {
+        return Ok(());
+    }
+    let query = sql!(
+        "select to_json(count(*)) from {inbox} where {id} >= {from} and {id} < {to}",
+        inbox = table.name,
+        id = table.range_column,
+        from = first_uuid(now),
+        to = first_uuid(now + TimeDelta::milliseconds(1)),
+    );
+    let role = Role::owner_or_login(&table.owner);
+    let count = session
+        .fetch_json::<u64>(&role, query, WORKER_TIMEOUT)
+        .await;
+    count
+        .map(drop)
+        .map_err(|error| error.context("read from every shard"))
+}
+
+/// The statistics of the days whose workers have all answered.
+pub(super) async fn statistics(session: &mut Session, table: &Table) -> Vec<Statistics> {
+    let query = sql!(
+        "select json_agg(day) from ({days}) as day",
+        days = sql!(sql_file!("catalog/shards"), inbox = table.oid)
+    );
+    let role = Role::owner_or_login(&table.owner);
+    // A worker that is away is reported by `reach_all_shards`.
+    session
+        .fetch_json(&role, query, WORKER_TIMEOUT)
+        .await
+        .unwrap_or_default()
+}

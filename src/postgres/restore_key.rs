@@ -1,0 +1,54 @@
+//! Builds the unique index of a day again, without blocking inserts.
+
+use super::{DbError, Part, Role, Script, Session, ddl, script::SCAN_TIMEOUT, sql};
+use crate::inbox::{Identifier, Inbox, QualifiedName};
+
+/// Fails if a message has got a second row meanwhile. Only an operator removes that.
+pub(crate) async fn restore_key(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &QualifiedName,
+) -> Result<(), DbError> {
+    let script = |parts| Script {
+        statement_timeout: SCAN_TIMEOUT,
+        ..Script::new(Role::owner(&inbox.table.owner), parts)
+    };
+    let index = day.with_suffix("inboxd_key");
+    let name = Identifier(index.name.clone());
+    let drop = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
+    let create = sql!(
+        "create unique index concurrently {name} on {day} ({key})",
+        name,
+        day,
+        key = inbox.key.names()
+    );
+    if let Err(error) = session
+        .execute(&script(vec![drop.clone(), Part::Standalone(create)]))
+        .await
+    {
+        // If the unfinished index stays, the next attempt drops it.
+        let _ = session.execute(&script(vec![drop])).await;
+        return Err(error);
+    }
+    let facts = inbox
+        .table
+        .partitions
+        .iter()
+        .find(|facts| facts.name == *day);
+    if inbox.key.is_nullable() || facts.is_some_and(|facts| !facts.unique_indexes.is_empty()) {
+        return Ok(());
+    }
+    // Logical replication needs the primary key to publish a move.
+    let statements = [
+        vec![ddl::yield_to_dump(day, inbox.name())],
+        ddl::lock_briefly(day, "access exclusive"),
+        vec![sql!(
+            "alter table {day} add primary key using index {name}",
+            day,
+            name
+        )],
+    ];
+    session
+        .execute(&script(vec![Part::Transaction(statements.concat())]))
+        .await
+}

@@ -1,0 +1,89 @@
+//! The sizes of days, and the counters that PostgreSQL keeps for days and filters.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+
+use super::{DbError, Role, Session, Sql, ToSql, citus, sql, sql_file};
+use crate::inbox::{Citus, Inbox};
+
+/// The statistics of each table, by its oid.
+pub(crate) type StatisticsByTable = HashMap<u32, Statistics>;
+
+/// A row of `sql/catalog/statistics.sql`.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Statistics {
+    pub(crate) oid: u32,
+    pub(crate) bytes: Option<i64>,
+    /// The best estimate of the number of rows.
+    pub(crate) rows: i64,
+    /// Follows committed inserts and deletes. Vacuum and analyze replace it by their own count.
+    pub(crate) live: i64,
+    pub(crate) dead: i64,
+    /// These two include what was rolled back.
+    pub(crate) inserted: i64,
+    pub(crate) deleted: i64,
+    pub(crate) vacuums: i64,
+    pub(crate) scans: i64,
+    /// The rows that were found through an index.
+    pub(crate) fetched: i64,
+}
+
+/// Brings the statistics up to date. A size costs a dozen system calls, so only today's is
+/// measured again, unless `measure_all` is set.
+pub(crate) async fn update(
+    session: &mut Session,
+    known: &mut StatisticsByTable,
+    inboxes: &[Inbox],
+    now: DateTime<Utc>,
+    measure_all: bool,
+) -> Result<(), DbError> {
+    let (mut tables, mut to_measure, mut rows) = (Vec::new(), Vec::new(), Vec::new());
+    for inbox in inboxes {
+        if inbox.table.citus == Citus::Distributed {
+            if measure_all {
+                rows.extend(citus::statistics(session, &inbox.table).await);
+            }
+            continue;
+        }
+        for day in inbox
+            .attached()
+            .filter(|day| measure_all || inbox.has_begun(day, now))
+        {
+            tables.push(day.oid);
+            if measure_all || day.range.contains(inbox.insert_time(now)) {
+                to_measure.push(day.oid);
+            }
+        }
+        tables.extend(inbox.table.filters().map(|filter| filter.oid));
+        to_measure.extend(
+            inbox
+                .table
+                .filters()
+                .filter(|_| measure_all)
+                .map(|filter| filter.oid),
+        );
+    }
+    let query = sql!(
+        sql_file!("catalog/statistics"),
+        tables = array(tables),
+        to_measure = array(to_measure),
+        locked = sql!(sql_file!("catalog/locked")),
+    );
+    rows.extend(session.fetch_all::<Statistics>(&Role::Login, query).await?);
+    for row in &mut rows {
+        row.bytes = row.bytes.or_else(|| known.get(&row.oid)?.bytes);
+    }
+    if measure_all {
+        known.clear();
+    }
+    known.extend(rows.into_iter().map(|row| (row.oid, row)));
+    Ok(())
+}
+
+/// One literal is much quicker to parse than thousands of elements.
+fn array(oids: Vec<u32>) -> Sql {
+    format!("{{{}}}", oids.to_sql()).to_sql()
+}

@@ -1,0 +1,117 @@
+//! The large numbers at the top of a view, for one inbox or for all.
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use super::text::{number, size};
+use crate::{
+    format::{self, date},
+    health::snapshot::{InboxView, PartitionState, PartitionView},
+};
+
+#[derive(Default)]
+pub(super) struct Tile {
+    pub(super) value: String,
+    pub(super) label: String,
+    /// Why the value is unknown, or leaves out an inbox.
+    pub(super) unknown: Option<&'static str>,
+    pub(super) minutes: Vec<u64>,
+}
+
+pub(super) fn tiles(inboxes: &[InboxView], now: &Option<DateTime<Utc>>) -> [Tile; 5] {
+    let tile = |field: &str, value, label: &str| Tile {
+        value,
+        label: label.into(),
+        unknown: inboxes
+            .iter()
+            .find_map(|inbox| inbox.unknown.get(field).copied()),
+        minutes: Vec::new(),
+    };
+    let new = number(&sum(inboxes, |inbox| inbox.new_per_minute));
+    let duplicates = number(&sum(inboxes, |inbox| inbox.duplicates_per_minute));
+    let vacuums = sum(inboxes, |inbox| inbox.vacuums);
+    let vacuums = vacuums.map(|count| format!("dead rows; {}", format::count(count, "vacuum")));
+    [
+        Tile {
+            minutes: last_hour(inboxes),
+            ..tile("new_per_minute", new, "new messages / min")
+        },
+        tile(
+            "duplicates_per_minute",
+            duplicates,
+            "duplicates skipped / min",
+        ),
+        now.and_then(|now| runway(inboxes, now)).unwrap_or(tile(
+            "bytes",
+            "–".into(),
+            "partitions ready",
+        )),
+        tile(
+            "bytes",
+            size(&sum(inboxes, |inbox| inbox.bytes)),
+            &next_removal(inboxes),
+        ),
+        tile(
+            "dead_rows",
+            number(&sum(inboxes, |inbox| inbox.dead_rows)),
+            vacuums.as_deref().unwrap_or("dead rows"),
+        ),
+    ]
+}
+
+/// The sum of what is known; `None` if nothing is.
+fn sum<T: std::ops::Add<Output = T>>(
+    inboxes: &[InboxView],
+    field: fn(&InboxView) -> Option<T>,
+) -> Option<T> {
+    inboxes.iter().filter_map(field).reduce(T::add)
+}
+
+fn last_hour(inboxes: &[InboxView]) -> Vec<u64> {
+    let hours = || inboxes.iter().map(|inbox| &inbox.last_hour);
+    let minutes = hours().map(Vec::len).max().unwrap_or_default();
+    let total = |ago| hours().filter_map(|hour| hour.iter().nth_back(ago)).sum();
+    (0..minutes).rev().map(total).collect()
+}
+
+fn days(inboxes: &[InboxView]) -> impl Iterator<Item = &PartitionView> {
+    inboxes.iter().flat_map(|inbox| &inbox.partitions)
+}
+
+/// How long partitions are ready in every inbox, and what comes then.
+fn runway(inboxes: &[InboxView], now: DateTime<Utc>) -> Option<Tile> {
+    const SECOND: TimeDelta = TimeDelta::seconds(1);
+    let seconds = inboxes
+        .iter()
+        .filter_map(|inbox| inbox.runway_seconds)
+        .min()?;
+    let end = now + TimeDelta::seconds(seconds);
+    let is_missing = |day: &PartitionView| {
+        day.state == PartitionState::Missing && day.from >= Some(end - SECOND)
+    };
+    Some(Tile {
+        value: if seconds == 0 {
+            "none".into()
+        } else {
+            format::rounded(end - now)
+        },
+        label: if days(inboxes).any(is_missing) {
+            format!("partitions ready; {} is missing", date(end + SECOND))
+        } else {
+            format!("partitions ready, until {}", date(end - SECOND))
+        },
+        ..Tile::default()
+    })
+}
+
+fn next_removal(inboxes: &[InboxView]) -> String {
+    let Some(next) = days(inboxes)
+        .filter_map(|day| day.removal_at)
+        .min()
+        .map(date)
+    else {
+        return "on disk".into();
+    };
+    let removed = days(inboxes).filter(|day| day.removal_at.is_some_and(|at| date(at) == next));
+    let freed = format::bytes(removed.filter_map(|day| day.bytes).sum());
+    format!("on disk; next removal {next}, {freed}")
+}

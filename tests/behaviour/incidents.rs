@@ -1,0 +1,165 @@
+//! Incidents that need more than one statement: open transactions, interruptions and backups.
+
+use serde_json::Value;
+
+use crate::support::{
+    Server,
+    scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert, message_id},
+};
+
+async fn first_problem(scenario: &Scenario) -> Value {
+    scenario.inboxd(&["status", "--json"]).run().await.json()["problems"][0].take()
+}
+
+/// Leaves the first day halfway through a concurrent detach.
+async fn interrupt_detach(scenario: &Scenario) {
+    let reader = scenario.open_transaction("table inbox").await;
+    let detach = format!(
+        "set lock_timeout = 50; alter table inbox detach partition {FIRST_PARTITION} concurrently"
+    );
+    scenario.app.psql(&detach).await.unwrap_err();
+    commit(reader).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_detach_of_a_retained_day_is_failing_until_a_run() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    interrupt_detach(&scenario).await;
+    assert_eq!(first_problem(&scenario).await["severity"], "failing");
+    scenario.follow_remedy().await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_dropped_day_is_back_after_a_restore_from_a_backup() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    let backup = scenario
+        .admin
+        .dump(&["-t", &format!("*.{FIRST_PARTITION}")])
+        .await;
+    scenario
+        .app
+        .execute(&format!("drop table {FIRST_PARTITION}"))
+        .await;
+    assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
+    // The guard would refuse the rows of a closed day.
+    let restore = format!("set session_replication_role = replica;\n{backup}");
+    scenario.admin.psql(&restore).await.unwrap();
+    scenario.run().await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_truncated_day_of_any_inbox_is_failing_until_it_expires() {
+    let scenario = Scenario::inbox_with(&["--partition-by=message_id", "--removal-delay=0s"]).await;
+    scenario.app.execute("truncate inbox").await;
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: the messages of Mon 1 Mar are gone"]
+    );
+    scenario.skip_days(9);
+    scenario.run().await;
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+async fn rows_that_entered_a_closed_day_past_a_disabled_guard_are_known_after_init() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    let load = format!(
+        "alter table inbox disable trigger inboxd_guard;
+         insert into inbox values ('{}', 'test', null, '2027-03-01')",
+        message_id(2)
+    );
+    scenario.app.execute(&load).await;
+    scenario.ok(&["init"]).await;
+    assert_eq!(scenario.deliver(2).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_run_gives_a_day_its_key_again() {
+    let scenario = Scenario::inbox().await;
+    let drop = format!("alter table {FIRST_PARTITION} drop constraint {FIRST_PARTITION}_pkey");
+    scenario.app.execute(&drop).await;
+    assert_eq!(scenario.run().await.done("restore_key"), [FIRST_PARTITION]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_repair_that_cannot_get_its_lock_lets_inserts_pass_and_names_the_session() {
+    let scenario = Scenario::inbox().await;
+    scenario
+        .app
+        .execute("alter table inbox disable trigger all")
+        .await;
+    let slow = format!("set application_name = slow; {}", insert(2));
+    let writer = scenario.open_transaction(&slow).await;
+    let run = tokio::spawn(scenario.inboxd(&["run"]).run());
+    while !run.is_finished() {
+        scenario
+            .app
+            .execute(&format!("set local lock_timeout = '1s'; {}", insert(3)))
+            .await;
+    }
+    assert!(
+        first_problem(&scenario).await["detail"]
+            .to_string()
+            .contains("(slow,")
+    );
+    commit(writer).await;
+    scenario.run().await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_lock_on_one_day_is_failing_also_for_a_superuser() {
+    let scenario = Scenario::inbox().await;
+    let index = format!("set application_name = dba; create index on {FIRST_PARTITION} (topic)");
+    let _open = scenario.open_transaction(&index).await;
+    let text = scenario
+        .inboxd_as("postgres", &["status"])
+        .run()
+        .await
+        .stdout;
+    assert!(
+        text.contains("FAILING inbox: inserts wait for a lock") && text.contains("(dba,"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn an_old_snapshot_that_blocks_a_removal_is_named_and_consumers_are_not() {
+    let scenario = Scenario::first_day_due().await;
+    interrupt_detach(&scenario).await;
+    let report = "set transaction isolation level repeatable read;
+                  set application_name = report; select 1";
+    let _snapshot = scenario.open_transaction(report).await;
+    scenario
+        .run_beside(&format!("{}; select pg_sleep(0.05)", insert(2)))
+        .await;
+    let detail = first_problem(&scenario).await["detail"].to_string();
+    assert!(
+        detail.contains("(report,") && !detail.contains("(app,"),
+        "{detail}"
+    );
+}
+
+#[tokio::test]
+async fn a_prepared_transaction_that_blocks_a_removal_is_named() {
+    let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "1")])).await;
+    scenario
+        .ok(&["init", "--retention=1d", "--removal-delay=0s"])
+        .await;
+    scenario.live_days(1).await;
+    let prepare = "begin; table inbox; prepare transaction 'forgotten'";
+    attempt(&scenario.app, prepare).await.unwrap();
+    scenario.skip_days(2);
+    scenario.run().await;
+    let detail = first_problem(&scenario).await["detail"].to_string();
+    assert!(
+        detail.contains("prepared transaction 'forgotten'"),
+        "{detail}"
+    );
+}

@@ -1,0 +1,36 @@
+-- Changes to privileges, roles and settings. The consumer is `worker`, a member of `consumers`.
+
+revoke insert on inbox from consumers
+
+revoke update on inbox from app
+
+revoke usage on schema public from public
+
+revoke usage on schema inboxd_partitions from app, consumers
+
+revoke connect on database shop from public
+
+revoke consumers from worker
+
+revoke execute on function pg_advisory_xact_lock(bigint) from public
+-- undo: grant execute on function pg_advisory_xact_lock(bigint) to public
+
+alter table inbox enable row level security
+
+alter table inbox enable row level security;
+create policy yes on inbox using (true);
+create policy never on inbox as restrictive for insert with check (false)
+
+alter role worker nologin
+
+alter role worker connection limit 0
+
+alter role worker set session_replication_role = replica
+
+alter role worker in database shop set default_transaction_read_only = on
+
+alter role all set session_replication_role = replica
+
+alter database shop set session_replication_role = replica
+
+alter database shop set default_transaction_read_only = on

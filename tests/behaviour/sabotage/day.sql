@@ -1,0 +1,43 @@
+-- Changes to one partition.
+
+drop table {today}
+
+drop table {yesterday}
+
+drop table {today};
+create table inboxd_partitions.{today} partition of inbox (primary key (message_id))
+for values from ('2027-03-03') to ('2027-03-04');
+alter table {today} owner to app
+
+truncate {today}
+
+set session_replication_role = replica; truncate {yesterday}
+
+alter table inbox detach partition {today}
+
+alter table inbox detach partition {yesterday}; alter table {yesterday} rename to archive
+
+alter table inbox detach partition {yesterday}; alter table inbox add tries int not null default 0
+
+alter table inbox detach partition {yesterday}; alter table {yesterday} alter topic type text
+
+alter table {today} disable trigger all
+
+alter table {today} drop constraint {today}_pkey
+
+alter table {today} add exclude (topic with =) where (right(message_id::text, 2) in ('1f', '65'))
+
+alter table {today} add check (topic = 'other') not valid
+
+create table topics (name text primary key);
+alter table {today} add foreign key (topic) references topics not valid
+
+create table notes as select message_id from {yesterday};
+alter table notes add foreign key (message_id) references {yesterday}
+
+create trigger mine before insert on {today} for each row execute function swallow()
+
+create trigger mine before delete on {yesterday} for each row execute function swallow()
+
+create publication mine for table inbox; alter table {yesterday} replica identity nothing
+-- undo: alter table {yesterday} replica identity default

@@ -1,0 +1,50 @@
+-- Changes to the inbox itself.
+
+alter table inbox disable trigger inboxd_guard
+
+alter table inbox enable replica trigger inboxd_guard
+
+drop trigger inboxd_guard on inbox; drop trigger inboxd_key on inbox
+
+alter trigger inboxd_guard on inbox rename to mine; alter table inbox disable trigger all
+
+create or replace trigger inboxd_guard before insert on inbox
+for each row when (false) execute function inbox_guard()
+
+create or replace trigger inboxd_guard before insert on inbox for each row execute function pass()
+
+alter table inbox disable trigger inboxd_guard;
+with gone as (delete from inbox where inbox_day = '2027-03-03' returning *)
+insert into inbox select message_id, topic, processed_at, '2027-03-02' from gone;
+alter table inbox enable trigger inboxd_guard
+
+alter table inbox alter inbox_day drop default
+
+alter table inbox alter inbox_day set default '2027-03-01'
+
+alter table inbox rename inbox_day to day
+
+alter table inbox owner to other; revoke all on inbox from other
+
+alter table inbox enable row level security, force row level security
+
+create trigger mine before insert on inbox for each row execute function swallow()
+
+create trigger mine before update on inbox for each row execute function swallow()
+
+create constraint trigger mine after insert on inbox initially deferred
+for each row execute function refuse()
+
+create trigger mine after insert on inbox execute function refuse()
+-- undo: drop trigger mine on inbox
+
+create rule mine as on insert to inbox do instead nothing
+
+create unique index on inbox (topic, inbox_day) where right(message_id::text, 2) in ('1f', '65')
+
+alter table inbox add unique (message_id, inbox_day) deferrable
+
+alter table inbox add constraint mine check (topic <> 'test') not valid
+-- undo: alter table inbox drop constraint mine
+
+truncate inbox
