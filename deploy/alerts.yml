@@ -24,6 +24,17 @@ groups:
         annotations:
           summary: "inboxd is not running. Inserts go on, but no day is created or removed."
 
+      # Compared with the same time yesterday and with the hours before, so nights raise nothing.
+      - alert: InboxdTrafficStopped
+        expr: >-
+          increase(inboxd_messages_total[30m]) == 0
+          and increase(inboxd_messages_total[6h]) > 1000
+          unless increase(inboxd_messages_total[30m] offset 1d) < 100
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.inbox }} has had no new message for 30 minutes. Check its consumers."
+
       # Covers runs that fail, that do not start, and days that cannot be removed.
       - alert: InboxdWarning
         expr: inboxd_problems{severity="warning"} > 0

@@ -53,3 +53,18 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "inboxd is not running. Inserts go on, but no day is created or removed."
+
+  - name: traffic that stops is an alert, unless it does so every day or there never was any
+    interval: 5m
+    input_series:
+      - { series: 'inboxd_messages_total{inbox="stopped"}', values: 0+500x300 150000x12 }
+      - { series: 'inboxd_messages_total{inbox="busy"}', values: 0+500x313 }
+      - { series: 'inboxd_messages_total{inbox="unused"}', values: 0x313 }
+      - { series: 'inboxd_messages_total{inbox="nightly"}', values: 0x99 0+500x200 100000x12 }
+    alert_rule_test:
+      - alertname: InboxdTrafficStopped
+        eval_time: 26h
+        exp_alerts:
+          - exp_labels: { severity: warning, inbox: stopped }
+            exp_annotations:
+              summary: "stopped has had no new message for 30 minutes. Check its consumers."

@@ -27,7 +27,7 @@ select
   sum(pg_stat_get_tuples_inserted(oid)) as inserted,
   sum(pg_stat_get_tuples_deleted(oid)) as deleted,
   sum(pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)) as vacuums,
-  sum(pg_stat_get_numscans(oid) + coalesce(scans, 0)::bigint) as scans,
+  sum(coalesce(scans, 0)::bigint) as scans,
   sum(coalesce(fetched, 0)::bigint) as fetched
 from tree
 join pg_class using (oid)

@@ -26,8 +26,8 @@ pub(crate) struct Statistics {
     pub(crate) inserted: i64,
     pub(crate) deleted: i64,
     pub(crate) vacuums: i64,
+    /// The scans of its indexes, and the rows that they have found.
     pub(crate) scans: i64,
-    /// The rows that were found through an index.
     pub(crate) fetched: i64,
 }
 

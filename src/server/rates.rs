@@ -37,10 +37,10 @@ struct Growth {
     fetched: i64,
 }
 
-/// Returns the new messages and the duplicates. `guard_calls` are the scans of the filters.
+/// Returns the new messages and the duplicates. `guard_calls` are the index scans of the filter.
 ///
 /// 1. The guard reads the filter once for each row. A row that it has seen and that was not
-///    inserted is a duplicate, if a stored row was found too. A dump of the filter finds none.
+///    inserted is a duplicate, if a stored row was found too. Otherwise a check has refused it.
 /// 2. Inserted rows count as far as the live rows have grown, so rollbacks do not.
 /// 3. A duplicate of an earlier day moves a row, which is an insert but no message.
 fn count(days: &[Growth], guard_calls: i64) -> (u64, u64) {
@@ -93,14 +93,17 @@ impl Rates {
     }
 
     fn count(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> (u64, u64) {
-        let of_day = |oid| Some(Growth::between(self.before.get(oid)?, statistics.get(oid)?));
-        let days = Vec::from_iter(inbox.attached().filter_map(|day| of_day(&day.oid)));
-        let scans = inbox.table.filters().filter_map(|filter| {
-            // A filter that was built since the last check has begun at zero.
-            let before = self.before.get(&filter.oid).copied().unwrap_or_default();
-            Some(Growth::between(&before, statistics.get(&filter.oid)?).scans)
-        });
-        count(&days, scans.sum())
+        let growth = |oid| Some(Growth::between(self.before.get(oid)?, statistics.get(oid)?));
+        let days = Vec::from_iter(inbox.attached().filter_map(|day| growth(&day.oid)));
+        // A run reads the old filter when it builds a new one, so only the current one counts.
+        let current = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
+        let name = current.map(|filter| inbox.object_names().filter(filter.number));
+        let filter = inbox
+            .table
+            .filters()
+            .find(|found| Some(&found.name) == name.as_ref());
+        let calls = filter.and_then(|filter| growth(&filter.oid));
+        count(&days, calls.unwrap_or_default().scans)
     }
 }
 

@@ -52,7 +52,6 @@ async fn only_committed_messages_and_real_duplicates_are_counted() {
     };
 
     scenario.admin.dump(&[]).await;
-    counts().await;
     scenario.run().await;
     scenario.ok(&["status"]).await;
     send(&scenario, 100..140, "rollback").await;

@@ -18,6 +18,9 @@ const BUCKET_SIZE: i64 = 128;
 /// A fuller copy is not made. Building from scratch leaves out the messages of removed days.
 const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
 
+/// With fewer, the planner would not use the index, whose scans are our count of duplicates.
+const MIN_BUCKETS: i64 = 1_024;
+
 impl Guard {
     /// Builds and installs the filter for the closed days. No transaction may still add to them.
     pub(super) async fn build_filter(
@@ -162,6 +165,7 @@ impl Guard {
             .fetch_json(&self.role(), query, SCAN_TIMEOUT)
             .await?;
         Ok((messages / BUCKET_SIZE + 1)
+            .max(MIN_BUCKETS)
             .unsigned_abs()
             .next_power_of_two()
             .cast_signed())
