@@ -10,6 +10,11 @@ select json_build_object(
     where attrelid = parent.oid and attnum > 0 and attnotnull and not atthasdef and attidentity = ''
   ),
   'may_select', has_any_column_privilege(role.oid, parent.oid, 'select') is not false,
+  'closed_sequences', array(
+    select oid::regclass from sequences
+    where of_table = parent.oid and not is_identity
+      and not has_sequence_privilege(role.oid, oid, 'usage, update')
+  ),
   'is_under_row_security', is_under_row_security,
   'insert_policies', array(
     select json_build_object('name', polname, 'is_permissive', polpermissive, 'may_pass', may_pass)

@@ -3,6 +3,7 @@ select
   pg_backend_pid() as pid,
   clock_timestamp() as connected_at,
   is_read_only,
+  current_setting('citus.version', true) is not null as has_citus,
   json_build_object(
     'name', session_user,
     'default_role', current_user,

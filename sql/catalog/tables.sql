@@ -52,6 +52,9 @@ parent as materialized (
     where {with_marked} and relkind = 'p' and not relispartition and relpersistence <> 't'
   ))
 ),
+sequences as materialized (
+  select parent.oid as of_table, used.* from parent, lateral ({sequences}) as used
+),
 -- The relations to describe, each with its parent and its purpose there.
 member (oid, parent, purpose) as (
   select inhrelid, parent.oid, 'partition' from parent join pg_inherits on inhparent = parent.oid
@@ -93,7 +96,11 @@ triggers as not materialized (
       ),
       'kind', tgtype,
       'is_enabled', tgenabled in ('O', 'A'),
-      'has_condition', tgqual is not null
+      'has_condition', tgqual is not null,
+      'is_for_other_columns', cardinality(tgattr::smallint[]) > 0 and not exists (
+        select from pg_attribute
+        where attrelid = tgrelid and attname = 'inbox_day' and attnum = any (tgattr::smallint[])
+      )
     ) as facts
   from pg_trigger as copy
   where case tgparentid when 0 then not tgisinternal else (
@@ -243,6 +250,8 @@ facts as (
     ) as columns,
     array(select facts from granted where oid = parent.oid) as grants,
     array({roles}) as roles,
+    array(select oid::regclass from sequences where of_table = parent.oid and is_exhausted)
+      as exhausted_sequences,
     (select spcname from pg_tablespace where oid = reltablespace) as tablespace,
     relreplident as replica_identity,
     relrowsecurity as has_row_security,

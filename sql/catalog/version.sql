@@ -15,6 +15,7 @@ ours as materialized (
 relation as materialized (
   select oid, xmin, relkind, relispartition from pg_class where oid in (table ours)
 ),
+locked as materialized ({locked}),
 namespace as materialized (select oid, xmin from pg_namespace where nspname !~ '^pg_.*temp_'),
 definition as (
   select xmin from marked
@@ -44,7 +45,11 @@ select concat_ws(' ',
   (
     select sum(case when has_sequence_privilege(oid, 'select') then pg_sequence_last_value(oid) end)
     from relation
-    where relkind = 'S' and oid not in ({locked})
+    where relkind = 'S' and oid not in (table locked)
+  ),
+  (
+    select sum(hashtext(concat(used, (select xmin from pg_class where oid = used.oid))))
+    from relation as parent, lateral ({sequences}) as used where relkind = 'p'
   ),
   pg_conf_load_time()
 )

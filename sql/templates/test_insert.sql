@@ -7,6 +7,7 @@ declare
   sample record;
 begin
   set constraints all immediate;
+  set local search_path to default;  -- the user's triggers may need it
   insert into {inbox} ({range_column}) select null where false on conflict do nothing;
   {find_sample}
   if found then

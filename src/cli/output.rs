@@ -128,6 +128,13 @@ pub(super) fn history(events: &[Event]) -> String {
 /// The problems, a text about the inboxes, and the pause.
 fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
     let mut text = String::from_iter(snapshot.problems.iter().map(problem)) + inboxes;
+    if !snapshot.untested.is_empty() {
+        let names = list(&snapshot.untested);
+        let _ = writeln!(
+            text,
+            "No test insert was sent to {names}. Connect as the owner for that."
+        );
+    }
     if let Some(pause) = &snapshot.paused {
         let _ = writeln!(
             text,

@@ -12,7 +12,7 @@ use super::{
     Problem, ProblemKind, Snapshot, Status,
     history::backdate,
     snapshot::InboxView,
-    test_insert::test_insert,
+    test_insert::{may_test, test_insert},
     verdict::{Evidence, judge},
 };
 use crate::{
@@ -104,7 +104,12 @@ impl Checker {
         backdate(&mut problems, &open_problems);
 
         let observation = evidence.observation;
+        let untested = observation
+            .inboxes
+            .iter()
+            .filter(|inbox| !may_test(&self.session, inbox));
         let snapshot = Snapshot {
+            untested: untested.map(|inbox| inbox.name().clone()).collect(),
             status: Status::of(&problems),
             observed_at: Some(observation.now),
             stale: false,
@@ -182,12 +187,14 @@ impl Checker {
             .take_while(|_| start.elapsed() < self.time_for_tests)
         {
             let name = inbox.name().clone();
-            let mut result = citus::reach_all_shards(&mut self.session, &inbox.table, now).await;
-            if result.is_ok() && !self.passed.contains(&name) {
-                result = test_insert(&mut self.session, inbox, now).await;
-            }
+            let is_due = !self.passed.contains(&name) && may_test(&self.session, inbox);
+            let result = match citus::reach_all_shards(&mut self.session, &inbox.table, now).await {
+                Ok(()) if is_due => test_insert(&mut self.session, inbox, now).await,
+                reached => reached.map(|()| true),
+            };
             match result {
-                Ok(()) => {
+                Ok(false) => {}
+                Ok(true) => {
                     self.failed.remove(&name);
                     self.passed.insert(name);
                 }

@@ -25,7 +25,8 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
                     "Somebody has dropped or truncated {tables}. {DOUBLED}"
                 ))
                 .remedy(format!(
-                    "Restore what you can from a backup, and accept the rest with {acknowledge}."
+                    "If you have a backup, insert its messages into the inbox as a consumer does. \
+                     Accept the loss of the rest with {acknowledge}."
                 )),
         );
     }
@@ -38,7 +39,7 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
             problem.remedy(format!("{} Then run `inboxd run`.", remedies::run(changes)))
         } else if due.has_failed(Phase::Provide) {
             problem.remedy(format!(
-                "Remove the cause, or give the day up with {acknowledge}."
+                "Remove the cause, and run `inboxd run`. Or give the day up with {acknowledge}."
             ))
         } else {
             problem
@@ -52,6 +53,9 @@ fn describe(inbox: &Inbox, lost: &[&Partition]) -> Option<(String, String)> {
     let mut days: Vec<Day> = lost.iter().filter_map(|day| day.range.day()).collect();
     days.dedup();
     let mut text = format::date(days.first()?.start());
+    if lost.first()?.range.from.instant().is_none() {
+        text.insert_str(0, "all days up to ");
+    }
     if days.len() > 1 {
         text += &format!(" and {}", format::count(days.len() - 1, "more day"));
     }
@@ -68,7 +72,9 @@ fn describe(inbox: &Inbox, lost: &[&Partition]) -> Option<(String, String)> {
 /// Adds the columns that the inbox has got while a day was detached.
 fn align_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
     let is_missing = |column: &&Column| {
-        matches!(day.stage, Stage::Detached(_)) && !day.columns.contains(&column.name)
+        matches!(day.stage, Stage::Detached(_))
+            && !column.is_generated
+            && !day.columns.contains(&column.name)
     };
     let add = |column: &Column| {
         sql!(

@@ -68,11 +68,13 @@ pub(crate) enum ProblemKind {
     ReplicasDisagree,
     RowSecurity,
     RunFailed,
+    Sequence,
     Setting,
     ShortenedRetention,
     TriggersOff,
     UnknownRetention,
     Unlogged,
+    Unmarked,
     Unwatched,
 }
 

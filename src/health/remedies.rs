@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use super::{Problem, ProblemKind as Kind};
 use crate::{
-    inbox::{Defect, Identifier, IndexOrigin, Key, Lack, OnTable, QualifiedName, SessionSetting},
+    format,
+    inbox::{
+        Defect, Identifier, IndexOrigin, Key, Lack, MARKER, OnTable, QualifiedName, SessionSetting,
+    },
     postgres::{Sql, key, sql},
 };
 
@@ -22,7 +25,8 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
         )),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => {
             failing(Kind::Misfit).detail(LEFT_ALONE).remedy(format!(
-                "Correct the settings, or see `inboxd adopt --dry-run {flag}`."
+                "Correct the settings, or see `inboxd adopt --dry-run {flag}`. If it is meant to \
+                 be an ordinary table, run `inboxd unmanage {flag}`."
             ))
         }
         Defect::UnknownKey => failing(Kind::Misfit)
@@ -69,6 +73,17 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
                 constraints,
                 "alter table {table} drop constraint {name}",
             )),
+        Defect::UnmarkedDays(days) => Problem::warning(Kind::Unmarked, defect)
+            .detail(
+                "The day is never removed, its holds are lost, and a truncation is not noticed.",
+            )
+            .remedy(run(days.iter().map(|day| {
+                sql!("comment on table {day} is {MARKER}", day, MARKER)
+            }))),
+        Defect::ExhaustedSequences(names) => failing(Kind::Sequence).detail(FAIL).remedy(format!(
+            "Change {} and its column to bigint.",
+            format::list(names)
+        )),
         Defect::UnloggedDays(days) => failing(Kind::Unlogged)
             .detail("Its messages are lost in a crash or a failover.")
             .remedy(run(days
@@ -92,9 +107,10 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             .remedy(run(hand_over(owner, relations, functions))),
         Defect::NoAccess(lacks) => failing(Kind::Access)
             .detail("Inserts fail. If a consumer is gone for good, take it out of consumer_roles.")
-            .remedy(run(lacks
-                .iter()
-                .map(|(role, lack)| grant(role, lack, inbox)))),
+            .remedy(
+                Vec::from_iter(lacks.iter().map(|(role, lack)| grant(role, lack, inbox)))
+                    .join("\n"),
+            ),
         Defect::ClosedDatabase(name) => failing(Kind::ClosedDatabase)
             .detail("Consumers cannot connect.")
             .remedy(run([sql!(
@@ -174,12 +190,11 @@ fn hand_over(
     statements
 }
 
-fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> Sql {
+fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> String {
+    let new_policy = Identifier(format!("inbox_for_{}", role.0));
     let (template, name) = match lack {
-        Lack::Existence => (
-            "create role {role} login; grant insert, select on {inbox} to {role}",
-            None,
-        ),
+        Lack::Existence => return format!("The role {role} was dropped or renamed: restore it."),
+        Lack::Sequence(name) => return run([sql!("grant usage on {name} to {role}", name, role)]),
         Lack::Login => (
             "alter role {role} login connection limit -1 valid until 'infinity'",
             None,
@@ -193,12 +208,12 @@ fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> Sql {
         Lack::InsertAndSelect => ("grant insert, select on {inbox} to {role}", None),
         Lack::OwnersPrivileges => ("grant all on {inbox} to {role}", None),
         Lack::InsertPolicy => (
-            "create policy {role} on {inbox} to {role} using (true)",
-            None,
+            "create policy {name} on {inbox} to {role} using (true)",
+            Some(&new_policy),
         ),
         Lack::ExemptionFrom(policy) => ("drop policy {name} on {inbox}", Some(policy)),
     };
-    sql!(template, role, inbox, name)
+    run([sql!(template, role, inbox, name)])
 }
 
 fn reset(

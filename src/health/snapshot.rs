@@ -48,6 +48,9 @@ pub(crate) struct Snapshot {
     pub(crate) problems: Vec<Problem>,
     /// The inboxes, by name.
     pub(crate) inboxes: Vec<InboxView>,
+    /// The inboxes that get no test insert, because inboxd is not connected as their owner.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) untested: Vec<QualifiedName>,
     /// The last run that has finished.
     pub(crate) last_run: Option<RunView>,
     /// When the schedule starts the next run. `None` without a service.

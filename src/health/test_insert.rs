@@ -15,29 +15,28 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Only the owner tests. An insert runs its triggers, which have no place in a superuser's session.
+pub(super) fn may_test(session: &Session, inbox: &Inbox) -> bool {
+    let (owner, login) = (&inbox.table.owner, &session.backend.login);
+    owner.is_available && (!login.is_superuser || login.name == owner.name)
+}
+
+/// Returns `false` if a lock was in the way. One that lasts is found without an insert.
 pub(super) async fn test_insert(
     session: &mut Session,
     inbox: &Inbox,
     now: DateTime<Utc>,
-) -> Result<(), DbError> {
-    let (table, login) = (&inbox.table, &session.backend.login);
-    // An insert runs the owner's triggers, which have no place in a superuser's session.
-    if login.is_superuser && login.name != table.owner.name {
-        return Ok(());
-    }
+) -> Result<bool, DbError> {
     let script = Script {
         lock_timeout: LOCK_TIMEOUT,
         statement_timeout: STATEMENT_TIMEOUT,
-        ..Script::transaction(
-            Role::owner_or_login(&table.owner),
-            vec![statement(inbox, now)],
-        )
+        ..Script::transaction(Role::owner(&inbox.table.owner), vec![statement(inbox, now)])
     };
     match session.execute(&script).await {
-        // A lock that lasts is found without an insert.
-        Err(error) if error.kind == ErrorKind::Busy => Ok(()),
+        Ok(()) => Ok(true),
+        Err(error) if error.kind == ErrorKind::Busy => Ok(false),
         // The detail would quote the message, which may be confidential.
-        result => result.map_err(|error| DbError {
+        Err(error) => Err(DbError {
             detail: None,
             ..error
         }),
@@ -48,12 +47,12 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let is_given = |column: &&Column| !column.is_generated && column.name.0 != DAY_COLUMN;
     let columns = inbox.table.columns.iter().filter(is_given);
     let columns = Vec::from_iter(columns.map(|column| &column.name));
-    let can_lock_rows = inbox.table.owner.is_available && !citus::refuses_row_locks(&inbox.table);
-    // The latest past day comes first, and today last.
+    let can_lock_rows = !citus::refuses_row_locks(&inbox.table);
+    // The latest day comes first. But a guard has nothing to do for a duplicate of today.
     let mut days = Vec::from_iter(inbox.attached().filter(|day| {
         can_lock_rows && inbox.has_begun(day, now) && inbox.policy().retains(day, now)
     }));
-    let today = days.pop();
+    let today = days.pop_if(|_| inbox.guard.is_some());
     let days = days.into_iter().rev().chain(today);
     sql!(
         sql_file!("templates/test_insert"),

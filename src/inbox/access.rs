@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use humantime_serde::re::humantime::parse_duration;
 use serde::Deserialize;
 
-use super::{Defect, Identifier, PartitionBy, StoredPolicy, Table};
+use super::{Defect, Identifier, PartitionBy, QualifiedName, StoredPolicy, Table};
 
 /// The first insert of a session compiles the guard, which takes some milliseconds.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
@@ -21,6 +21,8 @@ pub(crate) struct RoleFacts {
     may_use_schema: bool,
     may_insert: bool,
     may_select: bool,
+    /// The sequences in the table's defaults that it may not use.
+    closed_sequences: Vec<QualifiedName>,
     is_under_row_security: bool,
     insert_policies: Vec<InsertPolicy>,
     /// The roles of the policy whose privileges it has.
@@ -56,6 +58,7 @@ pub(crate) enum Lack {
     Connect(Identifier),
     Usage(Identifier),
     InsertAndSelect,
+    Sequence(QualifiedName),
     OwnersPrivileges,
     InsertPolicy,
     /// A restrictive policy refuses every row.
@@ -161,6 +164,10 @@ fn lacks_of(
     {
         let is_met = policy.is_permissive || policy.may_pass;
         needs.push((is_met, group, Lack::ExemptionFrom(policy.name.clone())));
+    }
+    for sequence in &facts.closed_sequences {
+        let is_met = members(table, group).any(|role| !role.closed_sequences.contains(sequence));
+        needs.push((is_met, group, Lack::Sequence(sequence.clone())));
     }
     match login.map(|name| (name, find(name))) {
         Some((name, Some(role))) => needs.extend([

@@ -45,6 +45,10 @@ pub(crate) enum Defect {
     Rules(Vec<OnTable>),
     #[error("a day has a constraint that the inbox does not have")]
     DayConstraints(Vec<OnTable>),
+    #[error("our comment on a day was replaced")]
+    UnmarkedDays(Vec<QualifiedName>),
+    #[error("a sequence has reached its maximum")]
+    ExhaustedSequences(Vec<QualifiedName>),
     #[error("a day is unlogged")]
     UnloggedDays(Vec<QualifiedName>),
     #[error("forced row-level security hides messages from the guard")]
@@ -142,8 +146,18 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
         .map(|day| (&day.name, &day.rules))
         .chain([(&table.name, &table.rules)]);
     let rules = rules.flat_map(|(table, names)| names.iter().map(|name| OnTable::new(table, name)));
-    let before = |trigger: &Trigger| trigger.is_before() && (is_guarded || trigger.is_on_insert());
+    let before = |trigger: &Trigger| {
+        trigger.is_before() && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
+    };
     let after = |trigger: &Trigger| !trigger.is_before() && is_guarded && trigger.is_on_insert();
+
+    let is_unmarked = |day: &&Relation| {
+        let watcher = table
+            .objects
+            .as_ref()
+            .map(|ours| Trigger::of_day(&ours.names));
+        !day.is_marked() && watcher.is_some_and(|ours| day.triggers.contains(&ours))
+    };
 
     let found = [
         other_owner(table),
@@ -154,6 +168,8 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
         non_empty(indexes).map(Defect::OtherUniqueIndexes),
         users_row_triggers(table, before).map(Defect::BeforeTriggers),
         users_row_triggers(table, after).map(Defect::AfterTriggers),
+        non_empty(days().filter(is_unmarked).map(name)).map(Defect::UnmarkedDays),
+        non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences),
         non_empty(rules).map(Defect::Rules),
         non_empty(constraints).map(Defect::DayConstraints),
         non_empty(
@@ -169,7 +185,10 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
             .map(Defect::DefaultPartition),
     ];
     let mut defects = Vec::from_iter(found.into_iter().flatten());
-    defects.extend(access::defects(table, stored));
+    // A new owner lacks privileges for the same reason.
+    if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
+        defects.extend(access::defects(table, stored));
+    }
     if is_guarded {
         defects.extend(damage::damage(table, key).into_iter().map(Defect::Guard));
     }

@@ -41,6 +41,7 @@ pub(crate) struct Misfit {
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
 ///    must be trusted with the control schema.
 /// 3. A name that the settings or the control schema have, and that is no inbox, is a misfit.
+///    So is an ordinary table that has taken the name of a renamed inbox, and its consumers.
 pub(crate) fn discover(
     mut catalog: Catalog,
     mut memory: Memory,
@@ -55,6 +56,11 @@ pub(crate) fn discover(
             .stored_policy()
             .map_or(2, |stored| u8::from(stored.table != table.name))
     });
+    let ordinary = catalog
+        .tables
+        .iter()
+        .filter(|table| table.partition_by().is_none());
+    let ordinary = Vec::from_iter(ordinary.map(|table| table.name.clone()));
     for table in catalog.tables {
         let is_known = expected.contains(&table.name)
             || memory.inboxes.iter().any(|known| known.table == table.name);
@@ -62,7 +68,9 @@ pub(crate) fn discover(
             continue;
         }
         let mut stored = policy_of(&table, &memory);
-        if inboxes.iter().any(|other| other.stored.id == stored.id) {
+        let old_name = table.stored_policy().map(|old| old.table);
+        let is_replaced = old_name.is_some_and(|old| old != table.name && ordinary.contains(&old));
+        if is_replaced || inboxes.iter().any(|other| other.stored.id == stored.id) {
             stored.id = Uuid::new_v4();
         }
         expected.retain(|name| *name != table.name);
@@ -92,7 +100,16 @@ pub(crate) fn discover(
 fn policy_of(table: &Table, memory: &Memory) -> StoredPolicy {
     let name = table.name.clone();
     let copy = memory.inboxes.iter().find(|known| known.table == name);
-    match table.stored_policy().or(copy.cloned()) {
+    // Others can write the copy, so its roles count only if they have their privileges already.
+    let copy = copy.cloned().map(|mut copy| {
+        let consumers = &table.readers() - &table.backup_roles();
+        copy.policy
+            .consumer_roles
+            .retain(|role| consumers.contains(role));
+        copy.logins.clear();
+        copy
+    });
+    match table.stored_policy().or(copy) {
         Some(stored) => StoredPolicy {
             table: name,
             ..stored

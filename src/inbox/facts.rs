@@ -33,6 +33,8 @@ pub(crate) struct Table {
     pub(crate) policy_comment: Option<String>,
     pub(crate) columns: Vec<Column>,
     pub(crate) grants: Vec<Grant>,
+    /// The sequences of its columns that have no next value.
+    pub(crate) exhausted_sequences: Vec<QualifiedName>,
     pub(crate) roles: Vec<RoleFacts>,
     pub(crate) tablespace: Option<Identifier>,
     pub(crate) replica_identity: ReplicaIdentity,

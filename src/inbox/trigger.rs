@@ -19,6 +19,8 @@ pub(crate) struct Trigger {
     kind: u8,
     pub(crate) is_enabled: bool,
     has_condition: bool,
+    /// Whether it has `update of`, and `inbox_day` is not among those columns.
+    is_for_other_columns: bool,
 }
 
 impl Trigger {
@@ -28,6 +30,7 @@ impl Trigger {
             Self::new("inboxd_guard", names.guard(), ROW | BEFORE | INSERT),
             Self {
                 has_condition: true,
+                is_for_other_columns: true,
                 ..keep_key
             },
         ]
@@ -51,6 +54,7 @@ impl Trigger {
             kind,
             is_enabled: true,
             has_condition: false,
+            is_for_other_columns: false,
         }
     }
 
@@ -64,6 +68,10 @@ impl Trigger {
 
     pub(super) fn is_before(&self) -> bool {
         self.kind & BEFORE != 0
+    }
+
+    pub(super) fn fires_for_moves(&self) -> bool {
+        self.kind & (INSERT | DELETE) != 0 || !self.is_for_other_columns
     }
 
     pub(super) fn is_on_insert(&self) -> bool {

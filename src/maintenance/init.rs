@@ -206,14 +206,16 @@ async fn describe_new(
     };
     let stored = known.into_iter().find(is_dropped);
     let was_dropped = stored.is_some();
-    let stored = stored
+    let mut stored = stored
         .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
+    // Others can write the control schema, and these roles would get privileges.
+    stored.policy.consumer_roles.clear();
     let owner = match usual_owner {
         Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,
         _ => session.backend.login.default_role.clone(),
     };
     let mut inbox = default_table::describe(stored, replica.settings(&name), owner);
-    inbox.table.citus = citus::of_new_table(session).await?;
+    inbox.table.citus = citus::of_new_table(session);
     let lost = Partition::gone(inbox.object_names().partition(today), today.into());
     inbox.partitions.extend(was_dropped.then_some(lost));
     Ok(inbox)

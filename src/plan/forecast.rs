@@ -14,7 +14,7 @@ pub(crate) fn forecast(
     days: u16,
 ) -> Vec<(DateTime<Utc>, Step)> {
     let mut steps = Vec::new();
-    for _ in 0..=u32::from(days.min(MAX_FORECAST_DAYS)) * 24 {
+    for _ in 0..=u32::from(days) * 24 {
         steps.extend(
             simulate_run(&mut inbox, conditions)
                 .into_iter()
@@ -37,8 +37,10 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     // These facts only lead to repairs, which are done now.
     inbox.table.partitions.clear();
     inbox.stored.policy.partition_schema.0 = inbox.object_names().prefix.schema;
-    inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
-    inbox.table.objects = None;
+    let has_objects = inbox.table.objects.take().is_some();
+    if !steps.is_empty() || has_objects {
+        inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
+    }
     inbox.defects.clear();
     steps
 }

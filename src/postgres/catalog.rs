@@ -59,6 +59,7 @@ pub(crate) async fn version(
         sql_file!("catalog/version"),
         names = Vec::from_iter(names.iter().map(|name| &name.name)),
         locked = sql!(sql_file!("catalog/locked")),
+        sequences = sql!(sql_file!("catalog/sequences")),
     );
     session.fetch_value(&Role::Login, query).await
 }
@@ -93,6 +94,7 @@ async fn read(
         names = sql!("$1::json"),
         with_marked = sql!("$2::boolean"),
         locked = sql!(sql_file!("catalog/locked")),
+        sequences = sql!(sql_file!("catalog/sequences")),
         roles = sql!(sql_file!("catalog/roles")),
         citus = sql!(citus::STATE),
         set_role_privilege = sql!(SET_ROLE_PRIVILEGE),

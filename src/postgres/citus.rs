@@ -5,12 +5,13 @@
 //! 3. It locks no rows across shards, so the test insert has no row. Each check reads from every
 //!    shard instead.
 //! 4. The coordinator's tables are empty, so sizes and row counts come from the workers.
+//! 5. It sends the whole message that has an `alter table` to the workers, where that fails.
 
 use std::time::Duration;
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{DbError, Role, Session, sql, sql_file, statistics::Statistics};
+use super::{DbError, Role, Session, Sql, sql, sql_file, statistics::Statistics};
 use crate::inbox::{Citus, Table, first_uuid};
 
 /// Citus itself waits half a minute for a silent worker.
@@ -27,12 +28,20 @@ pub(super) const STATE: &str = "case
 end";
 
 /// The state of a table that is about to be created.
-pub(crate) async fn of_new_table(session: &mut Session) -> Result<Citus, DbError> {
-    let query = sql!(
-        "select {state} from (select 0 as oid) as parent",
-        state = sql!(STATE)
-    );
-    session.fetch_value(&Role::Login, query).await
+pub(crate) fn of_new_table(session: &Session) -> Citus {
+    if session.backend.has_citus {
+        Citus::Installed
+    } else {
+        Citus::Absent
+    }
+}
+
+/// Gives a statement a text of its own, although a transaction is sent as one message.
+pub(super) fn isolate(statement: &Sql) -> Sql {
+    sql!(
+        "do $body$ begin execute {text}; end $body$",
+        text = statement.to_string()
+    )
 }
 
 pub(super) fn refuses_concurrent_detach(table: &Table) -> bool {

@@ -13,7 +13,7 @@ use sqlx::{
 };
 
 use super::{
-    DbError, ErrorKind, Heartbeat, Part, Role, Script, Sql,
+    DbError, ErrorKind, Heartbeat, Part, Role, Script, Sql, citus,
     deadline::Deadline,
     error::may_be_due_to_tls,
     pooler,
@@ -37,6 +37,7 @@ pub(crate) struct Backend {
     pid: i32,
     connected_at: DateTime<Utc>,
     pub(crate) is_read_only: bool,
+    pub(super) has_citus: bool,
     pub(crate) login: Login,
 }
 
@@ -178,6 +179,8 @@ impl Session {
     ) -> Result<Option<String>, DbError> {
         let mut message = script.settings("local");
         for statement in statements {
+            let isolated = (self.backend.has_citus && !is_query).then(|| citus::isolate(statement));
+            let statement = isolated.as_ref().unwrap_or(statement);
             message.push(
                 self.backend
                     .login

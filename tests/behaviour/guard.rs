@@ -60,12 +60,12 @@ async fn each_closed_day_is_known_whether_the_filter_was_copied_or_rebuilt() {
     let scenario = Scenario::inbox().await;
     let mut buckets = Vec::new();
     for day in 0..6 {
-        let messages =
-            "insert into inbox select gen_random_uuid(), 'test' from generate_series(1, 100)";
-        scenario.app.execute(messages).await;
+        let messages = "set local session_replication_role = replica;
+            insert into inbox select gen_random_uuid(), n % 1000 from generate_series(1, 100000) n";
+        scenario.admin.execute(messages).await;
         scenario.live_days(1).await;
         let again = "begin; insert into inbox select message_id, 'again' from inbox
-                     on conflict do nothing; rollback";
+                     where topic = '0' on conflict do nothing; rollback";
         assert_eq!(
             attempt(&scenario.app, again).await,
             Ok(0),
@@ -76,7 +76,7 @@ async fn each_closed_day_is_known_whether_the_filter_was_copied_or_rebuilt() {
     }
     assert_eq!(
         buckets,
-        [1, 2, 2, 4, 4, 4],
+        [1, 2, 2, 4, 4, 4].map(|factor| factor * 1_024),
         "two are rebuilt, because a copy would be too full"
     );
 }

@@ -179,7 +179,14 @@ async fn the_next_run_resets_a_damaged_sequence_or_filter() {
         }
         assert_eq!(
             scenario.run().await.steps(),
-            ["reset inbox", "filter inbox"],
+            [
+                if damage.starts_with("drop") {
+                    "repair_guard inbox"
+                } else {
+                    "reset inbox"
+                },
+                "filter inbox"
+            ],
             "{damage}"
         );
         assert_eq!(

@@ -163,3 +163,38 @@ async fn a_prepared_transaction_that_blocks_a_removal_is_named() {
         "{detail}"
     );
 }
+
+#[tokio::test]
+async fn an_ordinary_table_in_the_place_of_the_inbox_is_failing_until_it_is_unmanaged() {
+    let scenario = Scenario::inbox().await;
+    let swap = "alter table inbox rename to old; create table inbox (like old including all)";
+    scenario.app.execute(swap).await;
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: the table is not partitioned by inbox_day"]
+    );
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn replaced_comments_do_not_blind_the_check() {
+    let scenario = Scenario::empty().await;
+    scenario.admin.execute("create role worker").await;
+    scenario.ok(&["init", "--consumer-roles=worker"]).await;
+    let comments = format!(
+        "comment on column inbox.inbox_day is 'the day'; comment on table {FIRST_PARTITION} is 'x'"
+    );
+    scenario.app.execute(&comments).await;
+    scenario.run().await;
+    scenario
+        .app
+        .execute("revoke insert on inbox from worker")
+        .await;
+    for kind in ["access", "unmarked"] {
+        assert_eq!(first_problem(&scenario).await["kind"], kind);
+        scenario.follow_remedy().await;
+    }
+    assert_eq!(scenario.problems().await, [""; 0]);
+}

@@ -166,10 +166,28 @@ async fn an_expired_partition_can_be_kept_for_its_owner() {
     assert_eq!(scenario.app.value::<i64>(&rows).await, 1);
 }
 
-/// Citus cannot be installed here. The detection relies on its trigger on every distributed table.
+/// Debian has no Citus. The detection relies on its setting, and its trigger on distributed tables.
 #[tokio::test]
 async fn an_inbox_that_citus_distributes_is_never_detached_concurrently() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::empty().await;
+    scenario
+        .admin
+        .execute("alter database postgres set citus.version = '14'")
+        .await;
+    scenario
+        .ok(&["init", "--partition-by=message_id", "--removal-delay=0s"])
+        .await;
+    assert_eq!(
+        scenario
+            .app
+            .value::<i64>("select count(*) from pg_trigger")
+            .await,
+        0
+    );
+    for days in [7, 1] {
+        scenario.run().await;
+        scenario.skip_days(days);
+    }
     let script = async || scenario.ok(&["plan", "--sql"]).await.stdout;
     let ordinary = script().await;
     assert!(ordinary.contains("concurrently") && ordinary.contains("lock_timeout = 2000"));

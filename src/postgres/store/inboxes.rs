@@ -34,9 +34,8 @@ impl Store<'_> {
 
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>, DbError> {
         let mut rows: Vec<Row> = self.read(sql!("select policy from inboxd.inboxes")).await?;
-        // These names would reach a statement.
+        // This name would reach a statement.
         for Row { policy: stored } in &mut rows {
-            stored.policy.consumer_roles.clear();
             stored.policy.partition_schema = Policy::default().partition_schema;
         }
         Ok(rows

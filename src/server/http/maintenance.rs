@@ -20,6 +20,7 @@ use crate::{
         self,
         preview::{PlannedStep, preview},
     },
+    plan::MAX_FORECAST_DAYS,
     postgres::{
         Store,
         store::{events, pause::Pause},
@@ -38,7 +39,7 @@ pub(super) struct Plan {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Horizon {
-    /// How many days to look ahead.
+    /// How many days to look ahead, up to 366.
     #[serde(default)]
     days: u16,
 }
@@ -49,6 +50,11 @@ pub(super) async fn plan(
     State(api): State<Api>,
     Query(Horizon { days }): Query<Horizon>,
 ) -> Result<Json<Plan>, ApiError> {
+    if days > MAX_FORECAST_DAYS {
+        return Err(ApiError::invalid(format!(
+            "days: use 0 to {MAX_FORECAST_DAYS}"
+        )));
+    }
     let (slot, observation) = api.observe().await?;
     // A long forecast must not occupy a thread that maintenance needs. The slot limits their
     // number.

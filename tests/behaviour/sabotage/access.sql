@@ -34,3 +34,9 @@ alter role all set session_replication_role = replica
 alter database shop set session_replication_role = replica
 
 alter database shop set default_transaction_read_only = on
+
+alter table inbox add number bigserial
+
+alter table inbox add number smallint generated always as identity;
+select setval('inbox_number_seq', 32767)
+-- undo: alter table inbox alter number type bigint

@@ -45,3 +45,10 @@ alter table inbox enable row level security; create policy mine on inbox using (
 alter role worker set statement_timeout = '5min';
 alter database shop set default_transaction_isolation = serializable;
 alter database shop set timezone = 'Pacific/Auckland'
+
+create trigger mine before update of topic on inbox for each row execute function swallow()
+
+create table audit (); grant insert on audit to public;
+create function note() returns trigger
+language plpgsql as 'begin insert into audit default values; return null; end';
+create trigger mine after insert on inbox execute function note()
