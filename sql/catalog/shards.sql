@@ -1,17 +1,23 @@
--- shards: the statistics of a table that Citus has distributed, summed over its shards.
-select
-  day.oid::bigint,
-  sum(shard[1]) as bytes, sum(shard[2]) as rows, sum(shard[3]) as dead, sum(shard[4]) as vacuums
-from pg_inherits as day (oid)
-cross join run_command_on_shards(day.oid::regclass, $$
-  select array[
-    pg_total_relation_size(oid),
-    greatest(pg_stat_get_live_tuples(oid), reltuples::bigint),
-    pg_stat_get_dead_tuples(oid),
-    pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)
-  ] from pg_class where oid = %L::regclass
-$$, parallel => false)
-cross join cast(case when success then result end as bigint[]) as shard
-where inhparent = {inbox}
-group by day.oid
-having bool_and(success)
+-- shards: the statistics of each day of an inbox that Citus has distributed. It sends one query to
+-- each node, and returns no row unless all have answered.
+with answer as materialized (
+  select success, result from run_command_on_all_nodes(format(
+    $$select coalesce(json_agg(json_build_object(
+        'oid', day,
+        'bytes', pg_total_relation_size(oid),
+        'rows', greatest(pg_stat_get_live_tuples(oid), reltuples::bigint),
+        'dead', pg_stat_get_dead_tuples(oid),
+        'vacuums', pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)
+      )), '[]')
+      from json_each_text(%L) as shard (name, day) join pg_class on oid = to_regclass(name)$$,
+    (
+      select json_object_agg(shard_name(logicalrelid, shardid), inhrelid)
+      from pg_inherits join pg_dist_shard on logicalrelid = inhrelid where inhparent = {inbox}
+    )
+  ))
+)
+select oid, sum(bytes) as bytes, sum(rows) as rows, sum(dead) as dead, sum(vacuums) as vacuums
+from answer, json_to_recordset(case when success then result::json end)
+  as shard (oid bigint, bytes bigint, rows bigint, dead bigint, vacuums bigint)
+where (select bool_and(success) from answer)
+group by oid

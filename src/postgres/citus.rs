@@ -77,7 +77,7 @@ pub(crate) async fn reach_all_shards(
         .map_err(|error| error.context("read from every shard"))
 }
 
-/// The statistics of the days whose workers have all answered.
+/// The statistics of each day. Empty unless all workers have answered.
 pub(super) async fn statistics(session: &mut Session, table: &Table) -> Vec<Statistics> {
     let query = sql!(
         "select json_agg(day) from ({days}) as day",

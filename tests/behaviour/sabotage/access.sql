@@ -37,6 +37,6 @@ alter database shop set default_transaction_read_only = on
 
 alter table inbox add number bigserial
 
-alter table inbox add number smallint generated always as identity;
+alter table inbox add number smallserial; grant usage on inbox_number_seq to consumers;
 select setval('inbox_number_seq', 32767)
--- undo: alter table inbox alter number type bigint
+-- undo: alter table inbox alter number type bigint; alter sequence inbox_number_seq as bigint
