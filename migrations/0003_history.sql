@@ -14,7 +14,8 @@ create table if not exists inboxd.problems (
   since timestamptz not null
 );
 
--- When an inbox was last seen to refuse all duplicates, and why it does not. Null if it does.
 alter table inboxd.inboxes
+  -- When it was last seen to refuse all duplicates.
   add if not exists exact_at   timestamptz,
+  -- The defect that lets duplicates through now, or null.
   add if not exists exposed_by text

@@ -110,7 +110,7 @@ pub(super) fn history(events: &[Event]) -> String {
     for event in events.iter().rev() {
         let (at, level) = (format::timestamp(event.at), event.level);
         let by = event
-            .signature()
+            .attribution()
             .map(|by| format!(" ({by})"))
             .unwrap_or_default();
         let _ = writeln!(text, "{at}  {level:7}  {}{by}", event.description);

@@ -180,7 +180,7 @@ impl Checker {
         );
         self.failed
             .retain(|name, _| inboxes.iter().any(|inbox| inbox.name() == name));
-        // Slow tests must not use up the time of the same others in every check.
+        // Otherwise slow tests would always delay the same inboxes.
         fastrand::shuffle(&mut inboxes);
         for inbox in inboxes
             .into_iter()

@@ -5,7 +5,7 @@ use chrono::TimeDelta;
 use super::{Problem, ProblemKind, remedies};
 use crate::{
     format::{count, date, rounded},
-    inbox::{Identifier, Inbox, Maintenance, Stage},
+    inbox::{Day, Identifier, Inbox, Maintenance, Stage},
     maintenance::{Observation, preview::script_by_hand},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
@@ -16,6 +16,9 @@ use crate::{
 
 /// If a person does the maintenance once a month, nobody is warned in between.
 const BETWEEN_RUNS_BY_HAND: TimeDelta = TimeDelta::days(31);
+
+/// One more day is due at each midnight, which is no reason to warn before a run has had its turn.
+const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 
 const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
 
@@ -68,6 +71,12 @@ impl<'a> DueSteps<'a> {
             .collect();
         days.dedup();
         let first = days.iter().min()?.start();
+        let today = Day::containing(now);
+        let is_just_due = days == [today.plus(self.inbox.policy().ahead.into())]
+            && now < today.start() + TIME_FOR_NEW_DAY;
+        if is_just_due && !self.has_failed(Phase::Provide) {
+            return None;
+        }
         let kind = ProblemKind::MissingPartition;
         let summary = match days.len() {
             1 => format!("no partition for {}", date(first)),
@@ -212,7 +221,7 @@ impl<'a> DueSteps<'a> {
             .remedy(if !table.owner.is_available {
                 format!("Run inboxd as {owner}, or as a member of that role.")
             } else if !table.owner_may_create {
-                remedies::run([sql!(
+                remedies::run_sql([sql!(
                     "grant create on schema {schema} to {owner}",
                     schema,
                     owner

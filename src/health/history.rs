@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{Problem, Snapshot, Status, problem::title};
+use super::{Problem, ProblemKind, Snapshot, Status, problem::title};
 use crate::{
     clock, format,
     inbox::{QualifiedName, Replica},
@@ -21,6 +21,7 @@ pub(crate) struct Sighting {
     problems: Vec<Problem>,
     /// Whether the database could be read. If not, no problem is known to have ended.
     is_complete: bool,
+    untested: Vec<QualifiedName>,
 }
 
 impl Sighting {
@@ -32,6 +33,7 @@ impl Sighting {
                 .unwrap_or_else(clock::now),
             problems: snapshot.problems.clone(),
             is_complete: !snapshot.stale,
+            untested: snapshot.untested.clone(),
         }
     }
 
@@ -52,6 +54,10 @@ impl Sighting {
                 .as_ref()
                 .is_none_or(|inbox| replica.includes(inbox))
         });
+        // Another process may have found these with a test that this one has not sent.
+        let untested = |inbox| key(ProblemKind::TestInsert, Status::Failing, Some(inbox));
+        let untested = Vec::from_iter(self.untested.iter().map(untested));
+        open.retain(|row| !untested.contains(&row.key));
         let statement = |(rows, event): &(Vec<_>, NewEvent)| match event.kind {
             EventKind::ProblemBegan => problems::begin(rows, event),
             _ => problems::end(rows, event),
@@ -110,12 +116,7 @@ pub(crate) fn backdate(problems: &mut [Problem], open: &[OpenProblem]) {
 
 fn rows(problem: &Problem) -> Vec<OpenProblem> {
     let row = |inbox: Option<&QualifiedName>| OpenProblem {
-        key: format!(
-            "{}/{}/{}",
-            problem.kind,
-            problem.severity,
-            inbox.map(ToString::to_string).unwrap_or_default()
-        ),
+        key: key(problem.kind, problem.severity, inbox),
         inbox: inbox.cloned(),
         title: problem.summary.clone(),
         since: problem.since,
@@ -129,4 +130,9 @@ fn rows(problem: &Problem) -> Vec<OpenProblem> {
 fn without(mut rows: Vec<OpenProblem>, others: &[OpenProblem]) -> Vec<OpenProblem> {
     rows.retain(|row| others.iter().all(|other| other.key != row.key));
     rows
+}
+
+fn key(kind: ProblemKind, severity: Status, inbox: Option<&QualifiedName>) -> String {
+    let inbox = inbox.map(ToString::to_string).unwrap_or_default();
+    format!("{kind}/{severity}/{inbox}")
 }

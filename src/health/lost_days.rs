@@ -10,7 +10,7 @@ use crate::{
     postgres::{Sql, sql},
 };
 
-const DOUBLED: &str = "These messages are processed again if they are delivered again.";
+const FORGOTTEN: &str = "These messages are processed again if they are delivered again.";
 
 pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps) -> Vec<Problem> {
     let is_gone = |day: &&Partition| matches!(day.stage, Stage::Gone | Stage::Attached);
@@ -22,7 +22,7 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
         problems.push(
             Problem::failing(ProblemKind::LostPartition, summary)
                 .detail(format!(
-                    "Somebody has dropped or truncated {tables}. {DOUBLED}"
+                    "Somebody has dropped or truncated {tables}. {FORGOTTEN}"
                 ))
                 .remedy(format!(
                     "If you have a backup, insert its messages into the inbox as a consumer does. \
@@ -32,11 +32,14 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
     }
     if let Some((days, acknowledge)) = describe(inbox, &detached) {
         let summary = format!("the messages of {days} are detached");
-        let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(DOUBLED);
+        let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(FORGOTTEN);
         let problem = due.with_cause(Phase::Provide, problem);
         let changes = Vec::from_iter(detached.iter().flat_map(|day| align_columns(inbox, day)));
         problems.push(if !changes.is_empty() {
-            problem.remedy(format!("{} Then run `inboxd run`.", remedies::run(changes)))
+            problem.remedy(format!(
+                "{} Then run `inboxd run`.",
+                remedies::run_sql(changes)
+            ))
         } else if due.has_failed(Phase::Provide) {
             problem.remedy(format!(
                 "Remove the cause, and run `inboxd run`. Or give the day up with {acknowledge}."

@@ -71,6 +71,7 @@ pub(crate) enum ProblemKind {
     Sequence,
     Setting,
     ShortenedRetention,
+    TestInsert,
     TriggersOff,
     UnknownRetention,
     Unlogged,

@@ -37,11 +37,13 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             .remedy(format!(
                 "Run `inboxd adopt {flag}` with its retention. No message is lost."
             )),
-        Defect::RenamedDayColumn(name) => failing(Kind::Misfit).detail(FAIL).remedy(run([sql!(
-            "alter table {inbox} rename {name} to inbox_day",
-            inbox,
-            name
-        )])),
+        Defect::RenamedDayColumn(name) => {
+            failing(Kind::Misfit).detail(FAIL).remedy(run_sql([sql!(
+                "alter table {inbox} rename {name} to inbox_day",
+                inbox,
+                name
+            )]))
+        }
         Defect::Guard(damage) if damage.can_double_messages() => {
             failing(Kind::Guard).detail("Inserts can fail, and messages can be processed twice.")
         }
@@ -49,14 +51,14 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
         Defect::UnwatchedDays(_) => Problem::warning(Kind::Unwatched, defect)
             .detail("The trigger inboxd_change is missing or was changed."),
         Defect::MissingKey { key, tables } => failing(Kind::MissingKey).detail(DOUBLED).remedy(
-            run(tables.iter().map(|table| add_key(table, key)))
+            run_sql(tables.iter().map(|table| add_key(table, key)))
                 + " This keeps one row of each message, and blocks inserts while it works.",
         ),
         Defect::OtherUniqueIndexes(indexes) => {
             let origins = BTreeSet::from_iter(indexes.iter().map(|index| &index.origin));
             failing(Kind::ForeignIndex)
                 .detail("A new message fails or is skipped if it has the same values there.")
-                .remedy(run(origins.into_iter().map(drop_index)))
+                .remedy(run_sql(origins.into_iter().map(drop_index)))
         }
         Defect::BeforeTriggers(triggers) => failing(Kind::ForeignTrigger)
             .detail("A message that it drops counts as processed. It also fires for duplicates.")
@@ -77,7 +79,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             .detail(
                 "The day is never removed, its holds are lost, and a truncation is not noticed.",
             )
-            .remedy(run(days.iter().map(|day| {
+            .remedy(run_sql(days.iter().map(|day| {
                 sql!("comment on table {day} is {MARKER}", day, MARKER)
             }))),
         Defect::ExhaustedSequences(names) => failing(Kind::Sequence).detail(FAIL).remedy(format!(
@@ -86,15 +88,16 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
         )),
         Defect::UnloggedDays(days) => failing(Kind::Unlogged)
             .detail("Its messages are lost in a crash or a failover.")
-            .remedy(run(days
-                .iter()
-                .map(|day| sql!("alter table {day} set logged", day)))),
-        Defect::ForcedRowSecurity => {
-            failing(Kind::RowSecurity).detail(DOUBLED).remedy(run([sql!(
+            .remedy(run_sql(
+                days.iter()
+                    .map(|day| sql!("alter table {day} set logged", day)),
+            )),
+        Defect::ForcedRowSecurity => failing(Kind::RowSecurity)
+            .detail("The insert of a duplicate fails.")
+            .remedy(run_sql([sql!(
                 "alter table {inbox} no force row level security",
                 inbox
-            )]))
-        }
+            )])),
         Defect::DefaultPartition(partition) => Problem::warning(Kind::DefaultPartition, defect)
             .detail("PostgreSQL cannot detach partitions concurrently while it exists.")
             .remedy(format!("Move its rows elsewhere, and detach {partition}.")),
@@ -104,7 +107,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             functions,
         } => failing(Kind::OtherOwner)
             .detail("Inserts and runs can fail.")
-            .remedy(run(hand_over(owner, relations, functions))),
+            .remedy(run_sql(hand_over(owner, relations, functions))),
         Defect::NoAccess(lacks) => failing(Kind::Access)
             .detail("Inserts fail. If a consumer is gone for good, take it out of consumer_roles.")
             .remedy(
@@ -113,7 +116,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             ),
         Defect::ClosedDatabase(name) => failing(Kind::ClosedDatabase)
             .detail("Consumers cannot connect.")
-            .remedy(run([sql!(
+            .remedy(run_sql([sql!(
                 "alter database {name} allow_connections true connection limit -1",
                 name
             )])),
@@ -161,9 +164,11 @@ fn disable(triggers: &[OnTable]) -> String {
 }
 
 fn for_each(objects: &[OnTable], template: &'static str) -> String {
-    run(objects
-        .iter()
-        .map(|OnTable { table, name }| sql!(template, table, name)))
+    run_sql(
+        objects
+            .iter()
+            .map(|OnTable { table, name }| sql!(template, table, name)),
+    )
 }
 
 /// A run does not do this, because it acts as the owner, who cannot take another role's objects.
@@ -194,7 +199,9 @@ fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> String {
     let new_policy = Identifier(format!("inbox_for_{}", role.0));
     let (template, name) = match lack {
         Lack::Existence => return format!("The role {role} was dropped or renamed: restore it."),
-        Lack::Sequence(name) => return run([sql!("grant usage on {name} to {role}", name, role)]),
+        Lack::Sequence(name) => {
+            return run_sql([sql!("grant usage on {name} to {role}", name, role)]);
+        }
         Lack::Login => (
             "alter role {role} login connection limit -1 valid until 'infinity'",
             None,
@@ -208,12 +215,12 @@ fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> String {
         Lack::InsertAndSelect => ("grant insert, select on {inbox} to {role}", None),
         Lack::OwnersPrivileges => ("grant all on {inbox} to {role}", None),
         Lack::InsertPolicy => (
-            "create policy {name} on {inbox} to {role} using (true)",
+            "create policy {name} on {inbox} for insert to {role} with check (true)",
             Some(&new_policy),
         ),
         Lack::ExemptionFrom(policy) => ("drop policy {name} on {inbox}", Some(policy)),
     };
-    run([sql!(template, role, inbox, name)])
+    run_sql([sql!(template, role, inbox, name)])
 }
 
 fn reset(
@@ -236,7 +243,7 @@ fn reset(
     };
     // The operator's own session may be read-only too.
     let scope = sql!(scope, role, database);
-    run([sql!(
+    run_sql([sql!(
         "begin read write; alter {scope} reset {name}; commit",
         scope,
         name
@@ -244,7 +251,7 @@ fn reset(
 }
 
 /// A remedy that consists of statements.
-pub(super) fn run(statements: impl IntoIterator<Item = Sql>) -> String {
+pub(super) fn run_sql(statements: impl IntoIterator<Item = Sql>) -> String {
     format!("Run `{}`.", Sql::join(statements, "; "))
 }
 

@@ -21,7 +21,7 @@ pub(super) fn may_test(session: &Session, inbox: &Inbox) -> bool {
     owner.is_available && (!login.is_superuser || login.name == owner.name)
 }
 
-/// Returns `false` if a lock was in the way. One that lasts is found without an insert.
+/// Returns `false` if a lock was in the way. `blockers::of_inserts` reports locks that last.
 pub(super) async fn test_insert(
     session: &mut Session,
     inbox: &Inbox,

@@ -203,3 +203,13 @@ fn many_days_that_cannot_be_removed_are_one_problem() {
         "inbox1: 2 expired days cannot be removed"
     );
 }
+
+#[test]
+fn the_day_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_its_turn() {
+    for (minutes, problems) in [(1, 0), (20, 1)] {
+        let mut evidence = inboxes(1, |_| {});
+        evidence.observation.now = day(1).start() + TimeDelta::minutes(minutes);
+        assert_eq!(judge(&evidence).len(), problems);
+        assert_eq!(judge(&refused(evidence)).len(), 1);
+    }
+}

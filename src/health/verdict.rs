@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     format,
-    inbox::{Defect, Inbox, QualifiedName},
+    inbox::{Citus, Defect, Inbox, QualifiedName},
     maintenance::Observation,
     plan::Phase,
     postgres::{DbError, ErrorKind, blockers::Blocker, sql, store::runs::RunRecord},
@@ -133,7 +133,14 @@ fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
 
 fn failed_insert(inbox: &Inbox, error: &DbError) -> Problem {
     if error.kind != ErrorKind::AcceptedTwice {
-        return Problem::failing(ProblemKind::Insert, "inserts fail")
+        // The shards of Citus are checked without an insert, also by a superuser.
+        let is_distributed = inbox.table.citus == Citus::Distributed;
+        let kind = if is_distributed {
+            ProblemKind::Insert
+        } else {
+            ProblemKind::TestInsert
+        };
+        return Problem::failing(kind, "inserts fail")
             .detail("A test of the inbox has failed:")
             .caused_by(error)
             .remedy("Remove the cause that the error names.");
@@ -143,7 +150,9 @@ fn failed_insert(inbox: &Inbox, error: &DbError) -> Problem {
         "alter table {inbox} disable trigger inboxd_guard, enable trigger inboxd_guard",
         inbox = inbox.name()
     );
-    Problem::failing(ProblemKind::Insert, "duplicates are not recognised")
+    Problem::failing(ProblemKind::TestInsert, "duplicates are not recognised")
         .detail("A test has delivered a stored message again, and it was accepted as new.")
-        .remedy(remedies::run([switch]) + " Then run `inboxd run`, which builds the guard again.")
+        .remedy(
+            remedies::run_sql([switch]) + " Then run `inboxd run`, which builds the guard again.",
+        )
 }

@@ -38,6 +38,19 @@ impl Damage {
     }
 }
 
+impl Table {
+    /// Whether the default's function has other days than the guard's state.
+    pub(crate) fn has_other_day_function(&self) -> bool {
+        let found = self
+            .objects
+            .as_ref()
+            .and_then(|ours| ours.function(&ours.names.day_function()));
+        found
+            .zip(GuardState::of(self))
+            .is_some_and(|(found, state)| found.checksum != day_checksum(state.open))
+    }
+}
+
 /// The damage to the guard of a table that is partitioned by `inbox_day`.
 pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
     let (Some(objects), Some(state)) = (&table.objects, GuardState::of(table)) else {

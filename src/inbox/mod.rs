@@ -124,7 +124,7 @@ impl Inbox {
         })
     }
 
-    /// `None` unless the inbox has the defect of that name.
+    /// The days without our truncate trigger. `None` if it and its function are all in place.
     pub(crate) fn unwatched_days(&self) -> Option<&[QualifiedName]> {
         self.defects.iter().find_map(|defect| match defect {
             Defect::UnwatchedDays(days) => Some(&days[..]),
@@ -138,12 +138,14 @@ impl Inbox {
             .defects
             .iter()
             .find(|defect| defect.can_double_messages());
-        let detached = self
-            .lost(now)
-            .find(|day| matches!(day.stage, Stage::Detached(_) | Stage::Detaching(_)));
-        defect
-            .map(ToString::to_string)
-            .or(detached.map(|day| format!("{} is detached", day.name)))
+        let lost = self.lost(now).next().map(|day| match day.stage {
+            Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
+            _ => format!(
+                "{} was emptied. Unless restored, its messages are still new",
+                day.name
+            ),
+        });
+        defect.map(ToString::to_string).or(lost)
     }
 
     /// Lets each day's retention count from its closing. The last day may have grown for weeks.

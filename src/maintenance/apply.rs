@@ -42,7 +42,7 @@ pub(super) async fn apply(
     let retries = match step.action {
         // Inserts need these.
         Action::Create(_) | Action::Attach(_) => 4,
-        Action::RepairGuard => 10,
+        Action::RepairGuard | Action::RestoreKey(_) => 10,
         // Its first half may be committed.
         Action::Detach(_) => 0,
         _ => 1,
@@ -81,7 +81,7 @@ async fn prepare(
         }
         Action::Open { days, .. } => guard::open(session, inbox.name(), *days).await?,
         Action::Filter { until } => guard::close_before(session, inbox, *until).await?,
-        Action::RestoreKey(day) => restore_key(session, inbox, &day.partition).await?,
+        Action::RestoreKey(day) => return restore_key(session, inbox, &day.partition).await,
         Action::Reset { reopen } => guard::reset(session, inbox.name(), *reopen).await?,
         action if action.needs_reset(inbox) => guard::reset(session, inbox.name(), None).await?,
         _ => {}

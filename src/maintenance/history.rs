@@ -31,6 +31,15 @@ pub(super) fn of_step(step: &Step, inbox: &Inbox, audit: &Audit) -> Option<NewEv
             }
             (EventKind::Policy, format!("Policy of {}", name.short()))
         }
+        // A removal that a hold or a pause has stopped is no damage.
+        Action::Attach(ref target)
+            if inbox
+                .partitions
+                .iter()
+                .any(|day| day.name == target.partition && day.is_removing()) =>
+        {
+            return None;
+        }
         Action::RepairGuard | Action::WatchDays | Action::RestoreKey(_) | Action::Attach(_) => {
             let table = step.target().map_or(name, |day| &day.partition);
             (EventKind::Repair, format!("Repaired {}", table.short()))

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::{
     DbError, ErrorKind, Role, Session, Sql, citus, script::STATEMENT_TIMEOUT, sql, sql_file,
 };
-use crate::inbox::{Catalog, Identifier, QualifiedName, Table};
+use crate::inbox::{Catalog, GuardState, Identifier, QualifiedName, Table};
 
 /// The argument of `pg_has_role` that stands for `set role`.
 pub(super) const SET_ROLE_PRIVILEGE: &str =
@@ -47,7 +47,18 @@ pub(crate) async fn tables(
     session: &mut Session,
     names: &[QualifiedName],
 ) -> Result<Catalog, DbError> {
-    read(session, names, true).await
+    let mut catalog = read(session, names, true).await?;
+    for table in &mut catalog.tables {
+        // The server prints a function as it is now, but its comment as it was when the query
+        // began. A difference between them is real only if no run has changed the state since.
+        while table.has_other_day_function()
+            && let Some(again) = find_table(session, &table.name).await?
+            && GuardState::of(&again) != GuardState::of(table)
+        {
+            *table = again;
+        }
+    }
+    Ok(catalog)
 }
 
 /// A text that stays the same as long as [`tables`] would return the same.

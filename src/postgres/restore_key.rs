@@ -3,12 +3,14 @@
 use super::{DbError, Part, Role, Script, Session, ddl, script::SCAN_TIMEOUT, sql};
 use crate::inbox::{Identifier, Inbox, QualifiedName};
 
+/// Returns the script that makes the new index the primary key.
+///
 /// Fails if a message has got a second row meanwhile. Only an operator removes that.
 pub(crate) async fn restore_key(
     session: &mut Session,
     inbox: &Inbox,
     day: &QualifiedName,
-) -> Result<(), DbError> {
+) -> Result<Option<Script>, DbError> {
     let script = |parts| Script {
         statement_timeout: SCAN_TIMEOUT,
         ..Script::new(Role::owner(&inbox.table.owner), parts)
@@ -36,7 +38,7 @@ pub(crate) async fn restore_key(
         .iter()
         .find(|facts| facts.name == *day);
     if inbox.key.is_nullable() || facts.is_some_and(|facts| !facts.unique_indexes.is_empty()) {
-        return Ok(());
+        return Ok(None);
     }
     // Logical replication needs the primary key to publish a move.
     let statements = [
@@ -48,7 +50,5 @@ pub(crate) async fn restore_key(
             name
         )],
     ];
-    session
-        .execute(&script(vec![Part::Transaction(statements.concat())]))
-        .await
+    Ok(Some(script(vec![Part::Transaction(statements.concat())])))
 }

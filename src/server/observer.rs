@@ -21,7 +21,7 @@ use crate::{
     },
     inbox::Replica,
     maintenance::{Observation, run::is_duty},
-    plan::{Phase, plan},
+    plan::{Phase, Step, plan},
     postgres::{
         Database, DbError, ErrorKind, Store,
         store::{inboxes, leases},
@@ -199,10 +199,21 @@ impl Observer {
                 .last_error()
                 .map(|_| "the last run failed".into()),
         );
+        // A step that the rows refuse may have read a whole day. It waits for the schedule.
+        let is_hopeless = |step: &Step| {
+            let mut records = snapshot.last_run.iter().flat_map(|run| &run.steps);
+            records.any(|record| {
+                record.step == *step
+                    && record
+                        .error()
+                        .is_some_and(|error| error.kind == ErrorKind::InvalidData)
+            })
+        };
         for inbox in &observation.inboxes {
             let steps = plan(inbox, observation.conditions()).into_iter();
             let urgent = steps
-                .filter(|step| step.phase != Phase::Remove && is_duty(&self.replica, inbox, step));
+                .filter(|step| step.phase != Phase::Remove && is_duty(&self.replica, inbox, step))
+                .filter(|step| !is_hopeless(step));
             reasons.extend(urgent.map(|step| format!("{step}: {}", step.reason)));
             let is_exposed = inbox.exposure(observation.now).is_some();
             if is_exposed != observation.stored_exposure(inbox).is_some() {

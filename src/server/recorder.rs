@@ -65,7 +65,7 @@ impl Recorder {
         backdate(&mut snapshot.problems, open);
         let sighting = Sighting::of(snapshot);
         let changes = sighting.changes(open);
-        // Replicas may disagree, for example about the clock. So each records only its own news.
+        // Replicas may disagree, for example about the clock. So each writes only after a change.
         if is_first || !changes.is_empty() {
             self.unrecorded.truncate(MAX_UNRECORDED);
             self.unrecorded.push_back(sighting);

@@ -77,12 +77,15 @@ async fn two_replicas_record_a_problem_once_and_each_logs_every_event_once() {
     for service in &services {
         service.wait_for_verdict("failing").await;
     }
+    scenario
+        .wait_for("select from inboxd.inboxes where exposed_by is not null")
+        .await;
     let acknowledge = scenario.inboxd(&["acknowledge", "2027-03-01", "--reason=only\ntests"]);
     acknowledge.env("SUDO_USER", "ada").run().await.success();
     for service in &services {
         service.wait_for_verdict("healthy").await;
-        let has_command = async || Some(service.log()).filter(|log| log.contains("ada"));
-        let log = eventually("the command is logged", has_command).await;
+        let has_all = async || Some(service.log()).filter(|log| log.contains("exposure"));
+        let log = eventually("the last event is logged", has_all).await;
         let lines = log
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -97,7 +100,12 @@ async fn two_replicas_record_a_problem_once_and_each_logs_every_event_once() {
         logged.sort();
         assert_eq!(
             logged,
-            ["ERROR problem_began", "INFO command", "INFO problem_ended"]
+            [
+                "ERROR exposure",
+                "ERROR problem_began",
+                "INFO command",
+                "INFO problem_ended"
+            ]
         );
     }
     let began = only_event(&scenario, "problem_began").await;

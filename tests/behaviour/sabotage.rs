@@ -21,8 +21,8 @@ struct Victim<'a> {
     scenario: &'a Scenario,
     database: Database,
     rounds: u32,
-    /// Whether the loss of stored messages was acknowledged.
-    has_lost: bool,
+    /// The commands that have acknowledged a loss.
+    acknowledged: String,
 }
 
 async fn original() -> Scenario {
@@ -77,16 +77,17 @@ impl<'a> Victim<'a> {
             scenario,
             database,
             rounds: 0,
-            has_lost: false,
+            acknowledged: String::new(),
         }
     }
 
     /// The oracle: sends a new message twice, and duplicates of today and of both earlier days.
     async fn consume(&mut self) -> Result<(), String> {
         self.rounds += 1;
-        let stored = [(30, 0), (20, 0), (10, 0)]
+        let stored = [3, 2, 1]
             .into_iter()
-            .filter(|_| !self.has_lost);
+            .filter(|day| !self.acknowledged.contains(&format!("2027-03-0{day}")))
+            .map(|day| (day * 10, 0));
         let consumer = self.database.as_role("worker");
         let mut session = consumer
             .options
@@ -120,7 +121,8 @@ impl<'a> Victim<'a> {
             .filter_map(|problem| problem["remedy"].as_str());
         for command in remedies.flat_map(|remedy| remedy.split('`').skip(1).step_by(2)) {
             if let Some(arguments) = command.strip_prefix("inboxd ") {
-                self.has_lost |= arguments.starts_with("acknowledge");
+                self.acknowledged
+                    .extend(arguments.strip_prefix("acknowledge"));
                 self.inboxd(&Vec::from_iter(arguments.split(' '))).await;
             } else {
                 let result = execute(&self.database, command).await;

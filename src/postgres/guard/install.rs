@@ -139,3 +139,27 @@ impl Guard {
         [create, privileges::restrict(&self.table, vec![&sequence])].concat()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inbox::{Defect, Policy};
+
+    #[test]
+    fn a_repair_lets_inserts_wait_for_one_short_lock_or_for_none() {
+        let today = "2027-03-01".parse().unwrap();
+        for (damage, mode) in [
+            (Damage::Triggers, Some("share row exclusive")),
+            (Damage::Default, Some("access exclusive")),
+            (Damage::Filter, None),
+        ] {
+            let mut inbox = Inbox::example("inbox", Policy::default(), [today]);
+            inbox.defects.push(Defect::Guard(damage));
+            let script = repair(&inbox, today).to_string();
+            let lock = script.split_once("timeout = 80;\nlock table \"public\".\"inbox\" in ");
+            assert_eq!(lock.and_then(|(_, rest)| rest.split(" mode").next()), mode);
+            let before = lock.map_or(&*script, |(before, _)| before);
+            assert!(!before.contains("alter table") && !before.contains("replace trigger"));
+        }
+    }
+}

@@ -100,7 +100,7 @@ impl Store<'_> {
 
 impl Event {
     /// `by alice: “audit”`. `None` if inboxd has acted by itself.
-    pub(crate) fn signature(&self) -> Option<String> {
+    pub(crate) fn attribution(&self) -> Option<String> {
         match &self.reason {
             Some(reason) => Some(format!("by {}: “{reason}”", self.actor)),
             None => (self.actor != Audit::default().actor).then(|| format!("by {}", self.actor)),
