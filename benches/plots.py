@@ -1,0 +1,56 @@
+"""Draws SVG files with gnuplot."""
+import subprocess
+from statistics import median
+
+BLUE, GREY = "0x0072b2", "0xb0b7bf"
+COLOURS = {"inboxd": BLUE, "nightly DELETE": "0xd55e00", "small deletes": "0xe6b000"}
+
+
+def number(value):
+    """`1,234`, `12`, `1.2` or `0.12`"""
+    return f"{value:,.{0 if value >= 10 or not value else 1 if value >= 2 else 2}f}"
+
+
+def data(name, rows):
+    return "\n".join([f"${name} << END", *(" ".join(map(str, row)) for row in rows), "END"])
+
+
+def draw(path, height, commands):
+    script = [f"set terminal svg size 900,{height} font 'sans-serif,13' noenhanced "
+              "background 'white'", "set tics nomirror", *commands, "unset multiplot"]
+    path.write_bytes(subprocess.check_output(["gnuplot"], input="\n".join(script).encode()))
+
+
+def bars(path, title, panels):
+    """Panels side by side. Each maps the same names to the values of all runs."""
+    commands = [f'set multiplot layout 1,{len(panels)} title "{title}" '
+                "margins 0.21,0.98,0.03,0.78 spacing 0.03",
+                "unset key; unset xtics; set border 2; set ytics scale 0; set style fill solid"]
+    for heading, runs in panels.items():
+        rows = [(f'"{name}"', median(values), min(values), max(values),
+                 int(BLUE if "inboxd" in name else GREY, 16), f'"{number(median(values))}"')
+                for name, values in runs.items()]
+        width = 1.35 * max(map(max, runs.values())) or 1
+        commands += [
+            data("bars", rows), f'set title "{heading}"',
+            f"plot [0:{width}] [{len(rows) - 0.5}:-0.5] "
+            "$bars using ($2/2):0:($2/2):(0.33):5:ytic(1) with boxxyerror lc rgb variable, "
+            "$bars using 2:0:3:4 with xerrorbars pointtype -1 lc 'black', "
+            "$bars using 4:0:6 with labels left offset 0.6,0",
+            "unset ytics"]
+    draw(path, 320, commands)
+
+
+def lines(path, title, panels, shaded_day):
+    """Panels above each other. Each maps names to pairs of a day and a value."""
+    commands = [f'set multiplot layout {len(panels)},1 title "{title}" '
+                "margins 0.09,0.78,0.12,0.9 spacing 0.08",
+                "set border 3; set key at screen 0.99,0.9 Left reverse",
+                f"set object rectangle from {shaded_day}, graph 0 to {shaded_day + 1}, graph 1 "
+                "back fillcolor '#eeeeee' fillstyle solid noborder"]
+    for heading, curves in panels.items():
+        commands += [data(f"curve{index}", points) for index, points in enumerate(curves.values())]
+        commands += [f'set ylabel "{heading}"', "plot [] [0:] " + ", ".join(
+            f'$curve{index} with lines lw 2 lc rgb {COLOURS.get(name, GREY)} title "{name}"'
+            for index, name in enumerate(curves)), "unset key; set xlabel 'day'"]
+    draw(path, 480, commands)

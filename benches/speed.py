@@ -1,0 +1,209 @@
+"""Times inserts. An ordinary table and its rival take turns on one server, at noon.
+
+Then come nights, in which the service builds a filter while messages go on.
+"""
+import contextlib
+import itertools
+import os
+import re
+import signal
+import subprocess
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+import tables
+from server import private_server, progress, wait, wait_until
+
+NUMBER = ":number::bigint"
+WITH_WORK = """
+    \\set account random(1, 100000)
+    begin;
+    {insert};
+    update accounts set balance = balance + 1 where id = :account;
+    commit;"""
+SELECT_FIRST = f"""
+    begin;
+    select from inbox where message_id = {tables.RANDOM.values.format(NUMBER)};
+    {{insert}};
+    commit;"""
+
+
+@dataclass(frozen=True)
+class Load:
+    name: str
+    script: str = "{insert};"
+    pair: tuple = (tables.ORDINARY, tables.INBOXD)
+    batch: int = 1
+    is_replay: bool = False
+
+
+LOADS = {
+    "work": Load("message with its work", WITH_WORK),
+    "partman": Load("with work, pg_partman", WITH_WORK, (tables.ORDINARY, tables.PARTMAN)),
+    "v7": Load("with work, UUIDv7", WITH_WORK, (tables.ORDINARY_V7, tables.INBOXD_V7)),
+    "new": Load("new UUID"),
+    "text": Load("new text key", pair=(tables.ORDINARY_TEXT, tables.INBOXD_TEXT)),
+    "batch": Load("batch of 200", batch=200),
+    "select": Load("select, then insert", SELECT_FIRST),
+    "replay": Load("replay of yesterday", is_replay=True),
+}
+
+
+class Comparison:
+    def __init__(self, server, retention, options):
+        self.server, self.retention, self.options = server, retention, options
+        self.per_day = options.messages // retention
+        self.loads = [LOADS[name] for name in options.loads]
+        used = itertools.chain([tables.INBOXD], *(load.pair for load in self.loads))
+        self.next_number = dict.fromkeys(used, retention * self.per_day + self.per_day // 2)
+
+    def fill(self):
+        server = self.server
+        server.clock.set(days=-1, hours=12)  # an adopted table takes the rows of two days
+        server.start(fsync="off", full_page_writes="off", max_wal_size="2GB", work_mem="256MB")
+        server.sql("create extension pg_prewarm",
+                   "create table accounts (id int primary key, balance int default 0)",
+                   "insert into accounts select generate_series(1, 100000)")
+        tables.define_uuid_v7(server, self.per_day)
+        for table in self.next_number:
+            table.create(server, self.retention)
+        for day in range(self.retention + 1):
+            progress(f"filling day {day} of {self.retention}")
+            server.clock.set(days=day, hours=0.1)
+            # Sorted keys are faster. Those of today leave the index as full as in real life.
+            order = "order by 1, 2" if day < self.retention else ""
+            for table, noon in self.next_number.items():
+                table.clean_at_night(server, self.retention)
+                first = day * self.per_day
+                server.sql(*table.fill(first, min(first + self.per_day, noon), order), table=table)
+        server.sql("vacuum analyze")
+        server.stop(signal.SIGINT)
+        server.clock.set(days=self.retention, hours=12)
+        if self.options.fsync == "on":
+            os.sync()
+        server.start(fsync=self.options.fsync)
+
+    def compare(self, load):
+        """Returns the ordinary table's turn and the rival's, for each run."""
+        progress(load.name)
+        runs = []
+        for run in range(self.options.runs):
+            order = load.pair[::-1] if run % 2 else load.pair  # the machine's speed may drift
+            turns = {table: self.take_turn(table, load, run) for table in order}
+            runs.append([turns[table] for table in load.pair])
+        return runs
+
+    def take_turn(self, table, load, run):
+        options, first = self.options, self.next_number[table]
+        messages = options.turn
+        if load.is_replay:  # a duplicate moves to today, so each can be used once
+            messages = min(messages, self.per_day // options.runs)
+            first = (self.retention - 1) * self.per_day + run * messages
+        elif table.key == tables.ASCENDING:  # the ids must stay within today
+            messages = min(messages, self.per_day // 2 // options.runs)
+        statements = max(messages // options.clients // load.batch, 1)
+        new = 0 if load.is_replay else statements * options.clients * load.batch
+        self.next_number[table] += new
+        self.warm(table)
+        with self.send(table, load, first, f"--transactions={statements}") as (_, result):
+            pass
+        return result
+
+    def warm(self, table):
+        """Loads indexes and filter, as if the server had no other table."""
+        self.server.sql("""
+            select sum(pg_prewarm(oid)) from pg_class
+            where relnamespace = current_schema::regnamespace
+                and (relkind = 'i' or relkind = 'r' and relname like '%filter%')""",
+                        "checkpoint", table=table)
+
+    @contextlib.contextmanager
+    def send(self, table, load, first, limit):
+        """Yields a running pgbench, and a dictionary that has its results after the block."""
+        clients, result = self.options.clients, {}
+        insert = table.insert(NUMBER) if load.batch == 1 else table.insert(
+            f"({NUMBER} + n)", f"from generate_series(0, {load.batch - 1}) as n")
+        script = self.server.folder / "script"
+        script.write_text(f"""
+            \\set number {first} + (:sent * {clients} + :client_id) * {load.batch}
+            \\set sent :sent + 1
+            {load.script.format(insert=insert)}""")
+        with tempfile.TemporaryDirectory(dir=self.server.folder) as logs:
+            pgbench = self.server.run(
+                ["pgbench", "-n", "-Mprepared", f"-c{clients}", "-j2", "-Dsent=0", limit,
+                 "-f", script, "--log", f"--log-prefix={logs}/log"],
+                table, stdout=subprocess.PIPE, stderr=self.server.log, text=True)
+            try:
+                yield pgbench, result
+                output = pgbench.stdout.read()
+                wait(pgbench)
+            finally:
+                pgbench.kill()
+            times = sorted(int(line.split()[2]) / 1000 for log in Path(logs).iterdir()
+                           for line in log.read_text().splitlines())
+        result.update(rate=float(re.search(r"tps = ([\d.]+)", output)[1]) * load.batch,
+                      p99_ms=times[len(times) * 99 // 100], longest_ms=times[-1])
+
+    def longest_message_ms(self, meanwhile):
+        """Sends messages to inboxd's table until `meanwhile` returns."""
+        table = tables.INBOXD
+        self.next_number[table] += 10**9
+        self.warm(table)
+        done = "select sum(balance) from accounts"
+        before = self.server.sql(done)
+        with self.send(table, LOADS["work"], self.next_number[table], "-T3600") as (bench, result):
+            wait_until(lambda: self.server.sql(done) != before, "the first message", seconds=60)
+            meanwhile()
+            bench.send_signal(signal.SIGALRM)  # as if its time were over
+        return result["longest_ms"]
+
+    def spend_night(self, run):
+        """Completes the day, and lets the service close it."""
+        progress(f"night {run + 1}")
+        table, night = tables.INBOXD, {}
+        have = self.server.sql("select count(*) from inbox where inbox_day = current_date",
+                               table=table)
+        first = -(run + 1) * self.per_day  # no turn has used negative numbers
+        self.server.sql(*table.fill(first + int(have), first + self.per_day), table=table)
+        self.server.clock.set(days=self.retention + 1 + run, hours=0.1)
+        night["longest_ms"] = self.longest_message_ms(lambda: night.update(self.serve()))
+        night["control_ms"] = self.longest_message_ms(lambda: time.sleep(night["seconds"]))
+        return night
+
+    def serve(self):
+        """Runs the service until its first run is over."""
+        runs = "select count(finished_at) from inboxd.runs"
+        newest_filter = """select max(oid) from pg_class where relname like '%filter%'
+                           and relnamespace = current_schema::regnamespace"""
+        with self.server.session(tables.INBOXD) as sql:
+            old_runs, old_filter, started = sql(runs), sql(newest_filter), time.monotonic()
+            service = self.server.start_inboxd("serve", f"--inbox={tables.INBOXD.schema}.inbox",
+                                               INBOXD_HTTP__LISTEN="127.0.0.1:0")
+            try:
+                wait_until(lambda: service.poll() is not None or sql(runs) != old_runs, "a run")
+                assert sql(newest_filter) != old_filter, "the service has built no filter"
+                status = Path(f"/proc/{service.pid}/status").read_text()
+                return {"seconds": time.monotonic() - started,
+                        "memory_mb": int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024 / 1e6}
+            finally:
+                service.terminate()
+                service.wait()
+
+
+def measure(options):
+    """Returns the loads and the nights of each retention."""
+    least = 2 * max(options.retention) * options.runs * options.clients
+    if options.messages < least:
+        raise SystemExit(f"a day has too few messages for all turns: use --messages {least}")
+    results = {}
+    for retention in options.retention:
+        with private_server(options.folder) as server:
+            comparison = Comparison(server, retention, options)
+            comparison.fill()
+            results[retention] = {
+                "messages": options.messages,
+                "loads": {load.name: comparison.compare(load) for load in comparison.loads},
+                "nights": [comparison.spend_night(run) for run in range(options.runs)]}
+    return results

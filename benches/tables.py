@@ -1,0 +1,119 @@
+"""The tables that are compared, with their keys and their cleanup.
+
+Each is called `inbox`, in a schema of its own. Messages are numbered, and a key follows from its
+number, so that all tables get the same messages and any message can be delivered again.
+"""
+from dataclasses import dataclass
+
+OTHER_COLUMNS = "topic varchar(255) not null, processed_at timestamptz not null default now()"
+
+
+@dataclass(frozen=True)
+class Key:
+    definition: str
+    columns: str
+    values: str  # SQL, with {0} for the message's number
+
+
+RANDOM = Key("message_id uuid", "message_id", "md5({0}::text)::uuid")
+ASCENDING = Key("message_id uuid", "message_id", "uuid_v7({0})")
+TEXT = Key("consumer text, id text", "consumer, id", "'billing', md5({0}::text)")
+
+
+def define_uuid_v7(server, per_day):
+    """Message 0 is created at the clock's first midnight, and the others follow evenly."""
+    start_ms = int(server.clock.midnight.timestamp()) * 1000
+    server.sql(f"""
+        create function uuid_v7(number bigint) returns uuid language sql immutable
+        return (lpad(to_hex({start_ms} + number * 86400000 / {per_day}), 12, '0')
+                || '70008' || lpad(to_hex(number), 15, '0'))::uuid""")
+
+
+@dataclass(frozen=True)
+class Table:
+    schema: str
+    name: str
+    key: Key = RANDOM
+
+    def create(self, server, retention):
+        server.sql(f"create schema {self.schema}",
+                   f"""create table inbox ({self.key.definition}, {OTHER_COLUMNS},
+                                           primary key ({self.key.columns}))""", table=self)
+
+    def clean_at_night(self, server, retention):
+        pass
+
+    def clean_by_day(self, sql, retention):
+        pass
+
+    def insert(self, number, source=""):
+        """The consumer's statement. With a `from` clause as its source it inserts many rows."""
+        values = f"{self.key.values.format(number)}, 'orders'"
+        rows = f"select {values} {source}" if source else f"values ({values})"
+        return f"insert into inbox ({self.key.columns}, topic) {rows} on conflict do nothing"
+
+    def fill(self, first, end, order=""):
+        """Statements that insert new messages in bulk. `replica` disables the guard."""
+        return ("set session_replication_role = replica",
+                self.insert("n", f"from generate_series({first}, {end - 1}) as n {order}"),
+                "reset session_replication_role")
+
+
+class NightlyDelete(Table):
+    def clean_at_night(self, server, retention):
+        server.sql(f"delete from inbox where processed_at < current_date - {retention}",
+                   "select pg_stat_force_next_flush()", table=self)
+
+
+class SmallDeletes(Table):
+    def create(self, server, retention):
+        super().create(server, retention)
+        server.sql("create index on inbox (processed_at)", table=self)
+
+    def clean_by_day(self, sql, retention):
+        sql(f"delete from inbox where processed_at < now() - interval '{retention} days'")
+
+
+class Partman(Table):
+    def create(self, server, retention):
+        server.sql(f"""
+            create schema {self.schema};
+            create table inbox ({self.key.definition}, {OTHER_COLUMNS},
+                primary key ({self.key.columns}, processed_at)) partition by range (processed_at);
+            create extension pg_partman schema public;
+            select create_parent('{self.schema}.inbox', 'processed_at', 'native', 'daily');
+            update part_config set retention = '{retention} days', retention_keep_table = false,
+                infinite_time_partitions = true""", table=self)
+
+    def clean_at_night(self, server, retention):
+        server.sql("select run_maintenance()")
+
+
+class Inboxd(Table):
+    def create(self, server, retention):
+        if self.key == TEXT:
+            super().create(server, retention)
+            command = ["adopt", "--yes"]
+        else:
+            server.sql(f"create schema {self.schema}")
+            column = "message_id" if self.key == ASCENDING else "inbox_day"
+            command = ["init", f"--partition-by={column}"]
+        # Retention counts from a day's closing. With an hour less, the one run of a night removes
+        # the same day as the other tables do. inboxd takes no less than a day.
+        server.inboxd(*command, f"--inbox={self.schema}.inbox", f"--partition-schema={self.schema}",
+                      f"--retention={max(retention * 24 - 1, 24)}h", "--removal-delay=0s")
+
+    def clean_at_night(self, server, retention):
+        server.inboxd("run", f"--inbox={self.schema}.inbox")
+
+
+ORDINARY = NightlyDelete("ordinary", "nightly DELETE")
+SMALL_DELETES = SmallDeletes("small_deletes", "small deletes")
+PARTMAN = Partman("partman", "pg_partman")
+INBOXD = Inboxd("guarded", "inboxd")
+ORDINARY_V7 = NightlyDelete("ordinary_v7", "UUIDv7, nightly DELETE", ASCENDING)
+INBOXD_V7 = Inboxd("inboxd_v7", "UUIDv7, inboxd", ASCENDING)
+ORDINARY_TEXT = NightlyDelete("ordinary_text", "text key, nightly DELETE", TEXT)
+INBOXD_TEXT = Inboxd("guarded_text", "text key, inboxd", TEXT)
+
+COMPARED = ORDINARY, SMALL_DELETES, PARTMAN, INBOXD, ORDINARY_V7, INBOXD_V7
