@@ -92,8 +92,10 @@ impl Guard {
         let filter = self.names.filter(new.number);
         let comment = format!("{MARKER}: the fingerprints of past messages");
         let create = vec![
+            // A filter has no dead rows and is dropped in two days, so a vacuum gains nothing.
             sql!(
-                "create table {filter} (bucket bigint not null, fingerprints bytea not null)",
+                "create table {filter} (bucket bigint not null, fingerprints bytea not null)
+                 with (autovacuum_vacuum_insert_threshold = -1)",
                 filter
             ),
             sql!(
