@@ -68,6 +68,10 @@ fn explain(adoption: &Adoption, plan: &AdoptionPlan, with_sql: bool) -> String {
         "{name} ({}) can be adopted. Its key is {key}.\n",
         format::bytes(plan.bytes)
     );
+    if let Some(worth) = &plan.worth {
+        let _ = writeln!(text, "\nIs it worth it? {}", worth.answer);
+        text.extend(worth.reasons.iter().map(|reason| format!("  - {reason}\n")));
+    }
     text += "\nBefore you go on:\n";
     text.extend(
         plan.warnings

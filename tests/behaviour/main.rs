@@ -16,6 +16,7 @@ mod by_hand;
 mod cli;
 mod connections;
 mod consumer;
+mod costs;
 mod differential;
 mod docs;
 mod first_start;

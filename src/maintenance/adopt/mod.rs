@@ -11,6 +11,7 @@ mod switch;
 mod undo;
 mod upgrade;
 mod warnings;
+mod worth;
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use self::{
     choose_key::choose_key,
     facts::{Definitions, Source},
     switch::Switch,
+    worth::Worth,
 };
 use super::apply::execute_with_retries;
 use crate::{
@@ -54,6 +56,8 @@ pub(crate) struct Adoption {
 pub(crate) struct AdoptionPlan {
     pub(crate) key: Vec<Identifier>,
     pub(crate) bytes: i64,
+    /// `None` if the table has partitions already.
+    pub(crate) worth: Option<Worth>,
     pub(crate) warnings: Vec<String>,
     /// Empty if the table is an inbox already.
     pub(crate) steps: Vec<AdoptionStep>,
@@ -92,9 +96,15 @@ impl Adoption {
             .steps(),
         );
         let warnings = warnings::collect(session, &inbox, &source).await;
+        let worth = if source.is_partitioned {
+            None
+        } else {
+            Some(worth::assess(session, &inbox).await?)
+        };
         Ok(AdoptionPlan {
             key: inbox.key.names(),
             bytes: source.bytes,
+            worth,
             warnings,
             steps,
         })

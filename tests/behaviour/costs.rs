@@ -1,0 +1,66 @@
+//! What an inbox costs its server, and what `inboxd adopt --dry-run` expects it to save.
+
+use crate::support::{Server, scenario::Scenario};
+
+#[tokio::test]
+async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed() {
+    let settings = [("autovacuum", "off"), ("checkpoint_timeout", "15min")];
+    let scenario = Scenario::on(Server::start(&settings)).await;
+    let table = "
+        create table inbox (id text primary key, never timestamptz, seen_at timestamp);
+        insert into inbox
+        select n, null, now() - n * interval '1 day' / 100 from generate_series(1, 3000) as n;
+        analyze inbox";
+    scenario.app.execute(table).await;
+    let small = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    for text in ["you do not need inboxd", "3000 rows. That is 100 a day"] {
+        assert!(small.contains(text), "{small}");
+    }
+
+    let grow = "update pg_class set reltuples = 75e6 where relname = 'inbox';
+                delete from inbox where length(id) = 1";
+    scenario.admin.psql(grow).await.unwrap();
+    scenario
+        .wait_for("select from pg_stat_user_tables where n_dead_tup > 0")
+        .await;
+    let large = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    for text in [
+        "it? Yes",
+        "2.5 million a day",
+        "9 dead rows",
+        "every 15 minutes",
+    ] {
+        assert!(large.contains(text), "{large}");
+    }
+}
+
+#[tokio::test]
+async fn a_large_filter_is_written_with_pauses_and_is_complete() {
+    let scenario = Scenario::inbox().await;
+    let prepare = "
+        create sequence public.pauses;
+        grant all on public.pauses to app;
+        alter function pg_sleep rename to real_sleep;
+        create function pg_catalog.pg_sleep(seconds float8) returns text language sql as $$
+          select nextval('public.pauses') where seconds = 0.02; select real_sleep(seconds)::text $$;
+        set local session_replication_role = replica;
+        insert into inbox (message_id, topic)
+        select md5(n::text)::uuid, '' from generate_series(2, 140000) as n";
+    scenario.admin.execute(prepare).await;
+    scenario.live_days(1).await;
+    let filter: String = scenario
+        .admin
+        .value(
+            "select max(attrelid)::regclass::text from pg_attribute
+             where attname = 'fingerprints'",
+        )
+        .await;
+    let counts = format!(
+        "select array[count(*), sum(length(fingerprints)) / 4, (select last_value from pauses)]
+         from {filter}"
+    );
+    assert_eq!(
+        scenario.admin.value::<Vec<i64>>(&counts).await,
+        [2_048, 140_000, 2]
+    );
+}
