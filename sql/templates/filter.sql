@@ -16,7 +16,7 @@ left join (
 cross join byteacat(coalesce(known.fingerprints, ''), coalesce(added.fingerprints, '')) as together
 where case
   when octet_length(together) >= 7600 then false  -- a row must fit into a page
-  when bucket % 1024 < 1023 then true
+  when bucket = 0 or bucket % 1024 > 0 then true
   -- Each commit waits for all WAL before it, so a burst delays inserts. A pause after about 500 kB
   -- keeps the filter near 25 MB/s. All pauses together take at most 120 s of the statement's time.
   else pg_sleep(least(0.02, 120.0 * 1024 / ({last_bucket} + 1))) is not null

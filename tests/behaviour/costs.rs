@@ -45,7 +45,7 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
           select nextval('public.pauses') where seconds = 0.02; select real_sleep(seconds)::text $$;
         set local session_replication_role = replica;
         insert into inbox (message_id, topic)
-        select md5(n::text)::uuid, '' from generate_series(2, 140000) as n";
+        select md5(n::text)::uuid, '' from generate_series(2, 200000) as n";
     scenario.admin.execute(prepare).await;
     scenario.live_days(1).await;
     let filter: String = scenario
@@ -56,11 +56,11 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
         )
         .await;
     let counts = format!(
-        "select array[count(*), sum(length(fingerprints)) / 4, (select last_value from pauses)]
+        "select array[count(*), sum(length(fingerprints)) / 4, nextval('pauses') - 1]
          from {filter}"
     );
     assert_eq!(
         scenario.admin.value::<Vec<i64>>(&counts).await,
-        [2_048, 140_000, 2]
+        [2_048, 200_000, 1]
     );
 }
