@@ -12,8 +12,7 @@ from (
   union
   select objid, true from pg_depend
   where refclassid = 'pg_class'::regclass and refobjid = parent.oid
-    and classid = refclassid and deptype = 'i'
-) as used (seqrelid, is_identity)
-join pg_sequence using (seqrelid)
--- This keeps a caller's condition from reading all other sequences.
-offset 0
+    and classid = refclassid and deptype = 'i' and refobjsubid > 0
+) as used (oid, is_identity)
+-- The offset keeps the planner from reading all other sequences.
+cross join lateral (select * from pg_sequence where seqrelid = used.oid offset 0) as sequence

@@ -1,15 +1,12 @@
--- statistics: the server's counters for tables, each with those of its own partitions.
+-- statistics: the server's counters for tables, each with those of its own partitions. A table
+-- is left out if it has had as many changes as the caller knows.
 with recursive tree (root, oid) as (
-  select oid, oid from unnest({tables}::oid[]) as oid
+  select oid, oid from unnest({tables}::oid[], {changes}::bigint[]) as known (oid, changes)
+  where changes <> pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_deleted(oid)
+    + pg_stat_get_dead_tuples(oid)
+    + pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)
   union all
   select root, inhrelid from tree join pg_inherits on inhparent = oid
-),
-of_indexes as (
-  select
-    indrelid as oid,
-    sum(pg_stat_get_numscans(indexrelid)::float8) as scans,
-    sum(pg_stat_get_tuples_fetched(indexrelid)::float8) as fetched
-  from pg_index where indrelid in (select oid from tree) group by indrelid
 )
 select
   root::bigint as oid,
@@ -27,9 +24,14 @@ select
   sum(pg_stat_get_tuples_inserted(oid)) as inserted,
   sum(pg_stat_get_tuples_deleted(oid)) as deleted,
   sum(pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)) as vacuums,
-  sum(coalesce(scans, 0)::bigint) as scans,
-  sum(coalesce(fetched, 0)::bigint) as fetched
+  sum(coalesce(scans, 0)) as scans,
+  sum(coalesce(fetched, 0)) as fetched
 from tree
 join pg_class using (oid)
-left join of_indexes using (oid)
+cross join lateral (
+  select
+    sum(pg_stat_get_numscans(indexrelid)) as scans,
+    sum(pg_stat_get_tuples_fetched(indexrelid)) as fetched
+  from pg_index where indrelid = oid
+) as of_indexes
 group by root

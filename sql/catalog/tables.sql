@@ -2,7 +2,7 @@
 -- src/inbox/facts.rs describes the fields. Nothing here may wait for a lock. version.sql must
 -- notice every change of the result.
 with marked as materialized (
-  select objoid as oid, objsubid, description
+  select objoid as oid, objsubid
   from pg_description
   where objoid >= 16384  -- the first oid of users' objects
     and classoid = 'pg_class'::regclass and strpos(description, 'Managed by inboxd') > 0
@@ -135,7 +135,6 @@ relations as materialized (
   join pg_class using (oid)
   left join own_constraints using (oid)
   left join pg_inherits on inhrelid = oid
-  left join marked on marked.oid = member.oid and objsubid = 0
   cross join lateral (
     select
       member.oid::bigint,
@@ -143,7 +142,10 @@ relations as materialized (
       pg_get_userbyid(relowner) as owner,
       (relacl is null or has_table_privilege(relowner, member.oid, 'select')
         and has_table_privilege(relowner, member.oid, 'update')) is false as owner_lacks_rights,
-      description as comment,
+      (
+        select description from pg_description
+        where objoid = member.oid and classoid = 'pg_class'::regclass and objsubid = 0
+      ) as comment,
       array(select facts from granted where oid = member.oid and relacl is not null) as grants,
       pg_get_expr(relpartbound, 0) as bound,
       format('%s:%s/%s', inhrelid, pg_inherits.xmin, (

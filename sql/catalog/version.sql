@@ -4,42 +4,48 @@ with marked as materialized (
   select objoid as oid, xmin from pg_description
   where objoid >= 16384 and strpos(description, 'Managed by inboxd') > 0
 ),
-ours as materialized (
-  select oid from marked
-  union
-  select unnest(array[inhrelid, inhparent]) from pg_inherits
-  where inhparent in (select oid from marked) or inhrelid in (select oid from marked)
-  union
-  select oid from pg_class where relname = any (array[{names}]::name[])
-),
+-- Parents, filters, sequences and detached days.
 relation as materialized (
-  select oid, xmin, relkind, relispartition from pg_class where oid in (table ours)
+  select oid, relkind from pg_class where oid = any (array(
+    select coalesce(inhparent, oid) from marked left join pg_inherits on inhrelid = oid
+    union
+    select oid from pg_class where relname = any (array[{names}]::name[])
+  ))
+),
+ours as materialized (
+  select oid from relation
+  union
+  select inhrelid from pg_inherits where inhparent in (select oid from relation)
 ),
 locked as materialized ({locked}),
 namespace as materialized (select oid, xmin from pg_namespace where nspname !~ '^pg_.*temp_'),
 definition as (
-  select xmin from marked
-  union all select xmin from relation
+  select xmin from ours join (
+    select oid, xmin from pg_class
+    union all select adrelid, xmin from pg_attrdef
+    union all select conrelid, xmin from pg_constraint
+    union all select indrelid, xmin from pg_index
+    union all select inhrelid, xmin from pg_inherits
+    union all select polrelid, xmin from pg_policy
+    union all select ev_class, xmin from pg_rewrite
+    union all select seqrelid, xmin from pg_sequence
+    -- This includes the triggers of foreign keys to our tables.
+    union all select tgrelid, xmin from pg_trigger
+  ) as of_tables using (oid)
+  union all select xmin from marked
   union all select xmin from namespace
   union all select xmin from pg_attribute
-    where attrelid = any (array(select oid from relation where not relispartition)) and attnum > 0
-  union all select xmin from pg_attrdef where adrelid in (table ours)
-  union all select xmin from pg_constraint
-    where conrelid in (table ours) or confrelid in (table ours) or contypid <> 0
-  union all select xmin from pg_index where indrelid in (table ours)
-  union all select xmin from pg_inherits where inhrelid in (table ours)
-  union all select xmin from pg_policy where polrelid in (table ours)
-  union all select xmin from pg_rewrite where ev_class in (table ours)
-  union all select xmin from pg_sequence where seqrelid in (table ours)
-  union all select xmin from pg_trigger where tgrelid in (table ours)
-  union all select xmin from pg_proc where pronamespace in (select oid from namespace)
+    where attrelid = any (array(select oid from relation)) and attnum > 0
+  union all select xmin from pg_constraint where contypid > 0
+  union all select xmin from pg_proc
+    where (oid >= 16384 or proacl is not null) and pronamespace in (select oid from namespace)
   union all select xmin from pg_publication
   union all select xmin from pg_publication_rel
   union all select xmin from pg_auth_members
   union all select xmin from pg_db_role_setting
   union all select xmin from pg_database where datname = current_database()
 )
-select concat_ws(' ',
+select to_json(concat_ws(' ',
   (select sum(xmin::text::bigint) from definition),
   (select sum(hashtext(concat(pg_roles, rolvaliduntil < now()))) from pg_roles),
   (
@@ -52,4 +58,4 @@ select concat_ws(' ',
     from relation as parent, lateral ({sequences}) as used where relkind = 'p'
   ),
   pg_conf_load_time()
-)
+))

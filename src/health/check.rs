@@ -136,6 +136,13 @@ impl Checker {
             last_run,
             last_event,
         };
+        // Most events change nothing that a test would find.
+        let is_tested = |(known, _): &(Version, _)| {
+            (&known.catalog, known.last_run) == (&version.catalog, last_run)
+        };
+        if !self.definitions.as_ref().is_some_and(is_tested) {
+            self.passed.clear();
+        }
         let known = self
             .definitions
             .take()
@@ -143,10 +150,7 @@ impl Checker {
         let has_changed = known.is_none();
         let definitions = match known {
             Some((_, definitions)) => definitions,
-            None => {
-                self.passed.clear();
-                Definitions::read(session, replica).await?
-            }
+            None => Definitions::read(session, replica).await?,
         };
         self.definitions = Some((version, definitions.clone()));
         let found = definitions.observe(session, replica, server).await?;

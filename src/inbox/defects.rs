@@ -115,7 +115,7 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
 
     // An adopted table with partitions has no key. Without a guard, the key is the parent's.
     let keyless =
-        days().filter(|day| !key.is_unique_in(day) && !(day.is_partitioned && is_adopted(day)));
+        days().filter(|day| !(key.is_unique_in(day) || day.is_partitioned && is_adopted(day)));
     let keyless = non_empty(keyless.map(name)).map(|days| Defect::MissingKey {
         key: key.clone(),
         tables: if is_guarded {

@@ -72,7 +72,13 @@ pub(crate) async fn version(
         locked = sql!(sql_file!("catalog/locked")),
         sequences = sql!(sql_file!("catalog/sequences")),
     );
-    session.fetch_value(&Role::Login, query).await
+    let query = sql!(
+        "execute {statement}",
+        statement = session.prepare(query).await?
+    );
+    session
+        .fetch_json(&Role::Login, query, STATEMENT_TIMEOUT)
+        .await
 }
 
 pub(crate) async fn find_table(

@@ -8,6 +8,9 @@ use serde::Deserialize;
 use super::{DbError, Role, Session, Sql, ToSql, citus, sql, sql_file};
 use crate::inbox::{Citus, Inbox};
 
+/// No table has had this number of changes.
+const READ_ALWAYS: i64 = -1;
+
 /// The statistics of each table, by its oid.
 pub(crate) type StatisticsByTable = HashMap<u32, Statistics>;
 
@@ -31,6 +34,12 @@ pub(crate) struct Statistics {
     pub(crate) fetched: i64,
 }
 
+impl Statistics {
+    fn changes(&self) -> i64 {
+        self.inserted + self.deleted + self.dead + self.vacuums
+    }
+}
+
 /// Brings the statistics up to date. A size costs a dozen system calls, so only today's is
 /// measured again, unless `measure_all` is set.
 pub(crate) async fn update(
@@ -52,12 +61,17 @@ pub(crate) async fn update(
             .attached()
             .filter(|day| measure_all || inbox.has_begun(day, now))
         {
-            tables.push(day.oid);
-            if measure_all || day.range.contains(inbox.insert_time(now)) {
-                to_measure.push(day.oid);
-            }
+            let is_measured = measure_all || day.range.contains(inbox.insert_time(now));
+            let last = known.get(&day.oid).filter(|_| !is_measured);
+            tables.push((day.oid, last.map_or(READ_ALWAYS, Statistics::changes)));
+            to_measure.extend(is_measured.then_some(day.oid));
         }
-        tables.extend(inbox.table.filters().map(|filter| filter.oid));
+        tables.extend(
+            inbox
+                .table
+                .filters()
+                .map(|filter| (filter.oid, READ_ALWAYS)),
+        );
         to_measure.extend(
             inbox
                 .table
@@ -66,9 +80,11 @@ pub(crate) async fn update(
                 .map(|filter| filter.oid),
         );
     }
+    let (tables, changes) = tables.into_iter().unzip();
     let query = sql!(
         sql_file!("catalog/statistics"),
         tables = array(tables),
+        changes = array(changes),
         to_measure = array(to_measure),
         locked = sql!(sql_file!("catalog/locked")),
     );
@@ -84,6 +100,6 @@ pub(crate) async fn update(
 }
 
 /// One literal is much quicker to parse than thousands of elements.
-fn array(oids: Vec<u32>) -> Sql {
-    format!("{{{}}}", oids.to_sql()).to_sql()
+fn array(numbers: Vec<impl ToSql>) -> Sql {
+    format!("{{{}}}", numbers.to_sql()).to_sql()
 }

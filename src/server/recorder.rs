@@ -6,9 +6,9 @@
 use std::collections::{HashSet, VecDeque};
 
 use chrono::{DateTime, Utc};
-use tokio::time::Instant;
 
 use crate::{
+    clock,
     health::{
         Snapshot,
         history::{Sighting, backdate},
@@ -30,7 +30,7 @@ const MAX_UNRECORDED: usize = 100;
 const MAX_NEW_EVENTS: u32 = 1_000;
 
 pub(super) struct Recorder {
-    started: Instant,
+    started: DateTime<Utc>,
     /// The problems whose beginning is logged. `None` before the first check.
     open: Option<Vec<OpenProblem>>,
     unrecorded: VecDeque<Sighting>,
@@ -51,7 +51,7 @@ macro_rules! log_at {
 impl Recorder {
     pub(super) fn new() -> Self {
         Self {
-            started: Instant::now(),
+            started: clock::now(),
             open: None,
             unrecorded: VecDeque::new(),
             seen: None,
@@ -90,10 +90,7 @@ impl Recorder {
     ) -> Result<(), DbError> {
         let has_news = !self.unrecorded.is_empty()
             || self.seen.is_none()
-            || snapshot
-                .events
-                .iter()
-                .any(|event| self.is_new(event, snapshot));
+            || snapshot.events.iter().any(|event| self.is_new(event));
         while let Some(sighting) = self.unrecorded.front() {
             sighting.record(session, replica).await?;
             self.unrecorded.pop_front();
@@ -106,10 +103,7 @@ impl Recorder {
             ..Selection::default()
         };
         let mut events = Store::open(session).await?.events(&selection).await?;
-        let new = events
-            .iter()
-            .rev()
-            .filter(|event| self.is_new(event, snapshot));
+        let new = events.iter().rev().filter(|event| self.is_new(event));
         new.for_each(log);
         self.seen = Some(events.iter().map(|event| (event.id, event.at)).collect());
         events.truncate(Snapshot::EVENTS.into());
@@ -117,10 +111,10 @@ impl Recorder {
         Ok(())
     }
 
-    fn is_new(&self, event: &Event, snapshot: &Snapshot) -> bool {
+    fn is_new(&self, event: &Event) -> bool {
         match &self.seen {
             Some(seen) => !seen.contains(&(event.id, event.at)),
-            None => Some(event.at + self.started.elapsed()) >= snapshot.observed_at,
+            None => event.at >= self.started,
         }
     }
 }
