@@ -8,6 +8,7 @@ mod lost_days;
 mod problem;
 mod remedies;
 mod retention;
+mod run_view;
 pub(crate) mod snapshot;
 mod test_insert;
 #[cfg(test)]
@@ -16,5 +17,6 @@ mod verdict;
 
 pub(crate) use self::{
     problem::{Problem, ProblemKind, Status},
+    run_view::RunView,
     snapshot::Snapshot,
 };

@@ -433,7 +433,10 @@ async fn a_uuidv7_key_of_any_name_needs_no_guard() {
     assert_eq!(
         scenario
             .app
-            .value::<i64>("select count(*) from pg_trigger where pg_get_triggerdef(oid) !~ 'BEFORE TRUNCATE ON'")
+            .value::<i64>(
+                "select count(*) from pg_trigger
+                 where pg_get_triggerdef(oid) !~ 'BEFORE TRUNCATE ON'"
+            )
             .await,
         0
     );

@@ -1,4 +1,4 @@
-//! The numbers of messages, duplicates, dead rows and vacuums are true, or say why they are unknown.
+//! The counts of messages, duplicates, dead rows and vacuums are true, or say why they are unknown.
 
 use crate::support::{
     Database, Server, Service, eventually,
@@ -29,7 +29,8 @@ async fn send(scenario: &Scenario, numbers: std::ops::Range<u32>, end: &str) {
         .unwrap();
     scenario
         .wait_for(
-            "select where not exists (select from pg_stat_activity where application_name = 'app_sender')",
+            "select where not exists (
+               select from pg_stat_activity where application_name = 'app_sender')",
         )
         .await;
 }

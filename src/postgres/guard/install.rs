@@ -120,7 +120,8 @@ impl Guard {
         let template = if facts.is_some_and(|facts| facts.is_unlogged) {
             "alter sequence {sequence} set logged"
         } else {
-            "alter sequence {sequence} as bigint increment 1 no minvalue no maxvalue start 1 restart"
+            "alter sequence {sequence} as bigint increment 1 no minvalue no maxvalue \
+             start 1 restart"
         };
         sql!(template, sequence)
     }

@@ -33,7 +33,8 @@ pub(crate) fn begin(problems: &[OpenProblem], event: &NewEvent) -> Sql {
     sql!(
         "with new as (
            insert into inboxd.problems (key, inbox, title, since)
-           select key, inbox, title, since from json_populate_recordset(null::inboxd.problems, {rows})
+           select key, inbox, title, since
+           from json_populate_recordset(null::inboxd.problems, {rows})
            on conflict do nothing returning 1
          ) {event} from new limit 1",
         rows = Sql::json(&problems),

@@ -15,7 +15,7 @@ use super::{
     inboxes::Why,
 };
 use crate::{
-    health::snapshot::RunView,
+    health::RunView,
     maintenance::{
         self,
         preview::{PlannedStep, preview},

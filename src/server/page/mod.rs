@@ -16,8 +16,8 @@ use self::{
 };
 use crate::{
     health::{
-        Problem, Status,
-        snapshot::{InboxView, PartitionState, PartitionView, RunView, Snapshot},
+        Problem, RunView, Status,
+        snapshot::{InboxView, PartitionState, PartitionView, Snapshot},
     },
     inbox::{Day, QualifiedName},
     maintenance::message::Search,

@@ -38,7 +38,9 @@ async function refresh() {
   shown = content(page);
   const controls = () => [...document.querySelectorAll('#state :is(a, button, input)')];
   const focused = controls().indexOf(document.activeElement);
-  for (const input of page.querySelectorAll('[name=key]')) input.value = byId(input.id)?.value ?? '';
+  for (const input of page.querySelectorAll('[name=key]')) {
+    input.value = byId(input.id)?.value ?? '';
+  }
   byId('state').replaceWith(page.getElementById('state'));
   controls()[focused]?.focus({ preventScroll: true });
 }

@@ -6,7 +6,7 @@ alter table inbox enable replica trigger inboxd_guard
 
 drop trigger inboxd_guard on inbox; drop trigger inboxd_key on inbox
 
-alter trigger inboxd_guard on inbox rename to mine; alter table inbox disable trigger all
+alter table inbox disable trigger all; alter trigger inboxd_guard on inbox rename to mine
 
 create or replace trigger inboxd_guard before insert on inbox
 for each row when (false) execute function inbox_guard()
