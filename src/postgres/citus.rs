@@ -10,8 +10,9 @@
 use std::time::Duration;
 
 use chrono::{DateTime, TimeDelta, Utc};
+use serde::de::DeserializeOwned;
 
-use super::{DbError, Role, Session, Sql, sql, sql_file, statistics::Statistics};
+use super::{DbError, Role, Session, Sql, sql, sql_file};
 use crate::inbox::{Citus, Table, first_uuid};
 
 /// Citus itself waits half a minute for a silent worker.
@@ -78,7 +79,10 @@ pub(crate) async fn reach_all_shards(
 }
 
 /// The statistics of each day. Empty unless all workers have answered.
-pub(super) async fn statistics(session: &mut Session, table: &Table) -> Vec<Statistics> {
+pub(super) async fn statistics<T: DeserializeOwned>(
+    session: &mut Session,
+    table: &Table,
+) -> Vec<T> {
     let query = sql!(
         "select json_agg(day) from ({days}) as day",
         days = sql!(sql_file!("catalog/shards"), inbox = table.oid)

@@ -26,7 +26,7 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
     let statements = match action {
         Action::StorePolicy => comments::store_policy(inbox),
         Action::SetPrivileges => privileges::correct(table),
-        Action::WatchDays => return Some(as_owner(table, truncation::repair(inbox))),
+        Action::WatchDays => return Some(as_owner(table, watch_days(inbox))),
         Action::Create(target) => [create(target, inbox), attach(target, inbox)].concat(),
         Action::Attach(target) => {
             [lock_if_unused(&target.partition), attach(target, inbox)].concat()
@@ -219,6 +219,17 @@ fn literal(bound: Bound, partition_by: PartitionBy) -> Sql {
         (Bound::At(instant), PartitionBy::InboxDay) => Day::containing(instant).to_sql(),
         (Bound::At(instant), PartitionBy::MessageId) => first_uuid(instant).to_sql(),
     }
+}
+
+/// Creates the function and the triggers that record truncations. Each day is locked on its own.
+fn watch_days(inbox: &Inbox) -> Vec<Part> {
+    let mut parts = vec![Part::Transaction(truncation::create_function(inbox))];
+    for day in inbox.unwatched_days().unwrap_or_default() {
+        let mut statements = lock_briefly(day, "share row exclusive");
+        statements.extend(truncation::watch_day(inbox, day));
+        parts.push(Part::Transaction(statements));
+    }
+    parts
 }
 
 fn detach(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Part> {

@@ -53,7 +53,7 @@ pub(crate) async fn update(
     for inbox in inboxes {
         if inbox.table.citus == Citus::Distributed {
             if measure_all {
-                rows.extend(citus::statistics(session, &inbox.table).await);
+                rows.extend(citus::statistics::<Statistics>(session, &inbox.table).await);
             }
             continue;
         }

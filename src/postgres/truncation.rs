@@ -1,6 +1,6 @@
 //! The trigger that records a truncated day, or a filter that was changed by hand.
 
-use super::{Part, Sql, ddl, privileges, sql};
+use super::{Sql, privileges, sql};
 use crate::inbox::{Inbox, NOTE_CHANGE, ObjectNames, QualifiedName};
 
 pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
@@ -25,17 +25,6 @@ pub(super) fn watch_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {
 
 pub(crate) fn stop_watching(day: &QualifiedName) -> Sql {
     sql!("drop trigger if exists inboxd_change on {day}", day)
-}
-
-/// Creates the function and the missing triggers. Each day is locked on its own.
-pub(super) fn repair(inbox: &Inbox) -> Vec<Part> {
-    let mut parts = vec![Part::Transaction(create_function(inbox))];
-    for day in inbox.unwatched_days().unwrap_or_default() {
-        let mut statements = ddl::lock_briefly(day, "share row exclusive");
-        statements.extend(watch_day(inbox, day));
-        parts.push(Part::Transaction(statements));
-    }
-    parts
 }
 
 /// Scripts that empty all tables often set `session_replication_role` first.
