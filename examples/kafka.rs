@@ -1,31 +1,59 @@
-//! Writes each message of the Kafka topic `orders` to the table `orders` once. The id is the header
-//! `event-id`.
+//! Writes each message of two Kafka topics to the table `orders` once, in batches, and in order
+//! within each key. The id is the header `event-id`.
 //!
 //! ```sh
-//! DATABASE_URL=postgres://… cargo run --example kafka --features kafka
+//! export DATABASE_URL=postgres://… KAFKA_BROKERS=localhost:9092
+//! cargo run --example kafka --features kafka
 //! ```
 
+use std::{env, time::Duration};
+
+use anyhow::Context;
 use inboxd::consumer::{
-    BoxError, Inbox,
-    broker::{Consumer, IdSource, KafkaSource},
+    Failure, HandlerTransaction, Inbox,
+    broker::{Consumer, Delivery, IdSource, KafkaSource},
 };
-use sqlx::PgPool;
+use serde::Deserialize;
+use sqlx::postgres::PgPoolOptions;
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Deserialize)]
+struct Order {
+    customer: String,
+    cents: i64,
+}
+
+async fn handle(mut transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Result<()> {
+    // No retry can fix malformed JSON, so the message goes to the dead letters at once.
+    let order: Order = serde_json::from_slice(&delivery.payload).map_err(Failure::reject)?;
+    sqlx::query("insert into orders (customer, cents) values ($1, $2)")
+        .bind(order.customer)
+        .bind(order.cents)
+        .execute(&mut *transaction)
+        .await?;
+    Ok(())
+}
 
 #[tokio::main]
-async fn main() -> Result<(), BoxError> {
-    let pool = PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
-    let settings = [
-        ("bootstrap.servers", "localhost:9092"),
-        ("group.id", "orders"),
-    ];
-    let source = KafkaSource::new(settings, "orders", "orders.dead")?;
-    let consumer = Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"));
-    let shutdown = async { drop(tokio::signal::ctrl_c().await) };
-    let run = consumer.run(source, shutdown, async |mut transaction, delivery| {
-        let query = sqlx::query("insert into orders (body) values ($1)").bind(&delivery.payload);
-        query.execute(&mut *transaction).await?;
-        Ok(())
-    });
-    run.await;
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
+    let mut terminate = signal(SignalKind::terminate())?;
+    let shutdown = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    };
+    let pool = PgPoolOptions::new()
+        .acquire_timeout(Duration::from_secs(5))
+        .connect_lazy(&env::var("DATABASE_URL").context("DATABASE_URL")?)?;
+
+    let brokers = env::var("KAFKA_BROKERS").context("KAFKA_BROKERS")?;
+    let settings = [("bootstrap.servers", &*brokers), ("group.id", "billing")];
+    let source = KafkaSource::new(settings, ["orders.web", "orders.shop"], "orders.dead");
+    Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"))
+        .with_batches(100, Duration::from_millis(10))
+        .run(source, shutdown, handle)
+        .await?;
     Ok(())
 }

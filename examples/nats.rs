@@ -1,28 +1,59 @@
-//! Writes each message of the JetStream stream `orders` to the table `orders` once. The id is the
-//! header `Nats-Msg-Id`.
+//! Writes each message of the JetStream stream `orders` to the table `orders` once, in order within
+//! each subject. The id is the header `Nats-Msg-Id`.
 //!
 //! ```sh
-//! DATABASE_URL=postgres://… cargo run --example nats --features nats
+//! export DATABASE_URL=postgres://… NATS_URL=localhost:4222
+//! cargo run --example nats --features nats
 //! ```
 
+use std::{env, time::Duration};
+
+use anyhow::Context;
 use inboxd::consumer::{
-    BoxError, Inbox,
-    broker::{Consumer, IdSource, NatsSource},
+    Failure, HandlerTransaction, Inbox,
+    broker::{Consumer, Delivery, IdSource, NatsSource},
 };
-use sqlx::PgPool;
+use serde::Deserialize;
+use sqlx::postgres::PgPoolOptions;
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Deserialize)]
+struct Order {
+    customer: String,
+    cents: i64,
+}
+
+async fn handle(mut transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Result<()> {
+    // No retry can fix malformed JSON, so the message goes to the dead letters at once.
+    let order: Order = serde_json::from_slice(&delivery.payload).map_err(Failure::reject)?;
+    sqlx::query("insert into orders (customer, cents) values ($1, $2)")
+        .bind(order.customer)
+        .bind(order.cents)
+        .execute(&mut *transaction)
+        .await?;
+    Ok(())
+}
 
 #[tokio::main]
-async fn main() -> Result<(), BoxError> {
-    let pool = PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
-    let context = async_nats::jetstream::new(async_nats::connect("localhost:4222").await?);
-    let source = NatsSource::new(context, "orders", "worker", "orders.dead");
-    let consumer = Consumer::new(Inbox::new("inbox")?, pool, IdSource::property());
-    let shutdown = async { drop(tokio::signal::ctrl_c().await) };
-    let run = consumer.run(source, shutdown, async |mut transaction, delivery| {
-        let query = sqlx::query("insert into orders (body) values ($1)").bind(&delivery.payload);
-        query.execute(&mut *transaction).await?;
-        Ok(())
-    });
-    run.await;
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
+    let mut terminate = signal(SignalKind::terminate())?;
+    let shutdown = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    };
+    let pool = PgPoolOptions::new()
+        .acquire_timeout(Duration::from_secs(5))
+        .connect_lazy(&env::var("DATABASE_URL").context("DATABASE_URL")?)?;
+
+    let client = async_nats::connect(env::var("NATS_URL").context("NATS_URL")?).await?;
+    let context = async_nats::jetstream::new(client);
+    let source = NatsSource::new(context, "orders", "billing", "dead.orders");
+    Consumer::new(Inbox::new("inbox")?, pool, IdSource::property())
+        .ordered_by(|delivery| Some(delivery.topic.clone()))
+        .run(source, shutdown, handle)
+        .await?;
     Ok(())
 }

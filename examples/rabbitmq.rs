@@ -2,30 +2,56 @@
 //! property `message-id`.
 //!
 //! ```sh
-//! DATABASE_URL=postgres://… cargo run --example rabbitmq --features rabbitmq
+//! export DATABASE_URL=postgres://… AMQP_URL=amqp://guest:guest@localhost:5672/%2f
+//! cargo run --example rabbitmq --features rabbitmq
 //! ```
 
+use std::{env, time::Duration};
+
+use anyhow::Context;
 use inboxd::consumer::{
-    BoxError, Inbox,
-    broker::{Consumer, IdSource, RabbitSource},
+    Failure, HandlerTransaction, Inbox,
+    broker::{Consumer, Delivery, IdSource, RabbitSource},
 };
-use sqlx::PgPool;
+use serde::Deserialize;
+use sqlx::postgres::PgPoolOptions;
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Deserialize)]
+struct Order {
+    customer: String,
+    cents: i64,
+}
+
+async fn handle(mut transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Result<()> {
+    // No retry can fix malformed JSON, so the message goes to the dead letters at once.
+    let order: Order = serde_json::from_slice(&delivery.payload).map_err(Failure::reject)?;
+    sqlx::query("insert into orders (customer, cents) values ($1, $2)")
+        .bind(order.customer)
+        .bind(order.cents)
+        .execute(&mut *transaction)
+        .await?;
+    Ok(())
+}
 
 #[tokio::main]
-async fn main() -> Result<(), BoxError> {
-    let pool = PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
-    let source = RabbitSource::new(
-        "amqp://guest:guest@localhost:5672/%2f",
-        "orders",
-        "orders.dead",
-    );
-    let consumer = Consumer::new(Inbox::new("inbox")?, pool, IdSource::property());
-    let shutdown = async { drop(tokio::signal::ctrl_c().await) };
-    let run = consumer.run(source, shutdown, async |mut transaction, delivery| {
-        let query = sqlx::query("insert into orders (body) values ($1)").bind(&delivery.payload);
-        query.execute(&mut *transaction).await?;
-        Ok(())
-    });
-    run.await;
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
+    let mut terminate = signal(SignalKind::terminate())?;
+    let shutdown = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    };
+    let pool = PgPoolOptions::new()
+        .acquire_timeout(Duration::from_secs(5))
+        .connect_lazy(&env::var("DATABASE_URL").context("DATABASE_URL")?)?;
+
+    let url = env::var("AMQP_URL").context("AMQP_URL")?;
+    let source = RabbitSource::new(url, "orders", "orders.dead");
+    Consumer::new(Inbox::new("inbox")?, pool, IdSource::property())
+        .run(source, shutdown, handle)
+        .await?;
     Ok(())
 }

@@ -6,29 +6,29 @@
 //! delivered again is skipped. `inboxd serve` keeps that table small: it creates a partition for
 //! each day and drops the expired ones.
 //!
+//! **For RabbitMQ, Kafka or NATS, start at [`consumer::broker`].** There you write only the handler.
+//!
 //! # Process a message
 //!
-//! Create the table with `inboxd init`. In tests, an ordinary table with `primary key (message_id)`
-//! will do.
+//! Create the table with `inboxd init`. An ordinary table will do as well, for example in tests:
+//! `create table inbox (message_id uuid primary key)`.
 //!
 //! ```no_run
-//! use inboxd::consumer::{BoxError, Disposition, Inbox, Message, MessageId};
+//! use inboxd::consumer::{Disposition, Inbox, Message, MessageId};
 //! use sqlx::PgPool;
 //!
-//! # async fn example() -> Result<(), BoxError> {
+//! # async fn example() -> anyhow::Result<()> {
 //! let pool = PgPool::connect("postgres://orders@localhost/shop").await?;
 //! let inbox = Inbox::new("inbox")?;
 //!
-//! let id = MessageId::from_name("order-4711")?; // or the UUID that the producer gave the message
-//! let message = Message::new(id, "orders");
+//! let message = Message::new(MessageId::new("order-4711")?, "orders");
 //! let result = inbox.process(&pool, &message, async |mut transaction| {
-//!     sqlx::query("update stock set amount = amount - 1").execute(&mut *transaction).await?;
-//!     Ok(())
+//!     sqlx::query("update stock set amount = amount - 1").execute(&mut *transaction).await
 //! });
 //! match result.await {
 //!     Ok(_processed_or_duplicate) => { /* Acknowledge the message. */ }
-//!     Err(error) if error.disposition() == Disposition::Reject => { /* Move it to the dead letters. */ }
-//!     Err(_) => { /* Do not acknowledge it. Its next delivery is processed, or turns out to be a duplicate. */ }
+//!     Err(error) if error.disposition() == Disposition::Reject => { /* Dead-letter it. */ }
+//!     Err(_) => { /* Do not acknowledge it, so that it is delivered again. */ }
 //! }
 //! # Ok(())
 //! # }
@@ -38,16 +38,29 @@
 //!
 //! | to | see |
 //! | --- | --- |
-//! | write only the handler, and leave the broker to the library | `consumer::broker`, with the feature `rabbitmq`, `kafka` or `nats` |
-//! | process many messages in one transaction | [`Inbox::process_batch`](consumer::Inbox::process_batch) |
-//! | begin and commit yourself | [`Inbox::claim`](consumer::Inbox::claim), [`commit`](consumer::commit()) |
-//! | know what to do after an error | [`ErrorKind`](consumer::ErrorKind), [`Disposition`](consumer::Disposition) |
-//! | record the rate of messages and duplicates | [`describe_metrics`](consumer::describe_metrics) |
+//! | use a table with another key or further columns | [`consumer::Inbox`] |
+//! | reject or postpone a message, also from your own error type | [`consumer::Failure`] |
+//! | test a handler | [`consumer::broker::MemorySource`] |
+//! | process many messages in one transaction | [`consumer::Inbox::process_batch`] |
+//! | begin and commit yourself | [`consumer::Inbox::claim`] |
+//! | know what to do after an error | [`consumer::ErrorKind`], [`consumer::Disposition`] |
+//! | count messages, retries and dead letters | [`consumer::describe_metrics`] |
 //!
 //! # Features
 //!
-//! A consumer needs `default-features = false` and, at most, a broker's feature. The default
-//! feature `service` is the program `inboxd`, which has no API.
+//! ```toml
+//! inboxd = { path = "../inboxd", default-features = false, features = ["kafka"] }
+//! sqlx = { version = "0.9", features = ["postgres", "runtime-tokio", "tls-rustls"] }
+//! tokio = { version = "1", features = ["full"] }
+//! ```
+//!
+//! | feature | adds |
+//! | --- | --- |
+//! | `rabbitmq` | `RabbitSource`, with TLS |
+//! | `nats` | `NatsSource`. You connect with `async-nats` 0.51 |
+//! | `kafka` | `KafkaSource`, with gzip, snappy, lz4 and zstd. It needs a C compiler and make |
+//! | `kafka-tls` | the same with TLS and SCRAM. It needs OpenSSL's headers and pkg-config |
+//! | `service`, the default | the program `inboxd`. It has no API, so consumers leave it out |
 
 // CONTRIBUTING.md has a map of the program's modules.
 

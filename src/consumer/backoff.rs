@@ -3,15 +3,22 @@
 
 use std::time::Duration;
 
-#[cfg(any(feature = "kafka", feature = "nats", feature = "rabbitmq"))]
-/// The pause after a number of failures: between half of a limit and the limit, which doubles from
-/// 200 ms to 10 s.
-pub(super) fn after_failures(failures: u32) -> Duration {
-    let limit = Duration::from_millis(100 << failures.clamp(1, 7)).min(Duration::from_secs(10));
-    limit / 2 + jitter(limit / 2)
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Backoff {
+    pub(super) first: Duration,
+    pub(super) longest: Duration,
 }
 
-/// A random duration below a limit.
-pub(super) fn jitter(limit: Duration) -> Duration {
-    limit.mul_f64(fastrand::f64())
+impl Backoff {
+    pub(super) const DEFAULT: Self = Self {
+        first: Duration::from_millis(200),
+        longest: Duration::from_secs(10),
+    };
+
+    /// The pause after a number of failures: between half of a limit and the limit, which doubles.
+    pub(super) fn after(self, failures: u32) -> Duration {
+        let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+        let half = self.first.saturating_mul(factor).min(self.longest) / 2;
+        half + half.mul_f64(fastrand::f64())
+    }
 }

@@ -9,7 +9,7 @@ pub enum Disposition {
     Retry,
     /// Dead-letter it. No later delivery can succeed.
     Reject,
-    /// Keep it and stop consuming for a while. No message can succeed now.
+    /// Keep it and stop consuming for a while. The message is not at fault.
     Pause,
 }
 
@@ -18,14 +18,18 @@ impl Error {
     #[must_use]
     pub fn disposition(&self) -> Disposition {
         match self.kind() {
-            ErrorKind::OutsideRetention => Disposition::Reject,
-            ErrorKind::NoPartition | ErrorKind::Unavailable | ErrorKind::Unusable => {
-                Disposition::Pause
-            }
+            ErrorKind::OutsideRetention | ErrorKind::Rejected => Disposition::Reject,
+            ErrorKind::NoPartition
+            | ErrorKind::Unavailable
+            | ErrorKind::Unusable
+            | ErrorKind::Blocked
+            | ErrorKind::Misconfigured
+            | ErrorKind::Broker => Disposition::Pause,
             ErrorKind::InProgress
             | ErrorKind::TooManyMessages
             | ErrorKind::Conflict
             | ErrorKind::Handler
+            | ErrorKind::Postponed
             | ErrorKind::RolledBack
             | ErrorKind::CommitUnknown
             | ErrorKind::Database => Disposition::Retry,

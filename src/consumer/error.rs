@@ -1,18 +1,18 @@
-//! The one error type of consumers. No other module of the library matches SQLSTATEs.
+//! The one error type of consumers.
 
-use std::{error::Error as StdError, fmt};
+use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
-use sqlx::postgres::PgDatabaseError;
+use super::{cause, failure::Request};
 
 /// Any error, as handlers return it.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// Why a message was not processed. Its work and its record in the inbox are rolled back, unless
 /// the kind is [`ErrorKind::CommitUnknown`].
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Error {
     kind: ErrorKind,
-    source: Option<BoxError>,
+    source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
 /// The cause of an [`Error`].
@@ -32,6 +32,14 @@ pub enum ErrorKind {
     Conflict,
     /// The handler returned an error.
     Handler,
+    /// The handler returned [`Failure::reject`](super::Failure::reject), or a value of the message
+    /// does not fit its column of the inbox.
+    Rejected,
+    /// The handler returned [`Failure::retry_after`](super::Failure::retry_after).
+    Postponed,
+    /// A statement of the handler timed out, or lacks a table, a column or a privilege. That
+    /// happens during a migration.
+    Blocked,
     /// The server rolled back instead of committing.
     RolledBack,
     /// The connection was lost during COMMIT. The next delivery's insert shows whether the work was
@@ -44,6 +52,10 @@ pub enum ErrorKind {
     Unusable,
     /// The server refused the message for another reason, such as a constraint of your own.
     Database,
+    /// The password is wrong, the pool is closed, or the columns do not match the inbox table.
+    Misconfigured,
+    /// The broker refuses the consumer, for example because of a wrong password or a missing queue.
+    Broker,
 }
 
 impl Error {
@@ -53,8 +65,22 @@ impl Error {
         self.kind
     }
 
+    /// The pause that the handler asked for, if the kind is [`ErrorKind::Postponed`].
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        match cause::find(self)? {
+            Request::RetryAfter(pause, _) => Some(*pause),
+            _ => None,
+        }
+    }
+
     pub(super) fn new(kind: ErrorKind) -> Self {
         Self { kind, source: None }
+    }
+
+    pub(super) fn caused_by(kind: ErrorKind, source: impl Into<BoxError>) -> Self {
+        let source = Some(source.into().into());
+        Self { kind, source }
     }
 
     pub(super) fn with_kind(mut self, kind: ErrorKind) -> Self {
@@ -62,72 +88,14 @@ impl Error {
         self
     }
 
-    /// An error of a handler. The causes that the library handles itself are looked for in its
-    /// chain of sources.
     pub(super) fn from_handler(error: BoxError) -> Self {
-        let mut chain =
-            std::iter::successors(Some(&*error as &(dyn StdError + 'static)), |&error| {
-                error.source()
-            });
-        let kind = match chain.find_map(|error| error.downcast_ref()).map(kind_of) {
-            Some(kind @ (ErrorKind::Conflict | ErrorKind::Unavailable)) => kind,
-            _ => ErrorKind::Handler,
-        };
-        Self {
-            kind,
-            source: Some(error),
-        }
-    }
-
-    /// An error that the server or the connection gave in answer to COMMIT.
-    pub(super) fn from_commit(error: sqlx::Error) -> Self {
-        let kind = match kind_of(&error) {
-            ErrorKind::Unavailable => ErrorKind::CommitUnknown,
-            ErrorKind::Conflict => ErrorKind::Conflict,
-            _ => ErrorKind::RolledBack,
-        };
-        Self::from(error).with_kind(kind)
+        Self::caused_by(cause::in_handler(&*error), error)
     }
 }
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
-        Self {
-            kind: kind_of(&error),
-            source: Some(error.into()),
-        }
-    }
-}
-
-fn kind_of(error: &sqlx::Error) -> ErrorKind {
-    let error = match error {
-        sqlx::Error::Database(error) => error,
-        sqlx::Error::Io(_)
-        | sqlx::Error::Tls(_)
-        | sqlx::Error::Protocol(_)
-        | sqlx::Error::PoolTimedOut
-        | sqlx::Error::PoolClosed
-        | sqlx::Error::WorkerCrashed => return ErrorKind::Unavailable,
-        _ => return ErrorKind::Database,
-    };
-    match error.code().as_deref().unwrap_or_default() {
-        "55P03" => ErrorKind::InProgress,
-        "40001" | "40P01" => ErrorKind::Conflict,
-        "53200" => ErrorKind::TooManyMessages,
-        "23514" if error.constraint().is_none() => ErrorKind::NoPartition,
-        "25P02" => ErrorKind::RolledBack,
-        // The day is closed, a column must not be null, or a schema is missing.
-        "IX002" | "23502" | "3F000" => ErrorKind::Unusable,
-        // A standby, and sessions that the server ends after a timeout.
-        "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
-        code => match code.get(..2) {
-            // A missing table, column, function or privilege.
-            Some("42") => ErrorKind::Unusable,
-            // Lost connections, a lack of resources, the intervention of an operator, and errors of
-            // the system.
-            Some("08" | "53" | "57" | "58") => ErrorKind::Unavailable,
-            _ => ErrorKind::Database,
-        },
+        Self::caused_by(cause::in_claim(&error), error)
     }
 }
 
@@ -140,7 +108,8 @@ impl ErrorKind {
                  it is delivered again"
             }
             Self::NoPartition => {
-                "the inbox has no partition for this message; check `inboxd status`"
+                "the inbox has no partition for this message; check `inboxd status`, and see \
+                 Inbox::partitioned_by_message_id if ids are UUIDv7"
             }
             Self::OutsideRetention => {
                 "the message id is not a UUIDv7 of a day that the inbox keeps; the message may \
@@ -152,10 +121,14 @@ impl ErrorKind {
             }
             Self::Conflict => "the transaction conflicted with others in every attempt",
             Self::Handler => "the handler failed",
+            Self::Rejected => "the message was rejected",
+            Self::Postponed => "the handler postponed the message",
+            Self::Blocked => "the database cannot run the handler's statements now",
+            Self::Misconfigured => "the consumer's settings are wrong",
+            Self::Broker => "cannot consume from the broker",
             Self::RolledBack => {
                 "the server rolled back instead of committing; a handler must return the SQL \
-                 errors that it meets, and must \
-                 not end or keep its transaction"
+                 errors that it meets, and must not end or keep its transaction"
             }
             Self::CommitUnknown => {
                 "the connection was lost during COMMIT; do not acknowledge it; the next \
@@ -179,6 +152,11 @@ impl ErrorKind {
             Self::TooManyMessages => "too_many_messages",
             Self::Conflict => "conflict",
             Self::Handler => "handler",
+            Self::Rejected => "rejected",
+            Self::Postponed => "postponed",
+            Self::Blocked => "blocked",
+            Self::Misconfigured => "misconfigured",
+            Self::Broker => "broker",
             Self::RolledBack => "rolled_back",
             Self::CommitUnknown => "commit_unknown",
             Self::Unavailable => "unavailable",
@@ -191,30 +169,28 @@ impl ErrorKind {
 /// Cause and remedy, followed by everything that the source reports.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.kind.description())?;
-        for error in std::iter::successors(self.source(), |&error| error.source()) {
-            // The text of a sqlx::Error contains that of its sources, but not everything that the
-            // server reported.
-            let sqlx_error = error.downcast_ref::<sqlx::Error>();
-            let server_error = sqlx_error.and_then(sqlx::Error::as_database_error);
-            match server_error.and_then(|error| error.try_downcast_ref::<PgDatabaseError>()) {
-                Some(error) => write_server_error(f, error)?,
-                None => write!(f, ": {error}")?,
+        let mut text = self.kind.description().to_owned();
+        let mut previous = String::new();
+        for error in cause::chain(self).skip(1) {
+            // Many errors repeat the text of their source.
+            let part = error.to_string();
+            if !previous.contains(&part) {
+                text = format!("{text}: {part}");
             }
-            if sqlx_error.is_some() {
-                break;
-            }
+            previous = part;
+        }
+        let Some(error) = cause::server_error(self) else {
+            return f.write_str(&text);
+        };
+        // sqlx leaves out the code, the detail and the hint, and adds a line of the server's source.
+        let message = format!("{} ({})", error.message(), error.code());
+        let text = text.replace("error returned from database: ", "");
+        f.write_str(&text.replace(&error.to_string(), &message))?;
+        for addition in [error.detail(), error.hint()].into_iter().flatten() {
+            write!(f, "; {addition}")?;
         }
         Ok(())
     }
-}
-
-fn write_server_error(f: &mut fmt::Formatter<'_>, error: &PgDatabaseError) -> fmt::Result {
-    write!(f, ": {} ({})", error.message(), error.code())?;
-    for addition in [error.detail(), error.hint()].into_iter().flatten() {
-        write!(f, "; {addition}")?;
-    }
-    Ok(())
 }
 
 impl StdError for Error {

@@ -5,16 +5,14 @@
 //! repetition would find the row of the first attempt and report a duplicate.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use chrono::TimeDelta;
-use sqlx::{AssertSqlSafe, Postgres, Transaction};
-use uuid::Uuid;
+use sqlx::{PgConnection, Postgres, Transaction};
 
-use super::{Error, ErrorKind, Message};
+use super::{Disposition, Error, ErrorKind, Message, table::Table};
 use crate::{
     clock,
     name::{InvalidTable, QualifiedName},
@@ -32,27 +30,34 @@ pub enum Claim {
 
 /// An inbox table and how to use it. It holds no connection and is cheap to clone.
 ///
-/// # Examples
-/// ```
-/// use std::time::Duration;
-/// use inboxd::consumer::Inbox;
+/// Any table with a unique key can be an inbox. Its key and the types of its columns are read from
+/// the database at the first use.
 ///
-/// let inbox = Inbox::new("inbox")?.with_lock_timeout(Duration::from_secs(2));
-/// # Ok::<(), inboxd::consumer::InvalidTable>(())
+/// # Examples
+/// The table of `inboxd init` needs only its name. Another table needs the column for the id, and
+/// each [`Message`] sets the other columns.
+/// ```
+/// use inboxd::consumer::{Inbox, Message, MessageId};
+///
+/// let inbox = Inbox::new("inbox")?;
+/// let message = Message::new(MessageId::new("evt_4711")?, "orders");
+///
+/// // create table events (
+/// //     consumer text, event_id text, body jsonb not null, primary key (consumer, event_id))
+/// let inbox = Inbox::new("events")?.with_id_column("event_id");
+/// let message = message.with("consumer", "billing").with("body", r#"{"cents": 990}"#);
+/// # Ok::<(), inboxd::consumer::BoxError>(())
 /// ```
 #[derive(Debug, Clone)]
 pub struct Inbox {
-    pub(super) statements: Arc<Statements>,
+    pub(super) name: QualifiedName,
+    /// The name in logs and metrics.
+    pub(super) label: Arc<str>,
+    pub(super) id_column: String,
     pub(super) lock_timeout: Duration,
-    persistent: bool,
+    pub(super) persistent: bool,
     retention: Option<TimeDelta>,
-}
-
-#[derive(Debug)]
-pub(super) struct Statements {
-    pub(super) table: String,
-    claim: String,
-    claim_batch: String,
+    table: Arc<Mutex<Option<Arc<Table>>>>,
 }
 
 impl Inbox {
@@ -60,32 +65,29 @@ impl Inbox {
     /// server's lock table is shared.
     pub const MAX_BATCH: usize = 1_000;
 
-    /// An inbox table, written as in SQL: `inbox`, or `sales."Order Inbox"`. It needs the key
-    /// `message_id uuid` and the column `topic`, as the table of `inboxd init` has.
+    /// An inbox table, written as in SQL: `inbox`, or `sales."Order Inbox"`. The schema is `public`
+    /// if it is left out.
     ///
     /// # Errors
     /// If this cannot be the name of an inbox.
     pub fn new(table: &str) -> Result<Self, InvalidTable> {
         let name = QualifiedName::parse_inbox(table)?;
-        let table = name.quoted();
-        let statements = Statements {
-            claim: format!(
-                "insert into {table} (message_id, topic) values ($1, $2) on conflict do nothing"
-            ),
-            // In the order of ids, so that two batches never wait for each other.
-            claim_batch: format!(
-                "insert into {table} (message_id, topic) select * from unnest($1::uuid[], \
-                 $2::text[]) order by 1 \
-                 on conflict do nothing returning message_id"
-            ),
-            table: name.to_string(),
-        };
         Ok(Self {
-            statements: Arc::new(statements),
+            label: name.to_string().into(),
+            name,
+            id_column: "message_id".to_owned(),
             lock_timeout: Duration::from_secs(5),
             persistent: true,
             retention: None,
+            table: Arc::default(),
         })
+    }
+
+    /// The column that stores a message's id, without quotes. The default is `message_id`.
+    #[must_use]
+    pub fn with_id_column(mut self, column: impl Into<String>) -> Self {
+        self.id_column = column.into();
+        self
     }
 
     /// Bounds the wait for a message that another transaction is processing. The default is 5
@@ -130,7 +132,7 @@ impl Inbox {
     /// ```no_run
     /// use inboxd::consumer::{Claim, Inbox, Message, commit};
     ///
-    /// # async fn example(pool: sqlx::PgPool, inbox: Inbox, message: Message) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn run(pool: sqlx::PgPool, inbox: Inbox, message: Message) -> anyhow::Result<()> {
     /// let mut transaction = pool.begin().await?;
     /// if inbox.claim(&mut transaction, &message).await? == Claim::New {
     ///     sqlx::query("update stock set amount = amount - 1").execute(&mut *transaction).await?;
@@ -145,59 +147,72 @@ impl Inbox {
         transaction: &mut Transaction<'_, Postgres>,
         message: &Message,
     ) -> Result<Claim, Error> {
-        let insert = sqlx::query(AssertSqlSafe(self.statements.claim.clone()))
-            .bind(message.id.uuid())
-            .bind(&message.topic)
-            .persistent(self.persistent);
-        let result = insert.execute(&mut **transaction).await;
-        let done = result.map_err(|error| self.explain(error.into(), &[message]))?;
-        Ok(if done.rows_affected() == 0 {
-            Claim::Duplicate
-        } else {
-            Claim::New
-        })
+        let messages = std::slice::from_ref(message);
+        Ok(self.claim_on(transaction, messages).await?[0])
     }
 
-    /// Records several messages in one round trip and answers in their order. The role needs the
-    /// privilege `select`.
+    /// Records several messages with one statement, and answers in their order.
+    ///
+    /// It takes a statement for each message if the role lacks the privilege `select`, if row
+    /// security applies, or if the key has other types than UUIDs, texts, integers and enums.
     ///
     /// # Errors
-    /// If no message was recorded. The transaction can only be rolled back then.
+    /// If no message was recorded. The transaction can only be rolled back then. After
+    /// [`ErrorKind::Database`], claim the messages one at a time to find the one at fault.
     pub async fn claim_batch(
         &self,
         transaction: &mut Transaction<'_, Postgres>,
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
-        let topics: BTreeMap<_, _> = messages
-            .iter()
-            .map(|message| (message.id, &message.topic))
-            .collect();
-        if topics.len() > Self::MAX_BATCH {
+        self.claim_on(transaction, messages).await
+    }
+
+    pub(super) async fn claim_on(
+        &self,
+        connection: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        if messages.len() > Self::MAX_BATCH {
             return Err(Error::new(ErrorKind::TooManyMessages));
         }
-        let (ids, topics): (Vec<_>, Vec<_>) = topics
-            .into_iter()
-            .map(|(id, topic)| (id.uuid(), topic))
-            .unzip();
-        let insert = sqlx::query_scalar(AssertSqlSafe(self.statements.claim_batch.clone()))
-            .bind(ids)
-            .bind(topics)
-            .persistent(self.persistent);
-        let result = insert.fetch_all(&mut **transaction).await;
-        let new = result
-            .map_err(|error| self.explain(error.into(), &messages.iter().collect::<Vec<_>>()))?;
-        let mut new: BTreeSet<Uuid> = new.into_iter().collect();
-        // A message that is there twice is new the first time only.
-        let claim = |message: &Message| match new.remove(&message.id.uuid()) {
-            true => Claim::New,
-            false => Claim::Duplicate,
+        let cached = self.cached_table().clone();
+        let table = match cached {
+            Some(table) => table,
+            None => self.read_table(connection).await?,
         };
-        Ok(messages.iter().map(claim).collect())
+        table
+            .insert(self, connection, messages)
+            .await
+            .map_err(|error| {
+                // A migration may have changed the table.
+                *self.cached_table() = None;
+                let error = self.explain(error, messages);
+                match error.disposition() {
+                    // The other messages may be valid.
+                    Disposition::Reject if messages.len() > 1 => {
+                        error.with_kind(ErrorKind::Database)
+                    }
+                    _ => error,
+                }
+            })
+    }
+
+    pub(super) async fn read_table(
+        &self,
+        connection: &mut PgConnection,
+    ) -> Result<Arc<Table>, Error> {
+        let table = Arc::new(Table::read(self, connection).await?);
+        *self.cached_table() = Some(Arc::clone(&table));
+        Ok(table)
+    }
+
+    fn cached_table(&self) -> MutexGuard<'_, Option<Arc<Table>>> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tells a missing partition from a message that belongs to a day which the inbox no longer or
     /// not yet has.
-    fn explain(&self, error: Error, messages: &[&Message]) -> Error {
+    fn explain(&self, error: Error, messages: &[Message]) -> Error {
         let Some(retention) = self
             .retention
             .filter(|_| error.kind() == ErrorKind::NoPartition)
@@ -206,7 +221,7 @@ impl Inbox {
         };
         let now = clock::now();
         let kept = now - retention..now + TimeDelta::days(1);
-        let is_kept = |message: &&Message| {
+        let is_kept = |message: &Message| {
             message
                 .id
                 .created_at()

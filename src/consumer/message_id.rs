@@ -1,46 +1,25 @@
-//! Messages and their ids. Ids that unrelated messages could share are refused.
+//! The ids of messages. Ids that unrelated messages could share are refused.
 
-use std::{fmt, str::FromStr};
+use std::fmt;
 
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
-/// A message as the inbox records it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message {
-    /// The same for every delivery of the message.
-    pub id: MessageId,
-    /// Where the message came from: a topic, subject or routing key. At most 255 characters.
-    pub topic: String,
-}
-
-impl Message {
-    /// A message from a topic.
-    pub fn new(id: MessageId, topic: impl Into<String>) -> Self {
-        Self {
-            id,
-            topic: topic.into(),
-        }
-    }
-}
-
-/// The UUID by which a message is recognized. It is never the nil or the max UUID.
+/// The id by which a message is recognised: a UUID, a number, or any other text.
+///
+/// A column of the type `uuid` stores [`MessageId::uuid`]. Any other column stores the id as it is.
 ///
 /// # Examples
 /// ```
 /// use inboxd::consumer::MessageId;
 ///
-/// let id: MessageId = "0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10".parse()?;
-///
-/// // A producer that sends another kind of id: the same name always gives the same UUID.
-/// assert_eq!(MessageId::from_name("order-1")?, MessageId::from_name("order-1")?);
-///
-/// assert!(MessageId::from_name("").is_err());
+/// assert_eq!(MessageId::new("evt_4711")?.as_str(), "evt_4711");
+/// assert!(MessageId::new("").is_err());
 /// assert!(MessageId::new(uuid::Uuid::nil()).is_err());
 /// # Ok::<(), inboxd::consumer::InvalidId>(())
 /// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MessageId(Uuid);
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MessageId(String);
 
 /// A value that cannot be the id of a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,35 +39,22 @@ impl InvalidId {
 }
 
 impl MessageId {
-    /// The namespace of [`MessageId::from_name`], for producers and consumers in other languages.
+    /// The namespace of [`MessageId::uuid`], for producers and consumers in other languages.
     pub const NAMESPACE: Uuid = Uuid::from_u128(0xde7b9259_5b8a_5ce0_bfae_af4a6534c58d);
 
-    /// Takes the UUID that the producer gave the message.
+    /// Takes the id that the producer gave the message.
     ///
     /// # Errors
-    /// If it is the nil or the max UUID, which producers send in place of an id.
-    pub fn new(id: Uuid) -> Result<Self, InvalidId> {
-        if id.is_nil() || id.is_max() {
+    /// If it is blank, or the nil or the max UUID. Producers send those in place of an id.
+    pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
+        let id = id.to_string();
+        if id.trim().is_empty() || Uuid::try_parse(&id).is_ok_and(|id| id.is_nil() || id.is_max()) {
             return Err(InvalidId::new(
                 id,
                 "every message without an id would share it",
             ));
         }
         Ok(Self(id))
-    }
-
-    /// Derives an id from any other unique name: a UUIDv5 in [`MessageId::NAMESPACE`].
-    ///
-    /// # Errors
-    /// If the name is empty.
-    pub fn from_name(name: &str) -> Result<Self, InvalidId> {
-        if name.is_empty() {
-            return Err(InvalidId::new(
-                name,
-                "every message without a name would share it",
-            ));
-        }
-        Ok(Self(Uuid::new_v5(&Self::NAMESPACE, name.as_bytes())))
     }
 
     /// Derives a UUIDv7 from an event's creation time and its unique name, for inboxes that are
@@ -100,67 +66,60 @@ impl MessageId {
     /// # Errors
     /// If the name is empty, or if the time is before 1970.
     pub fn from_event(created_at: DateTime<Utc>, name: &str) -> Result<Self, InvalidId> {
-        let name = Self::from_name(name)?;
+        let name = Uuid::new_v5(&Self::NAMESPACE, Self::new(name)?.0.as_bytes());
         let millis = u64::try_from(created_at.timestamp_millis())
             .map_err(|_| InvalidId::new(created_at, "a UUIDv7 begins in 1970"))?;
-        Ok(name.with_time(millis))
+        Ok(Self::with_time(name, millis))
     }
 
     /// The id under which one of several consumers records the message, if they share an inbox. Its
     /// creation time stays.
     #[must_use]
     pub fn for_consumer(&self, consumer: &str) -> Self {
-        let derived = Self(Uuid::new_v5(&self.0, consumer.as_bytes()));
+        let derived = Uuid::new_v5(&self.uuid(), consumer.as_bytes());
         match self
             .created_at()
             .map(|time| u64::try_from(time.timestamp_millis()))
         {
-            Some(Ok(millis)) => derived.with_time(millis),
-            _ => derived,
+            Some(Ok(millis)) => Self::with_time(derived, millis),
+            _ => Self(derived.to_string()),
         }
     }
 
     /// The creation time that a UUIDv7 contains. `None` for other UUIDs.
     #[must_use]
     pub fn created_at(&self) -> Option<DateTime<Utc>> {
-        let timestamp = (self.0.get_version_num() == 7).then(|| self.0.get_timestamp())??;
+        let id = self.uuid();
+        let timestamp = (id.get_version_num() == 7).then(|| id.get_timestamp())??;
         let (seconds, nanos) = timestamp.to_unix();
         DateTime::from_timestamp(i64::try_from(seconds).ok()?, nanos)
     }
 
-    /// The UUID.
+    /// The id as text.
     #[must_use]
-    pub fn uuid(&self) -> Uuid {
-        self.0
+    pub fn as_str(&self) -> &str {
+        &self.0
     }
 
-    /// A UUIDv7 of this time. Its other bits are those of this id.
-    fn with_time(self, millis: u64) -> Self {
+    /// The id itself if it is a UUID. Other text gives a UUIDv5 in [`MessageId::NAMESPACE`].
+    #[must_use]
+    pub fn uuid(&self) -> Uuid {
+        let derive = |_| Uuid::new_v5(&Self::NAMESPACE, self.0.as_bytes());
+        Uuid::try_parse(&self.0).unwrap_or_else(derive)
+    }
+
+    /// A UUIDv7 of this time. Its other bits are those of `id`.
+    fn with_time(id: Uuid, millis: u64) -> Self {
         let mut rest = [0; 10];
-        rest.copy_from_slice(&self.0.as_bytes()[6..]);
-        Self(uuid::Builder::from_unix_timestamp_millis(millis, &rest).into_uuid())
+        rest.copy_from_slice(&id.as_bytes()[6..]);
+        let id = uuid::Builder::from_unix_timestamp_millis(millis, &rest).into_uuid();
+        Self(id.to_string())
     }
 }
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-/// Reads a UUID. Other text is refused, because a mistyped id must not become the id of another
-/// message.
-impl FromStr for MessageId {
-    type Err = InvalidId;
-
-    fn from_str(text: &str) -> Result<Self, InvalidId> {
-        let id = Uuid::try_parse(text);
-        Self::new(id.map_err(|_| {
-            InvalidId::new(
-                text,
-                "it is not a UUID; MessageId::from_name takes any text",
-            )
-        })?)
     }
 }
 
@@ -173,8 +132,11 @@ mod tests {
         let time = "2026-12-01T00:00:00.123Z".parse().unwrap();
         let event = MessageId::from_event(time, "order-1").unwrap();
         // python3: uuid.uuid5(uuid.UUID("de7b9259-5b8a-5ce0-bfae-af4a6534c58d"), "order-1")
-        let name = MessageId::from_name("order-1").unwrap();
-        assert_eq!(name.to_string(), "bf1678e7-09f2-52f2-aa20-bf806408c983");
+        let name = MessageId::new("order-1").unwrap();
+        assert_eq!(
+            name.uuid().to_string(),
+            "bf1678e7-09f2-52f2-aa20-bf806408c983"
+        );
         assert_eq!(event.to_string(), "01a22ee6-b07b-72f2-aa20-bf806408c983");
         assert_eq!(event.created_at(), Some(time));
         assert_eq!(name.created_at(), None);
@@ -185,7 +147,7 @@ mod tests {
         let time = "2026-12-01T00:00:00.123Z".parse().unwrap();
         for id in [
             MessageId::from_event(time, "a").unwrap(),
-            MessageId::from_name("a").unwrap(),
+            MessageId::new("a").unwrap(),
         ] {
             let (mail, stock) = (id.for_consumer("mail"), id.for_consumer("stock"));
             assert!(mail != stock && mail != id && mail == id.for_consumer("mail"));
@@ -196,7 +158,7 @@ mod tests {
     #[test]
     fn ids_that_unrelated_messages_would_share_are_refused() {
         assert!(MessageId::new(Uuid::nil()).is_err() && MessageId::new(Uuid::max()).is_err());
-        assert!(MessageId::from_name("").is_err() && "order-1".parse::<MessageId>().is_err());
+        assert!(MessageId::new("").is_err() && MessageId::new(" ").is_err());
         assert!(MessageId::from_event("1969-12-31T23:59:59Z".parse().unwrap(), "a").is_err());
     }
 }

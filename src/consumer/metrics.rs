@@ -1,44 +1,49 @@
-//! What is measured, through the `metrics` facade. Without a recorder it costs nothing.
+//! The metrics of consumers, through the `metrics` facade. Without a recorder nothing is recorded.
 
-use std::time::Duration;
+use std::time::Instant;
 
 use metrics::{Unit, counter, describe_counter, describe_histogram, histogram};
 
-use super::{Error, Outcome};
+use super::{Claim, ErrorKind, Inbox};
 
 const MESSAGES: &str = "inboxd_consumer_messages_total";
 const DURATION: &str = "inboxd_consumer_duration_seconds";
+const RETRIES: &str = "inboxd_consumer_retries_total";
+const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
 
-/// Describes the series of consumers to the installed recorder.
+/// Describes the series of consumers to the installed recorder of the crate `metrics` 0.24.
 ///
-/// | series | labels |
+/// Each has the label `inbox`. A reason is an [`ErrorKind`] in snake case.
+///
+/// | series | further label |
 /// | --- | --- |
-/// | `inboxd_consumer_messages_total` | `inbox`; `result`: `processed`, `duplicate`, or the kind of an error |
-/// | `inboxd_consumer_duration_seconds` | `inbox`; a histogram of [`Inbox::process`](super::Inbox::process) calls |
+/// | `inboxd_consumer_messages_total` | `result`: `processed`, `duplicate`, or a reason |
+/// | `inboxd_consumer_retries_total` | `reason` |
+/// | `inboxd_consumer_dead_letters_total` | `reason` |
+/// | `inboxd_consumer_duration_seconds`, a histogram of committed transactions | |
 pub fn describe_metrics() {
-    describe_counter!(
-        MESSAGES,
-        Unit::Count,
-        "Messages by the result of processing them."
-    );
-    describe_histogram!(
-        DURATION,
-        Unit::Seconds,
-        "Time from BEGIN to COMMIT, including waits and repetitions."
-    );
+    describe_counter!(MESSAGES, Unit::Count, "Attempts by their result.");
+    describe_counter!(RETRIES, Unit::Count, "Messages to be tried again.");
+    describe_counter!(DEAD_LETTERS, Unit::Count, "Dead letters that were stored.");
+    describe_histogram!(DURATION, Unit::Seconds, "Time from BEGIN to COMMIT.");
 }
 
-pub(super) fn record<T>(
-    inbox: &str,
-    messages: usize,
-    duration: Duration,
-    result: &Result<Outcome<T>, Error>,
-) {
-    let label = match result {
-        Ok(Outcome::Processed(_)) => "processed",
-        Ok(Outcome::Duplicate) => "duplicate",
-        Err(error) => error.kind().label(),
-    };
-    counter!(MESSAGES, "inbox" => inbox.to_owned(), "result" => label).increment(messages as u64);
-    histogram!(DURATION, "inbox" => inbox.to_owned()).record(duration);
+pub(super) fn committed(inbox: &Inbox, claims: &[Claim], start: Instant) {
+    for (claim, result) in [(Claim::New, "processed"), (Claim::Duplicate, "duplicate")] {
+        let count = claims.iter().filter(|other| **other == claim).count() as u64;
+        counter!(MESSAGES, "inbox" => inbox.label.clone(), "result" => result).increment(count);
+    }
+    histogram!(DURATION, "inbox" => inbox.label.clone()).record(start.elapsed());
+}
+
+pub(super) fn failed(inbox: &Inbox, kind: ErrorKind) {
+    counter!(MESSAGES, "inbox" => inbox.label.clone(), "result" => kind.label()).increment(1);
+}
+
+pub(super) fn retried(inbox: &Inbox, kind: ErrorKind) {
+    counter!(RETRIES, "inbox" => inbox.label.clone(), "reason" => kind.label()).increment(1);
+}
+
+pub(super) fn dead_lettered(inbox: &Inbox, kind: ErrorKind) {
+    counter!(DEAD_LETTERS, "inbox" => inbox.label.clone(), "reason" => kind.label()).increment(1);
 }

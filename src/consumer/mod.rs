@@ -8,25 +8,30 @@
 //! | --- | --- |
 //! | process a message or a batch | [`Inbox::process`], [`Inbox::process_batch`] |
 //! | keep your own transaction | [`Inbox::claim`], [`commit()`] |
-//! | consume from RabbitMQ, Kafka or NATS | `broker::Consumer`, with the feature `rabbitmq`, `kafka` or `nats` |
+//! | consume from RabbitMQ, Kafka or NATS | [`broker`] |
 //!
-//! Everything works on an ordinary table with `primary key (message_id)`, too.
+//! Everything works on an ordinary table with a unique key, too.
 
 mod backoff;
-#[cfg(any(feature = "kafka", feature = "nats", feature = "rabbitmq"))]
 pub mod broker;
+mod cause;
 mod disposition;
 mod error;
+mod failure;
 mod inbox;
+mod message;
 mod message_id;
 mod metrics;
 mod process;
+mod table;
 mod transaction;
 
 pub use disposition::Disposition;
 pub use error::{BoxError, Error, ErrorKind};
+pub use failure::Failure;
 pub use inbox::{Claim, Inbox};
-pub use message_id::{InvalidId, Message, MessageId};
+pub use message::Message;
+pub use message_id::{InvalidId, MessageId};
 pub use metrics::describe_metrics;
 pub use process::Outcome;
 pub use transaction::{HandlerTransaction, commit};

@@ -6,15 +6,19 @@ use std::time::{Duration, Instant};
 use sqlx::PgPool;
 
 use super::{
-    BoxError, Claim, Error, ErrorKind, HandlerTransaction, Inbox, Message, metrics,
-    transaction::{begin, commit, lend},
+    BoxError, Claim, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message,
+    backoff::Backoff, metrics, transaction::Lease,
 };
 
 /// How often a transaction runs that collides with others.
 const MAX_ATTEMPTS: u32 = 5;
 
+const AFTER_CONFLICT: Backoff = Backoff {
+    first: Duration::from_millis(10),
+    longest: Duration::from_millis(50),
+};
+
 /// What became of a message. Acknowledge it in both cases.
-#[must_use]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<T> {
     /// The handler's work is committed. This is what it returned.
@@ -29,129 +33,160 @@ impl Inbox {
     /// handler does not run.
     ///
     /// After a deadlock or a serialization failure the whole transaction runs again, up to five
-    /// times. If the handler fails or panics, or if the returned future is dropped, everything is
-    /// rolled back.
+    /// times, each with a clone of the handler. If the handler fails or panics, or if the returned
+    /// future is dropped, everything is rolled back.
     ///
     /// # Errors
     /// If the message was not processed, or if that is not known. Do not acknowledge it; see
     /// [`Error::disposition`].
     ///
     /// # Examples
-    /// The handler can borrow, and the whole can be spawned:
+    /// The handler can borrow, and the whole can be spawned. A closure that uses `?` must name its
+    /// error type, as `anyhow::Ok(())` or `Ok::<_, sqlx::Error>(())` do.
     /// ```no_run
     /// use inboxd::consumer::{Inbox, Message, MessageId};
     ///
-    /// # async fn example(pool: sqlx::PgPool, inbox: Inbox) -> Result<(), Box<dyn std::error::Error>> {
+    /// # fn example(pool: sqlx::PgPool, inbox: Inbox) {
     /// tokio::spawn(async move {
     ///     let item = String::from("book");
-    ///     let message = Message::new(MessageId::from_name("order-1")?, "orders");
+    ///     let message = Message::new(MessageId::new("order-1")?, "orders");
     ///     let outcome = inbox.process(&pool, &message, async |mut transaction| {
-    ///         let query = sqlx::query("update stock set amount = amount - 1 where item = $1").bind(&item);
-    ///         query.execute(&mut *transaction).await?;
-    ///         Ok(())
+    ///         let query = sqlx::query("update stock set amount = amount - 1 where item = $1");
+    ///         query.bind(&item).execute(&mut *transaction).await?;
+    ///         anyhow::Ok(())
     ///     });
     ///     outcome.await?;
     ///     // Acknowledge the message now.
-    ///     Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
+    ///     anyhow::Ok(())
     /// });
-    /// # Ok(())
     /// # }
     /// ```
-    pub async fn process<T, F>(
+    pub async fn process<T, E, F>(
         &self,
         pool: &PgPool,
         message: &Message,
-        handler: impl Fn(HandlerTransaction) -> F,
+        handler: impl FnOnce(HandlerTransaction) -> F + Clone,
     ) -> Result<Outcome<T>, Error>
     where
-        F: Future<Output = Result<T, BoxError>>,
+        F: Future<Output = Result<T, E>>,
+        E: Into<BoxError>,
     {
         let messages = std::slice::from_ref(message);
-        self.process_batch(pool, messages, |transaction, _| handler(transaction))
+        let result = self.transact(pool, messages, move |transaction, _| handler(transaction));
+        let (_, outcome) = result
             .await
+            .inspect_err(|error| metrics::failed(self, error.kind()))?;
+        Ok(outcome)
     }
 
-    /// Processes several messages in one transaction. The handler runs once, with the new ones in
-    /// their order, and not at all if every message is a duplicate.
+    /// Processes several messages in one transaction, and returns a result for each in their order.
+    /// The handler gets the indexes of the new ones, and does not run if there are none.
     ///
-    /// # Errors
-    /// If no message was processed, or if that is not known. If the handler cannot tell which
-    /// message is at fault, process them one at a time.
+    /// If a message may have caused a failure, each half of the batch is tried again on its own. So
+    /// only a poison message fails, and those before and after it are committed.
     ///
     /// # Examples
     /// ```no_run
-    /// # async fn example(
-    /// #     pool: sqlx::PgPool, inbox: inboxd::consumer::Inbox, messages: Vec<inboxd::consumer::Message>
-    /// # ) -> Result<(), inboxd::consumer::Error> {
-    /// let outcome = inbox.process_batch(&pool, &messages, async |mut transaction, new| {
-    ///     let ids: Vec<_> = new.iter().map(|message| message.id.uuid()).collect();
-    ///     let query = sqlx::query("insert into orders (id) select unnest($1::uuid[])").bind(ids);
-    ///     query.execute(&mut *transaction).await?;
-    ///     Ok(())
+    /// # use inboxd::consumer::{Inbox, Message};
+    /// # async fn example(pool: sqlx::PgPool, inbox: Inbox, messages: Vec<Message>) {
+    /// let results = inbox.process_batch(&pool, &messages, async |mut transaction, new| {
+    ///     let ids: Vec<_> = new.into_iter().map(|index| messages[index].id.uuid()).collect();
+    ///     let query = sqlx::query("insert into orders (id) select unnest($1::uuid[])");
+    ///     query.bind(ids).execute(&mut *transaction).await?;
+    ///     anyhow::Ok(())
     /// });
-    /// outcome.await?;
-    /// // Acknowledge all of them now.
-    /// # Ok(())
+    /// for (message, result) in messages.iter().zip(results.await) {
+    ///     // Acknowledge the message if its result is `Ok`.
+    /// }
     /// # }
     /// ```
-    pub async fn process_batch<'m, T, F>(
+    #[must_use = "only messages whose result is `Ok` may be acknowledged"]
+    pub async fn process_batch<E, F>(
         &self,
         pool: &PgPool,
-        messages: &'m [Message],
-        handler: impl Fn(HandlerTransaction, Vec<&'m Message>) -> F,
-    ) -> Result<Outcome<T>, Error>
+        messages: &[Message],
+        handler: impl FnOnce(HandlerTransaction, Vec<usize>) -> F + Clone,
+    ) -> Vec<Result<Outcome<()>, Error>>
     where
-        F: Future<Output = Result<T, BoxError>>,
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
     {
-        let start = Instant::now();
-        let mut attempt = 1;
-        let result = loop {
-            match self.process_once(pool, messages, &handler).await {
-                Err(error) if error.kind() == ErrorKind::Conflict && attempt < MAX_ATTEMPTS => {
-                    tracing::debug!(inbox = self.statements.table, attempt, %error,
-                        "the transaction runs again");
-                    let limit = Duration::from_millis(10) * attempt;
-                    tokio::time::sleep(super::backoff::jitter(limit)).await;
-                    attempt += 1;
+        let mut results = Vec::with_capacity(messages.len());
+        let mut parts = vec![messages];
+        while let Some(part) = parts.pop() {
+            let (handler, offset) = (handler.clone(), results.len());
+            let handle = move |transaction, new: Vec<usize>| {
+                handler(transaction, new.into_iter().map(|n| offset + n).collect())
+            };
+            match self.transact(pool, part, handle).await {
+                Ok((claims, _)) => results.extend(claims.into_iter().map(|claim| match claim {
+                    Claim::New => Ok(Outcome::Processed(())),
+                    Claim::Duplicate => Ok(Outcome::Duplicate),
+                })),
+                Err(error) if part.len() > 1 && is_worth_splitting(&error) => {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    parts.extend([second, first]);
                 }
-                result => break result,
+                Err(error) => {
+                    for _ in part {
+                        metrics::failed(self, error.kind());
+                        results.push(Err(error.clone()));
+                    }
+                }
             }
-        };
-        metrics::record(
-            &self.statements.table,
-            messages.len(),
-            start.elapsed(),
-            &result,
-        );
-        result
+        }
+        results
     }
 
-    async fn process_once<'m, T, F>(
+    /// Runs one transaction, and again after a conflict.
+    async fn transact<T, E, F>(
         &self,
         pool: &PgPool,
-        messages: &'m [Message],
-        handler: &impl Fn(HandlerTransaction, Vec<&'m Message>) -> F,
-    ) -> Result<Outcome<T>, Error>
+        messages: &[Message],
+        handler: impl FnOnce(HandlerTransaction, Vec<usize>) -> F + Clone,
+    ) -> Result<(Vec<Claim>, Outcome<T>), Error>
     where
-        F: Future<Output = Result<T, BoxError>>,
+        F: Future<Output = Result<T, E>>,
+        E: Into<BoxError>,
     {
-        // If it is dropped, sqlx rolls back before it lends the connection again.
-        let mut transaction = begin(self, pool).await?;
-        let claims = match messages {
-            [message] => vec![self.claim(&mut transaction, message).await?],
-            messages => self.claim_batch(&mut transaction, messages).await?,
-        };
-        let claimed = messages.iter().zip(claims);
-        let new: Vec<_> = claimed
-            .filter(|(_, claim)| *claim == Claim::New)
-            .map(|(message, _)| message)
-            .collect();
-        if new.is_empty() {
-            return Ok(Outcome::Duplicate);
+        let mut attempt = 1;
+        loop {
+            let (mut lease, handler) = (Lease::begin(self, pool).await?, handler.clone());
+            let start = Instant::now();
+            let work = async {
+                let claims = self.claim_on(&mut *lease.lend()?, messages).await?;
+                let new: Vec<_> = (0..claims.len())
+                    .filter(|n| claims[*n] == Claim::New)
+                    .collect();
+                let mut outcome = Outcome::Duplicate;
+                if !new.is_empty() {
+                    let result = handler(lease.lend()?, new).await.map_err(Into::into);
+                    outcome = Outcome::Processed(result.map_err(Error::from_handler)?);
+                }
+                lease.commit().await?;
+                metrics::committed(self, &claims, start);
+                Ok((claims, outcome))
+            };
+            let (error, _) = match work.await {
+                Ok(done) => return Ok(done),
+                Err(error) => lease.fail(error).await,
+            };
+            if error.kind() != ErrorKind::Conflict || attempt == MAX_ATTEMPTS {
+                return Err(error);
+            }
+            tracing::debug!(inbox = &*self.label, attempt, %error, "the transaction runs again");
+            metrics::retried(self, error.kind());
+            tokio::time::sleep(AFTER_CONFLICT.after(attempt)).await;
+            attempt += 1;
         }
-        let work = async |transaction| handler(transaction, new).await.map_err(Error::from_handler);
-        let (value, transaction) = lend(transaction, work).await?;
-        commit(transaction).await?;
-        Ok(Outcome::Processed(value))
+    }
+}
+
+/// Whether a part of the batch could succeed without waiting.
+fn is_worth_splitting(error: &Error) -> bool {
+    match error.kind() {
+        ErrorKind::NoPartition => true,
+        ErrorKind::InProgress | ErrorKind::CommitUnknown | ErrorKind::Postponed => false,
+        _ => error.disposition() != Disposition::Pause,
     }
 }

@@ -1,22 +1,35 @@
-//! Begins and commits transactions safely. sqlx alone can leak an open transaction, and can report
-//! a rollback as a commit.
+//! Begins and commits transactions safely. sqlx alone can leak an open transaction, can report a
+//! rollback as a commit, and keeps silent or read-only connections in its pool.
 
 use std::{
     ops::{Deref, DerefMut},
     sync::Arc,
+    time::{Duration, Instant},
 };
 
-use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Transaction};
+use sqlx::{
+    AssertSqlSafe, Connection, Executor, PgConnection, PgPool, Postgres, SqlSafeStr, Transaction,
+    pool::PoolConnection, postgres::PgTransactionManager,
+};
+use sqlx_core::transaction::TransactionManager;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use super::{Error, ErrorKind, Inbox};
+use super::{Error, ErrorKind, Inbox, cause};
+
+/// The first statement fails in an aborted transaction, and the second outside of one. sqlx does
+/// not notice this COMMIT, so it takes the chained transaction for its own and rolls that back.
+const COMMIT: &str = "select; commit and chain";
+
+/// A connection that does not answer ROLLBACK in this time is closed.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The transaction in which a handler works. Use it as a connection: `query.execute(&mut
-/// *transaction)`.
+/// *transaction)`, or pass `&mut transaction` to a function that takes `&mut PgConnection`.
 ///
-/// It is committed after the handler returned `Ok`, and rolled back in every other case.
+/// It has the database's default isolation level. It is committed after the handler returned `Ok`,
+/// and rolled back in every other case.
 #[derive(Debug)]
-pub struct HandlerTransaction(OwnedMutexGuard<Transaction<'static, Postgres>>);
+pub struct HandlerTransaction(OwnedMutexGuard<PoolConnection<Postgres>>);
 
 impl Deref for HandlerTransaction {
     type Target = PgConnection;
@@ -32,42 +45,113 @@ impl DerefMut for HandlerTransaction {
     }
 }
 
-/// Begins a transaction with the inbox's settings in one round trip.
-pub(super) async fn begin(
-    inbox: &Inbox,
-    pool: &PgPool,
-) -> Result<Transaction<'static, Postgres>, Error> {
-    // Zero would mean no limit.
-    let milliseconds = inbox.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
-    let statement = format!(
-        "begin isolation level read committed; set local lock_timeout = '{milliseconds}ms'"
-    );
-    let pool = pool.clone();
-    // In a task of its own, because it must not be cancelled: sqlx would return the connection to
-    // the pool with an open transaction that it does not know of.
-    let begun = tokio::spawn(async move { pool.begin_with(AssertSqlSafe(statement)).await });
-    match begun.await {
-        Ok(transaction) => Ok(transaction?),
-        // The runtime is shutting down.
-        Err(_) => Err(Error::new(ErrorKind::Unavailable)),
+/// A connection of a pool with an open transaction, which is rolled back when this is dropped. Each
+/// commit begins the next transaction, so a busy consumer needs no round trip for BEGIN.
+pub(super) struct Lease {
+    connection: Arc<Mutex<PoolConnection<Postgres>>>,
+    settings: String,
+    /// Whether a statement may be under way.
+    is_in_use: bool,
+    pub(super) since: Instant,
+}
+
+impl Lease {
+    pub(super) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Self, Error> {
+        // Zero would mean no limit.
+        let milliseconds = inbox.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
+        // Whatever refuses a connection, it is not the message.
+        let refused = |error: sqlx::Error| match cause::in_claim(&error) {
+            ErrorKind::Misconfigured | ErrorKind::Unusable => Error::from(error),
+            _ => Error::caused_by(ErrorKind::Unavailable, error),
+        };
+        let mut lease = Self {
+            connection: Arc::new(Mutex::new(pool.acquire().await.map_err(refused)?)),
+            settings: format!("set local lock_timeout = {milliseconds}"),
+            is_in_use: true,
+            since: Instant::now(),
+        };
+        let statement = AssertSqlSafe(format!("begin; {}", lease.settings)).into_sql_str();
+        let mut connection = lease.lend()?;
+        let begun = PgTransactionManager::begin(&mut connection, Some(statement)).await;
+        begun.map_err(refused)?;
+        Ok(lease)
+    }
+
+    /// Fails if a handler has kept the transaction.
+    pub(super) fn lend(&mut self) -> Result<HandlerTransaction, Error> {
+        self.is_in_use = true;
+        let guard = Arc::clone(&self.connection).try_lock_owned();
+        guard
+            .map(HandlerTransaction)
+            .map_err(|_| Error::new(ErrorKind::RolledBack))
+    }
+
+    pub(super) async fn commit(&mut self) -> Result<(), Error> {
+        let statement = format!("{COMMIT}; {}", self.settings);
+        send_commit(&mut *self.lend()?, statement).await?;
+        self.is_in_use = false;
+        Ok(())
+    }
+
+    /// Rolls back after an error. Also returns whether the connection is lost, which is then the
+    /// cause, whatever the handler has made of it.
+    pub(super) async fn fail(mut self, error: Error) -> (Error, bool) {
+        let Ok(HandlerTransaction(mut connection)) = self.lend() else {
+            return (error, false);
+        };
+        let is_lost = !roll_back(&mut connection).await;
+        self.is_in_use = false;
+        match error.kind() {
+            // The next connection may lead to a new primary.
+            ErrorKind::Unavailable => connection.close_on_drop(),
+            ErrorKind::Handler | ErrorKind::Rejected | ErrorKind::Database if is_lost => {
+                return (error.with_kind(ErrorKind::Unavailable), true);
+            }
+            _ => {}
+        }
+        (error, is_lost)
     }
 }
 
-/// Lends a transaction to a handler and takes it back.
-///
-/// # Errors
-/// If the handler fails, or keeps the transaction.
-pub(super) async fn lend<T, F: Future<Output = Result<T, Error>>>(
-    transaction: Transaction<'static, Postgres>,
-    handler: impl FnOnce(HandlerTransaction) -> F,
-) -> Result<(T, Transaction<'static, Postgres>), Error> {
-    let shared = Arc::new(Mutex::new(transaction));
-    let lent = HandlerTransaction(Arc::clone(&shared).lock_owned().await);
-    let value = handler(lent).await?;
-    match Arc::into_inner(shared) {
-        Some(transaction) => Ok((value, transaction.into_inner())),
-        None => Err(Error::new(ErrorKind::RolledBack)),
+impl Drop for Lease {
+    fn drop(&mut self) {
+        match (
+            self.connection.try_lock(),
+            tokio::runtime::Handle::try_current(),
+        ) {
+            (Ok(mut connection), _) if !self.is_in_use => queue_rollback(&mut connection),
+            (_, Ok(runtime)) => {
+                let connection = Arc::clone(&self.connection);
+                runtime.spawn(async move { roll_back(&mut *connection.lock().await).await });
+            }
+            // Without a runtime, the connection cannot return to its pool.
+            _ => {}
+        }
     }
+}
+
+fn queue_rollback(connection: &mut PgConnection) {
+    for _ in 0..PgTransactionManager::get_transaction_depth(connection) {
+        PgTransactionManager::start_rollback(connection);
+    }
+}
+
+/// Returns whether the server has confirmed the rollback. If not, the connection will be closed.
+async fn roll_back(connection: &mut PoolConnection<Postgres>) -> bool {
+    let rollback = async {
+        if PgTransactionManager::get_transaction_depth(connection) == 0 {
+            // sqlx does not know of a transaction whose BEGIN was cancelled.
+            return connection.execute("rollback").await.map(drop);
+        }
+        queue_rollback(connection);
+        connection.ping().await
+    };
+    let answer = tokio::time::timeout(ROLLBACK_TIMEOUT, rollback).await;
+    let is_confirmed = matches!(answer, Ok(Ok(())));
+    if !is_confirmed {
+        connection.close_on_drop();
+    }
+    is_confirmed
 }
 
 /// Commits, and makes sure of it in the same round trip.
@@ -79,9 +163,12 @@ pub(super) async fn lend<T, F: Future<Output = Result<T, Error>>>(
 /// # Errors
 /// If the work is not committed, or if that is not known. Do not acknowledge the message.
 pub async fn commit(mut transaction: Transaction<'_, Postgres>) -> Result<(), Error> {
-    // The first statement fails in an aborted transaction, and the second outside of one. The
-    // chained transaction is for sqlx, which does not notice the COMMIT and sends a ROLLBACK when
-    // the connection returns to its pool.
-    let committing = sqlx::raw_sql("select; commit and chain").execute(&mut *transaction);
-    committing.await.map(drop).map_err(Error::from_commit)
+    send_commit(&mut transaction, COMMIT.to_owned()).await
+}
+
+async fn send_commit(connection: &mut PgConnection, statement: String) -> Result<(), Error> {
+    match connection.execute(AssertSqlSafe(statement)).await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Error::caused_by(cause::in_commit(&error), error)),
+    }
 }

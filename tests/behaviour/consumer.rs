@@ -1,6 +1,9 @@
 //! The library for consumers. Its promise: the work of a message is committed once, whatever fails,
 //! and `Ok` is returned only after that.
 
+mod errors;
+mod tables;
+
 use std::{
     collections::HashMap,
     sync::atomic::{AtomicU32, Ordering},
@@ -17,7 +20,7 @@ use crate::support::{Database, Pgbouncer, Proxy, Server, database, eventually, i
 
 /// An inbox as `inboxd init` creates it, and a table in which handlers record their work without
 /// any check.
-pub(crate) async fn create_tables(database: &Database) -> Inbox {
+async fn create_tables(database: &Database) -> Inbox {
     inboxd(database, &["init"]).run().await.success();
     database
         .execute("create table work (message_id uuid not null)")
@@ -26,12 +29,12 @@ pub(crate) async fn create_tables(database: &Database) -> Inbox {
 }
 
 fn message(name: &str) -> Message {
-    Message::new(MessageId::from_name(name).unwrap(), "orders")
+    Message::new(MessageId::new(name).unwrap(), "orders")
 }
 
 async fn work(
     mut connection: impl std::ops::DerefMut<Target = sqlx::PgConnection>,
-    id: MessageId,
+    id: &MessageId,
 ) -> Result<(), BoxError> {
     let insert = sqlx::query("insert into work values ($1)").bind(id.uuid());
     insert.execute(&mut *connection).await?;
@@ -40,7 +43,7 @@ async fn work(
 
 async fn process(inbox: &Inbox, pool: &PgPool, message: &Message) -> Result<Outcome<()>, Error> {
     inbox
-        .process(pool, message, |transaction| work(transaction, message.id))
+        .process(pool, message, |transaction| work(transaction, &message.id))
         .await
 }
 
@@ -112,14 +115,21 @@ async fn a_batch_is_processed_together_and_contains_each_message_once() {
     let [a, b, c] = ["a", "b", "c"].map(message);
     let _ = process(&inbox, &database.pool, &b).await.unwrap();
     let batch = [c.clone(), b.clone(), a.clone(), c.clone()];
-    let process = || inbox.process_batch(&database.pool, &batch, async |_, new| Ok(new));
-    assert_eq!(process().await.unwrap(), Outcome::Processed(vec![&c, &a]));
-    assert_eq!(process().await.unwrap(), Outcome::Duplicate);
+    let (new, old) = (Outcome::Processed(()), Outcome::Duplicate);
+    for expected in [[new, old, new, old], [old; 4]] {
+        let results = inbox.process_batch(&database.pool, &batch, async |transaction, new| {
+            assert_eq!(new, [0, 2]);
+            work(transaction, &a.id).await
+        });
+        assert!(results.await.into_iter().map(Result::unwrap).eq(expected));
+    }
+    assert_eq!(database.value::<i64>("select count(*) from work").await, 2);
 
     let too_many: Vec<_> = (0..=Inbox::MAX_BATCH)
         .map(|number| message(&number.to_string()))
         .collect();
-    let result = inbox.process_batch(&database.pool, &too_many, async |_, _| Ok(()));
+    let mut transaction = database.pool.begin().await.unwrap();
+    let result = inbox.claim_batch(&mut transaction, &too_many);
     assert_eq!(result.await.unwrap_err().kind(), ErrorKind::TooManyMessages);
 }
 
@@ -130,12 +140,12 @@ async fn an_sql_error_that_a_handler_ignores_is_not_taken_for_a_commit() {
     let message = message("order-1");
     let result = inbox.process(&database.pool, &message, async |mut transaction| {
         let _ = sqlx::query("select 1 / 0").execute(&mut *transaction).await;
-        Ok(())
+        Ok::<_, BoxError>(())
     });
     assert_eq!(result.await.unwrap_err().kind(), ErrorKind::RolledBack);
     for ending in ["commit", "rollback"] {
         let result = inbox.process(&database.pool, &message, async |mut transaction| {
-            Ok(sqlx::raw_sql(ending).execute(&mut *transaction).await?)
+            sqlx::raw_sql(ending).execute(&mut *transaction).await
         });
         assert_eq!(
             result.await.unwrap_err().kind(),
@@ -170,7 +180,7 @@ async fn a_transaction_that_its_handler_keeps_is_rolled_back() {
     let kept = std::sync::Mutex::new(None);
     let result = inbox.process(&database.pool, &message, async |transaction| {
         *kept.lock().unwrap() = Some(transaction);
-        Ok(())
+        Ok::<_, BoxError>(())
     });
     assert_eq!(result.await.unwrap_err().kind(), ErrorKind::RolledBack);
     drop(kept);
@@ -178,86 +188,6 @@ async fn a_transaction_that_its_handler_keeps_is_rolled_back() {
         process(&inbox, &database.pool, &message).await.unwrap(),
         Outcome::Processed(())
     );
-}
-
-#[tokio::test]
-async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_say() {
-    let database = database().await;
-    let inbox = create_tables(&database).await;
-    let message = message("order-1");
-    let result = inbox.process(&database.pool, &message, async |_| {
-        Err::<(), _>("no stock".into())
-    });
-    let error = result.await.unwrap_err();
-    assert_eq!(
-        (error.kind(), error.disposition()),
-        (ErrorKind::Handler, Disposition::Retry)
-    );
-    assert_eq!(error.to_string(), "the handler failed: no stock");
-
-    let result = inbox.process(&database.pool, &message, async |mut transaction| {
-        sqlx::query("insert into work values (null)")
-            .execute(&mut *transaction)
-            .await?;
-        Ok(())
-    });
-    let text = result.await.unwrap_err().to_string();
-    assert!(
-        text.contains("(23502); Failing row contains (null)"),
-        "{text}"
-    );
-
-    database.execute("drop table inbox").await;
-    let error = process(&inbox, &database.pool, &message).await.unwrap_err();
-    assert_eq!(
-        (error.kind(), error.disposition()),
-        (ErrorKind::Unusable, Disposition::Pause),
-        "{error}"
-    );
-}
-
-#[tokio::test]
-async fn a_missing_partition_is_told_from_a_message_that_is_too_old() {
-    let database = database().await;
-    database
-        .execute(
-            "create table inbox (message_id uuid primary key, topic text) partition by \
-         range (message_id)",
-        )
-        .await;
-    let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
-    let [now, old]: [chrono::DateTime<chrono::Utc>; 2] = [
-        database.value("select clock_timestamp()").await,
-        database
-            .value("select clock_timestamp() - interval '8 days'")
-            .await,
-    ];
-    for (message, kind, disposition) in [
-        (
-            MessageId::from_event(now, "a"),
-            ErrorKind::NoPartition,
-            Disposition::Pause,
-        ),
-        (
-            MessageId::from_event(old, "a"),
-            ErrorKind::OutsideRetention,
-            Disposition::Reject,
-        ),
-        (
-            MessageId::from_name("not a UUIDv7"),
-            ErrorKind::OutsideRetention,
-            Disposition::Reject,
-        ),
-    ] {
-        let error = process(&inbox, &database.pool, &Message::new(message.unwrap(), "a"))
-            .await
-            .unwrap_err();
-        assert_eq!(
-            (error.kind(), error.disposition()),
-            (kind, disposition),
-            "{error}"
-        );
-    }
 }
 
 #[tokio::test]
@@ -279,7 +209,7 @@ async fn transactions_that_collide_run_again() {
                     both_began.wait().await;
                 }
             }
-            Ok(())
+            Ok::<_, BoxError>(())
         });
         outcome.await.unwrap()
     };
@@ -298,9 +228,9 @@ async fn a_lost_answer_to_commit_is_an_unknown_outcome_that_the_next_delivery_se
     let cut = Database::on_port(proxy.port, &name);
     let message = message("order-1");
     let processing = inbox.process(&cut.pool, &message, async |transaction| {
-        work(transaction, message.id).await?;
+        work(transaction, &message.id).await?;
         proxy.mute();
-        Ok(())
+        Ok::<_, BoxError>(())
     });
     let committed = async {
         let count = async || {
@@ -377,9 +307,9 @@ async fn every_message_is_processed_once_whatever_fails() {
                 for number in open.keys().copied().collect::<Vec<_>>() {
                     let message = message(&number.to_string());
                     let handling = inbox.process(&pool, &message, async |transaction| {
-                        work(transaction, message.id).await?;
+                        work(transaction, &message.id).await?;
                         match rand::random_range(0..20) {
-                            0 => Err("a failure".into()),
+                            0 => Err(BoxError::from("a failure")),
                             1 => panic!("a panic of a handler"),
                             _ => Ok(()),
                         }
@@ -453,7 +383,7 @@ async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transac
                 .bind(message.id.uuid())
                 .persistent(false);
             insert.execute(&mut *transaction).await?;
-            Ok(())
+            Ok::<_, BoxError>(())
         };
         inbox.process(&pool, message, handler).await.unwrap()
     });
@@ -463,37 +393,4 @@ async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transac
             .iter()
             .all(|outcome| *outcome == Outcome::Processed(()))
     );
-}
-
-#[tokio::test]
-async fn an_error_of_the_server_decides_what_becomes_of_the_message() {
-    let database = database().await;
-    let inbox = create_tables(&database).await;
-    let trigger = "create function fail() returns trigger language plpgsql as
-        $$ begin raise exception using errcode = new.topic, message = 'raised'; end $$;
-        create trigger zz_fail before insert on inbox for each row execute function fail()";
-    database.execute(trigger).await;
-    for (code, kind, disposition) in [
-        ("55P03", ErrorKind::InProgress, Disposition::Retry),
-        ("40P01", ErrorKind::Conflict, Disposition::Retry),
-        ("53200", ErrorKind::TooManyMessages, Disposition::Retry),
-        ("53100", ErrorKind::Unavailable, Disposition::Pause),
-        ("57014", ErrorKind::Unavailable, Disposition::Pause),
-        ("IX002", ErrorKind::Unusable, Disposition::Pause),
-        ("42501", ErrorKind::Unusable, Disposition::Pause),
-        ("23514", ErrorKind::NoPartition, Disposition::Pause),
-        ("P0001", ErrorKind::Database, Disposition::Retry),
-    ] {
-        let message = Message::new(message("order-1").id, code);
-        let error = process(&inbox, &database.pool, &message).await.unwrap_err();
-        assert_eq!(
-            (error.kind(), error.disposition()),
-            (kind, disposition),
-            "{error}"
-        );
-        assert!(
-            error.to_string().ends_with(&format!("raised ({code})")),
-            "{error}"
-        );
-    }
 }

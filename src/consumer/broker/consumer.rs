@@ -1,285 +1,188 @@
-//! The loop that every broker shares: take a delivery, process it, settle it. Nothing is
-//! acknowledged before its commit.
+//! The settings of a consumer.
 
-use std::{
-    any::Any,
-    panic::AssertUnwindSafe,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{fmt, time::Duration};
 
-use futures_util::{FutureExt, StreamExt, stream};
 use sqlx::PgPool;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
-use super::{Delivery, IdSource, Receipt, Source};
-use crate::consumer::{
-    BoxError, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message, backoff,
-};
+use super::{Delivery, Health, IdSource, queue::LONGEST_WAIT};
+use crate::consumer::{BoxError, Inbox, Message, backoff::Backoff};
 
-/// The longest wait for a broker's answer to an acknowledgement, and for a source to close.
-const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
+type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
+type SetColumns = dyn Fn(Message, &Delivery) -> Result<Message, BoxError> + Send + Sync;
+type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
 
-/// The time to finish the deliveries in progress after the shutdown. Kubernetes kills a process
-/// after 30 seconds.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
-
-/// Processes the messages of a broker. [The module](super) lists the rules.
-///
-/// # Examples
-/// ```no_run
-/// # use inboxd::consumer::{Inbox, broker::{Consumer, IdSource, Source}};
-/// # async fn example(source: impl Source, pool: sqlx::PgPool) -> Result<(), Box<dyn std::error::Error>> {
-/// let consumer = Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"));
-/// let shutdown = async { drop(tokio::signal::ctrl_c().await) };
-/// let run = consumer.run(source, shutdown, async |mut transaction, delivery| {
-///     let query = sqlx::query("insert into orders (body) values ($1)").bind(&delivery.payload);
-///     query.execute(&mut *transaction).await?;
-///     Ok(())
-/// });
-/// run.await;
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Debug, Clone)]
+/// Processes the messages of a broker. [The module](super) has an example and the rules.
+#[must_use = "a consumer does nothing until it runs"]
 pub struct Consumer {
-    inbox: Inbox,
-    pool: PgPool,
-    id_source: IdSource,
-    concurrency: usize,
-    attempts: u32,
-    timeout: Duration,
-}
-
-/// What the broker is told about a delivery.
-enum Settlement {
-    Ack,
-    /// Nothing, because the consumer stops. The broker delivers it again.
-    Keep,
-    DeadLetter(String),
+    pub(super) inbox: Inbox,
+    pub(super) pool: PgPool,
+    pub(super) id_source: IdSource,
+    pub(super) find_key: Option<Box<FindKey>>,
+    pub(super) set_columns: Option<Box<SetColumns>>,
+    pub(super) span_hook: Option<Box<SpanHook>>,
+    pub(super) concurrency: usize,
+    pub(super) prefetch: usize,
+    pub(super) batch_size: usize,
+    pub(super) batch_wait: Duration,
+    pub(super) attempts: u32,
+    pub(super) backoff: Backoff,
+    pub(super) timeout: Duration,
+    pub(super) health: Health,
 }
 
 impl Consumer {
-    /// A consumer with the defaults. The pool should have a connection for each delivery that is
-    /// processed at the same time.
-    #[must_use]
+    /// A consumer with the defaults. It notices that the database is away after the pool's
+    /// `acquire_timeout`.
     pub fn new(inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
             inbox,
             pool,
             id_source,
+            find_key: None,
+            set_columns: None,
+            span_hook: None,
             concurrency: 10,
+            prefetch: 1_000,
+            batch_size: 1,
+            batch_wait: Duration::ZERO,
             attempts: 8,
+            backoff: Backoff::DEFAULT,
             timeout: Duration::from_secs(300),
+            health: Health::new(),
         }
     }
 
-    /// How many deliveries are processed at the same time. The default is 10. Only 1 keeps the
-    /// broker's order.
-    #[must_use]
+    /// Processes the messages of each key in the broker's order, also across retries, while other
+    /// keys go on. Messages for which `key` returns `None` have no order. A dead letter leaves the
+    /// order, and the next message of its key goes on.
+    ///
+    /// The default is [`Delivery::key`], so Kafka needs no setting. `RabbitSource` and `NatsSource`
+    /// describe what order needs if there are several processes.
+    ///
+    /// ```no_run
+    /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
+    /// let consumer = consumer.ordered_by(|delivery| delivery.header("account").map(String::from));
+    /// # }
+    /// ```
+    pub fn ordered_by(
+        mut self,
+        key: impl Fn(&Delivery) -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
+        self.find_key = Some(Box::new(key));
+        self
+    }
+
+    /// Sets further columns of the inbox: the rest of a composite key, and required columns. An
+    /// error rejects the message.
+    ///
+    /// ```no_run
+    /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
+    /// let consumer = consumer.with_columns(|message, delivery| {
+    ///     let tenant = delivery.header("tenant").ok_or("the header `tenant` is missing")?;
+    ///     Ok(message.with("tenant", tenant).with_bytes("payload", &delivery.payload))
+    /// });
+    /// # }
+    /// ```
+    pub fn with_columns(
+        mut self,
+        set: impl Fn(Message, &Delivery) -> Result<Message, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        self.set_columns = Some(Box::new(set));
+        self
+    }
+
+    /// Processes up to `size` messages in one transaction with one claim, and waits at most `wait`
+    /// for a batch to fill. The size is at most [`Inbox::MAX_BATCH`]. The default is no batches.
+    ///
+    /// The handler still runs for each message. If one fails, the batch is rolled back, the others
+    /// run again without it, and it runs alone. Only a failure alone uses up an attempt.
+    ///
+    /// Batches that update the same rows can deadlock, which costs time. Avoid it with
+    /// [`Consumer::ordered_by`] the key of those rows, or with a concurrency of 1.
+    pub fn with_batches(mut self, size: usize, wait: Duration) -> Self {
+        self.batch_size = size.clamp(1, Inbox::MAX_BATCH);
+        self.batch_wait = wait.min(LONGEST_WAIT);
+        self
+    }
+
+    /// How many transactions run at the same time, if the pool has as many connections. The default
+    /// is 10. If handlers use the pool too, it must be larger than this.
     pub fn with_concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency.max(1);
         self
     }
 
-    /// How often a handler may fail before its message is dead-lettered. The default is 8, which
-    /// takes about 20 seconds.
-    #[must_use]
-    pub fn with_attempts(mut self, attempts: u32) -> Self {
-        self.attempts = attempts;
+    /// How many messages the consumer holds, which bounds its memory. The default is 1,000.
+    ///
+    /// Messages that wait for a retry or behind one count too. If they fill the prefetch, other
+    /// keys have to wait. Lower it if several processes share slow work.
+    pub fn with_prefetch(mut self, messages: usize) -> Self {
+        self.prefetch = messages.max(1);
         self
     }
 
-    /// The longest time for one attempt, from BEGIN to COMMIT. The default is 5 minutes.
-    #[must_use]
+    /// How often a handler may fail before its message is dead-lettered. The default is 8, which
+    /// takes about 20 seconds.
+    ///
+    /// A message that loses its connection again and again, while the database answers others, may
+    /// be the cause. After 8 such losses in a row, further ones count as failures.
+    pub fn with_attempts(mut self, attempts: u32) -> Self {
+        self.attempts = attempts.max(1);
+        self
+    }
+
+    /// The pause before a message is tried again. It doubles from `first` to `longest`, and a
+    /// random part of up to half is taken off. The default is 200 ms to 10 seconds.
+    pub fn with_backoff(mut self, first: Duration, longest: Duration) -> Self {
+        self.backoff = Backoff { first, longest };
+        self
+    }
+
+    /// The longest time for one transaction. The default is 5 minutes.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Processes messages until `shutdown` completes or the source ends, then finishes those in
-    /// progress.
+    /// Calls `hook` with the span of each attempt at a message, before the span is entered.
     ///
-    /// The handler runs in the transaction that records the message. If it fails, panics or takes
-    /// too long, its work is rolled back and it runs again later. All handlers share the task that
-    /// awaits this method, so they must not block.
-    pub async fn run<S: Source, F: Future<Output = Result<(), BoxError>>>(
-        &self,
-        mut source: S,
-        shutdown: impl Future<Output = ()>,
-        handler: impl Fn(HandlerTransaction, Arc<Delivery>) -> F,
-    ) {
-        let stopping = CancellationToken::new();
-        let deliveries = stream::unfold(&mut source, async |source| {
-            Some((self.next(source).await?, source))
-        });
-        let handle = |(delivery, receipt)| self.handle(delivery, receipt, &stopping, &handler);
-        let handling = deliveries
-            .take_until(stopping.cancelled())
-            .for_each_concurrent(self.concurrency, handle);
-        let too_late = async {
-            shutdown.await;
-            stopping.cancel();
-            sleep(SHUTDOWN_TIMEOUT).await;
-        };
-        tokio::select! {
-            () = handling => {}
-            () = too_late => tracing::warn!("deliveries in progress are rolled back, because \
-             the shutdown took too long"),
-        }
-        if timeout(BROKER_TIMEOUT, source.close()).await.is_err() {
-            tracing::warn!("timed out while disconnecting from the broker");
-        }
+    /// The handler runs in that span, `process`. Its fields have OpenTelemetry's names for
+    /// messaging, and the header `traceparent` is a field too. With `tracing-opentelemetry`, this
+    /// continues the producer's trace:
+    ///
+    /// ```text
+    /// consumer.with_span_hook(|span, delivery| {
+    ///     let parent = delivery.header("traceparent").unwrap_or_default();
+    ///     let carrier = HashMap::from([("traceparent".to_owned(), parent.to_owned())]);
+    ///     let _ = span.set_parent(TraceContextPropagator::new().extract(&carrier));
+    /// })
+    /// ```
+    pub fn with_span_hook(
+        mut self,
+        hook: impl Fn(&Span, &Delivery) + Send + Sync + 'static,
+    ) -> Self {
+        self.span_hook = Some(Box::new(hook));
+        self
     }
 
-    /// The next delivery, however long the broker is away.
-    async fn next<S: Source>(&self, source: &mut S) -> Option<(Delivery, S::Receipt)> {
-        let mut failures = 0;
-        loop {
-            match source.next(self.concurrency).await {
-                Ok(next) => return next,
-                Err(error) => {
-                    failures += 1;
-                    tracing::warn!(%error, failures, "could not receive messages from the broker");
-                    sleep(backoff::after_failures(failures)).await;
-                }
-            }
-        }
-    }
-
-    async fn handle<R: Receipt, F: Future<Output = Result<(), BoxError>>>(
-        &self,
-        delivery: Delivery,
-        receipt: R,
-        stopping: &CancellationToken,
-        handler: &impl Fn(HandlerTransaction, Arc<Delivery>) -> F,
-    ) {
-        let delivery = Arc::new(delivery);
-        let settling = async {
-            let reason = match self.process(&delivery, stopping, handler).await {
-                Settlement::DeadLetter(reason) => reason,
-                settlement => return settlement,
-            };
-            tracing::error!(topic = delivery.topic, reason, "a message is dead-lettered");
-            self.dead_letter(&receipt, &delivery, &reason, stopping)
-                .await
-        };
-        let settlement = tokio::select! {
-            settlement = settling => settlement,
-            never = report_progress(&receipt) => never,
-        };
-        if let Settlement::Ack = settlement {
-            let acknowledged = timeout(BROKER_TIMEOUT, receipt.ack()).await;
-            if let Err(error) =
-                acknowledged.unwrap_or_else(|_| Err("the broker does not answer".into()))
-            {
-                tracing::warn!(topic = delivery.topic, %error, "a processed message will be \
-                 delivered again");
-            }
-        }
-    }
-
-    /// Attempts to process a delivery until it is known how to settle it.
-    async fn process<F: Future<Output = Result<(), BoxError>>>(
-        &self,
-        delivery: &Arc<Delivery>,
-        stopping: &CancellationToken,
-        handler: &impl Fn(HandlerTransaction, Arc<Delivery>) -> F,
-    ) -> Settlement {
-        let Some(id) = self.id_source.find(delivery) else {
-            return Settlement::DeadLetter("the message has no valid id".to_owned());
-        };
-        let message = Message::new(id, delivery.topic.clone());
-        let (mut attempts, mut failures) = (0, 0);
-        loop {
-            let handler_ran = AtomicBool::new(false);
-            let processing = self.inbox.process(&self.pool, &message, |transaction| {
-                handler_ran.store(true, Ordering::Relaxed);
-                handler(transaction, Arc::clone(delivery))
-            });
-            let result = timeout(self.timeout, AssertUnwindSafe(processing).catch_unwind()).await;
-            let error = match result {
-                Ok(Ok(Ok(_))) => return Settlement::Ack,
-                Ok(Ok(Err(error))) => error,
-                Ok(Err(panic)) => Error::from_handler(panic_message(&*panic).into()),
-                Err(_) => Error::from_handler("it took too long".into()),
-            };
-            attempts += 1;
-            if self.is_failure(&error, handler_ran.into_inner()).await {
-                failures += 1;
-            }
-            if error.disposition() == Disposition::Reject || failures >= self.attempts {
-                return Settlement::DeadLetter(error.to_string());
-            }
-            tracing::warn!(message_id = %id, topic = message.topic, %error, failures,
-                "a message is tried again later");
-            let pause = sleep(backoff::after_failures(attempts));
-            if stopping.run_until_cancelled(pause).await.is_none() {
-                return Settlement::Keep;
-            }
-        }
-    }
-
-    /// Whether an error counts against the message. Database outages and collisions with other
-    /// transactions do not count.
-    async fn is_failure(&self, error: &Error, handler_ran: bool) -> bool {
-        let may_be = match error.kind() {
-            ErrorKind::Database => true,
-            // A connection may be lost because of the work itself, which must not be repeated for
-            // ever.
-            ErrorKind::Handler
-            | ErrorKind::RolledBack
-            | ErrorKind::Unavailable
-            | ErrorKind::CommitUnknown => handler_ran,
-            _ => false,
-        };
-        let answer =
-            async { timeout(BROKER_TIMEOUT, sqlx::raw_sql("select").execute(&self.pool)).await };
-        may_be && matches!(answer.await, Ok(Ok(_)))
-    }
-
-    async fn dead_letter(
-        &self,
-        receipt: &impl Receipt,
-        delivery: &Delivery,
-        reason: &str,
-        stopping: &CancellationToken,
-    ) -> Settlement {
-        let mut failures = 0;
-        loop {
-            let stored = timeout(BROKER_TIMEOUT, receipt.dead_letter(delivery, reason)).await;
-            let Err(error) = stored.unwrap_or_else(|_| Err("the broker does not answer".into()))
-            else {
-                return Settlement::Ack;
-            };
-            failures += 1;
-            tracing::error!(topic = delivery.topic, %error, failures,
-                "a message cannot be dead-lettered yet");
-            let pause = sleep(backoff::after_failures(failures));
-            if stopping.run_until_cancelled(pause).await.is_none() {
-                return Settlement::Keep;
-            }
-        }
+    /// A handle that reports whether this consumer is working or paused.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.health.clone()
     }
 }
 
-/// Reports progress as often as the broker expects it. Never returns.
-async fn report_progress<T>(receipt: &impl Receipt) -> T {
-    match receipt.progress_interval() {
-        Some(interval) => loop {
-            sleep(interval).await;
-            receipt.report_progress().await;
-        },
-        None => std::future::pending().await,
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        self.health.stop();
     }
 }
 
-fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    format!("it panicked: {}", text.unwrap_or_default())
+impl fmt::Debug for Consumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consumer")
+            .field("inbox", &self.inbox.label)
+            .finish_non_exhaustive()
+    }
 }

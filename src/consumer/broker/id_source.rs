@@ -7,8 +7,7 @@ use crate::consumer::MessageId;
 
 type Find = dyn Fn(&Delivery) -> Option<MessageId> + Send + Sync;
 
-/// Finds the id of a delivered message. A UUID is taken as it is, other text becomes
-/// [`MessageId::from_name`].
+/// Finds the id of a delivered message. A message without one is dead-lettered.
 ///
 /// # Examples
 /// ```
@@ -16,11 +15,10 @@ type Find = dyn Fn(&Delivery) -> Option<MessageId> + Send + Sync;
 ///
 /// // Messages of older producers have an order number only.
 /// let source = IdSource::header("event-id").or(IdSource::custom(|delivery| {
-///     MessageId::from_name(delivery.header("order-number")?).ok()
+///     MessageId::new(delivery.header("order-number")?).ok()
 /// }));
-/// # let headers = vec![("order-number".to_owned(), "7".to_owned())];
-/// # let delivery = Delivery { headers, ..Default::default() };
-/// assert_eq!(source.find(&delivery), MessageId::from_name("7").ok());
+/// let delivery = Delivery::new("orders", "").with_header("order-number", "7");
+/// assert_eq!(source.find(&delivery), MessageId::new("7").ok());
 /// ```
 #[derive(Clone)]
 pub struct IdSource(Arc<Find>);
@@ -29,13 +27,13 @@ impl IdSource {
     /// A header that the producer sets.
     pub fn header(name: impl Into<String>) -> Self {
         let name = name.into();
-        Self::custom(move |delivery| read(delivery.header(&name)?))
+        Self::custom(move |delivery| MessageId::new(delivery.header(&name)?).ok())
     }
 
     /// The broker's own property for an id: `message-id` of AMQP, or `Nats-Msg-Id`.
     #[must_use]
     pub fn property() -> Self {
-        Self::custom(|delivery| read(delivery.id_property.as_deref()?))
+        Self::custom(|delivery| MessageId::new(delivery.id_property.as_deref()?).ok())
     }
 
     /// The place of the message in the log of Kafka or JetStream.
@@ -45,10 +43,11 @@ impl IdSource {
     /// ones, and are skipped.
     #[must_use]
     pub fn position() -> Self {
-        Self::custom(|delivery| read(delivery.position.as_deref()?))
+        Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())
     }
 
-    /// A function, which must find the same id in each delivery of a message.
+    /// A function, which must find the same id in each delivery of a message. If it panics, that
+    /// message is dead-lettered.
     pub fn custom(find: impl Fn(&Delivery) -> Option<MessageId> + Send + Sync + 'static) -> Self {
         Self(Arc::new(find))
     }
@@ -69,12 +68,5 @@ impl IdSource {
 impl fmt::Debug for IdSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("IdSource")
-    }
-}
-
-fn read(text: &str) -> Option<MessageId> {
-    match uuid::Uuid::try_parse(text) {
-        Ok(id) => MessageId::new(id).ok(),
-        Err(_) => MessageId::from_name(text).ok(),
     }
 }

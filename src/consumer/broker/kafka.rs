@@ -1,152 +1,215 @@
-//! Kafka: a member of a consumer group, on a thread of its own.
-//!
-//! The thread polls whatever the handlers do, so that a slow one does not cost the member its
-//! partitions. It hands librdkafka the offsets before which every message is settled, and
-//! librdkafka commits only those, while the partition is assigned.
+//! Kafka. librdkafka commits only the offsets before which every message is settled, so the next
+//! owner of a partition sees all other messages again, in their order.
 
+mod member;
 mod offsets;
 
 use std::{
-    sync::{Arc, Mutex},
-    thread,
-    time::{Duration, Instant},
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Weak},
+    time::Duration,
 };
 
+use chrono::DateTime;
 use rdkafka::{
-    ClientConfig, Offset, TopicPartitionList,
-    consumer::{BaseConsumer, CommitMode, Consumer},
-    error::KafkaError,
+    ClientConfig,
+    config::RDKafkaLogLevel,
+    consumer::{BaseConsumer, Consumer},
+    error::{KafkaError, RDKafkaErrorCode as Code},
     message::{Header, Headers, Message, OwnedHeaders, OwnedMessage},
     producer::{FutureProducer, FutureRecord},
 };
-use tokio::sync::{mpsc, oneshot};
 
-use self::offsets::{Group, Offsets};
-use super::{BoxError, Delivery, REASON_HEADER, Receipt, Source};
+use self::{
+    member::{Group, Member},
+    offsets::Offsets,
+};
+use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError};
 
-/// The messages that wait for a handler, beside those that librdkafka has fetched.
-const BUFFER: usize = 1_000;
-/// How long the thread waits for a place in the buffer before it pauses the partitions.
-const PAUSE_AFTER: Duration = Duration::from_secs(1);
-const POLL_TIMEOUT: Duration = Duration::from_millis(100);
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A topic of Kafka, consumed as a member of a group.
+/// Topics of Kafka, consumed as a member of a group. Records of one key are processed in order.
 ///
-/// After a crash, up to a second of messages is delivered again, as duplicates. The client is
-/// librdkafka; add `rdkafka` to your own dependencies to enable its features, such as `ssl` or
-/// `zstd`.
+/// After a crash or a rebalance, a partition is delivered again from its first unsettled message.
+/// The inbox skips what was processed since, so no message should wait for longer than its
+/// retention.
+///
+/// # Examples
+/// TLS and SCRAM need the feature `kafka-tls`. For Kerberos or OIDC, enable `gssapi` or `curl` of
+/// `rdkafka` 0.39 in your own dependencies.
+/// ```
+/// # let password = "";
+/// let settings = [
+///     ("bootstrap.servers", "kafka:9093"),
+///     ("group.id", "billing"),
+///     ("security.protocol", "sasl_ssl"),
+///     ("sasl.mechanism", "SCRAM-SHA-512"),
+///     ("sasl.username", "billing"),
+///     ("sasl.password", password),
+/// ];
+/// let source = inboxd::consumer::broker::KafkaSource::new(settings, ["orders"], "orders.dead");
+/// ```
 pub struct KafkaSource {
     config: ClientConfig,
-    topic: String,
-    dead_letters: DeadLetters,
-    member: Option<Member>,
+    topics: Vec<String>,
+    dead_letter_topic: String,
+    open: Option<(Member, Arc<DeadLetters>)>,
+    /// Later, a broker that has just started may not know a topic yet.
+    has_found_topics: bool,
 }
 
-#[derive(Clone)]
 struct DeadLetters {
     producer: FutureProducer,
     topic: String,
-}
-
-struct Member {
-    messages: mpsc::Receiver<(OwnedMessage, Arc<Offsets>)>,
-    ended: oneshot::Receiver<()>,
 }
 
 /// The right to settle a delivery. It has no effect once the partition was revoked.
 pub struct KafkaReceipt {
     message: OwnedMessage,
     offsets: Arc<Offsets>,
-    dead_letters: DeadLetters,
+    dead_letters: Arc<DeadLetters>,
 }
 
 impl KafkaSource {
-    /// An existing topic. The settings are those of librdkafka; `bootstrap.servers` and `group.id`
-    /// are required. Messages that cannot be processed go to `dead_letter_topic`.
+    /// Existing topics. Messages that cannot be processed go to `dead_letter_topic`, which must
+    /// exist as well.
     ///
-    /// # Errors
-    /// If librdkafka refuses the settings.
-    pub fn new<K: Into<String>, V: Into<String>>(
-        settings: impl IntoIterator<Item = (K, V)>,
-        topic: impl Into<String>,
+    /// The settings are those of librdkafka. `bootstrap.servers` and `group.id` are required. A new
+    /// group begins with the earliest message, unless `auto.offset.reset` is set.
+    pub fn new(
+        settings: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+        topics: impl IntoIterator<Item = impl Into<String>>,
         dead_letter_topic: impl Into<String>,
-    ) -> Result<Self, BoxError> {
-        let settings = settings
-            .into_iter()
-            .map(|(key, value)| (key.into(), value.into()));
-        let mut config: ClientConfig = settings.collect();
-        let dead_letters = DeadLetters {
-            producer: config.create()?,
-            topic: dead_letter_topic.into(),
-        };
-        if config.get("auto.offset.reset").is_none() {
-            // The default skips the messages from before the group.
-            config.set("auto.offset.reset", "earliest");
+    ) -> Self {
+        let mut config = ClientConfig::new();
+        config.set("auto.offset.reset", "earliest");
+        config.set("auto.commit.interval.ms", "1000");
+        // librdkafka would buffer 100,000 messages, and then fetch nothing for a second.
+        config.set("queued.min.messages", "10000");
+        config.set("fetch.queue.backoff.ms", "50");
+        for (key, value) in settings {
+            config.set(key, value);
         }
-        // Commits the offsets that are handed to it each second, and no others.
-        config
-            .set("enable.auto.commit", "true")
-            .set("auto.commit.interval.ms", "1000");
+        // Commits the offsets that are handed to it, and no others.
+        config.set("enable.auto.commit", "true");
         config.set("enable.auto.offset.store", "false");
-        Ok(Self {
+        Self {
             config,
-            topic: topic.into(),
-            dead_letters,
-            member: None,
-        })
+            topics: topics.into_iter().map(Into::into).collect(),
+            dead_letter_topic: dead_letter_topic.into(),
+            open: None,
+            has_found_topics: false,
+        }
     }
 
-    fn join(&self) -> Result<Member, BoxError> {
-        let group = Group {
-            topic: self.topic.clone(),
-            partitions: Mutex::default(),
-        };
-        let consumer = self
-            .config
-            .create_with_context::<_, BaseConsumer<_>>(group)?;
-        consumer.subscribe(&[&self.topic])?;
-        let (sender, messages) = mpsc::channel(BUFFER);
-        let (end, ended) = oneshot::channel();
-        let work = move || {
-            consume(&consumer, &sender);
-            leave(&consumer);
-            drop(consumer);
-            let _ = end.send(());
-        };
-        thread::Builder::new()
-            .name("inboxd-kafka".to_owned())
-            .spawn(work)?;
-        Ok(Member { messages, ended })
+    fn join(&self, prefetch: usize) -> Result<(Member, Arc<DeadLetters>), BoxError> {
+        let topic = self.dead_letter_topic.clone();
+        if self.topics.contains(&topic) {
+            return Err(format!("dead letters need another topic than {topic:?}").into());
+        }
+        if self.topics.is_empty() {
+            return Err("the list of topics is empty".into());
+        }
+        for required in ["bootstrap.servers", "group.id"] {
+            if self.config.get(required).is_none_or(str::is_empty) {
+                return Err(format!("the setting {required} is missing").into());
+            }
+        }
+        let mut config = self.config.clone();
+        // The producer would warn of each setting that is meant for the consumer.
+        config
+            .set("log_level", "3")
+            .set_log_level(RDKafkaLogLevel::Error);
+        // It gives up before the consumer tries again, and leaves the limit of size to the broker.
+        config.set("message.timeout.ms", "9000");
+        config.set("message.max.bytes", "100000000");
+        let producer = config.create().map_err(refused)?;
+        let member = Member::join(&self.config, &self.topics, prefetch)?;
+        Ok((member, Arc::new(DeadLetters { producer, topic })))
     }
 }
 
+/// Explains why librdkafka refuses its settings. Its own error may quote a password.
+fn refused(error: KafkaError) -> String {
+    let reason = match error {
+        KafkaError::ClientConfig(_, reason, key, _) => format!("the setting {key}: {reason}"),
+        error => error.to_string(),
+    };
+    match !cfg!(feature = "kafka-tls") && (reason.contains("SSL") || reason.contains("SASL")) {
+        true => format!("{reason}; TLS and SCRAM need the feature `kafka-tls` of inboxd"),
+        false => reason,
+    }
+}
+
+/// Blocks until a broker has confirmed that the topics exist.
+fn find_topics(client: &Weak<BaseConsumer<Group>>, topics: &[String]) -> Result<(), SourceError> {
+    let client = client.upgrade().ok_or("the Kafka client has failed")?;
+    for topic in topics {
+        let metadata = client.fetch_metadata(Some(topic), METADATA_TIMEOUT)?;
+        let error = metadata.topics().iter().find_map(|topic| topic.error());
+        if let Some(
+            code @ (Code::UnknownTopicOrPartition
+            | Code::InvalidTopic
+            | Code::TopicAuthorizationFailed),
+        ) = error.map(Code::from)
+        {
+            let reason = format!("the topic {topic:?} must exist and be accessible: {code}");
+            return Err(SourceError::Permanent(reason.into()));
+        }
+    }
+    Ok(())
+}
+
 impl Source for KafkaSource {
+    const SYSTEM: &'static str = "kafka";
+
     type Receipt = KafkaReceipt;
 
-    async fn next(&mut self, _: usize) -> Result<Option<(Delivery, KafkaReceipt)>, BoxError> {
-        let member = match self.member.take() {
-            Some(member) => member,
-            None => self.join()?,
+    async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
+        // A member that is alive connects again by itself, and may keep its partitions.
+        let is_useful =
+            |member: &Member| !member.messages.is_closed() || !member.problems.is_empty();
+        let open = match self.open.take() {
+            Some(open) if is_useful(&open.0) => open,
+            _ => self.join(demand.prefetch).map_err(SourceError::Permanent)?,
         };
-        let Some((message, offsets)) = self.member.insert(member).messages.recv().await else {
-            // The next call joins the group again.
-            self.member = None;
-            return Err("the Kafka client has failed".into());
+        let (member, _) = self.open.insert(open);
+        let (client, mut topics) = (member.client.clone(), self.topics.clone());
+        topics.push(self.dead_letter_topic.clone());
+        let mut found = tokio::task::spawn_blocking(move || find_topics(&client, &topics)).await?;
+        while let Ok(problem) = member.problems.try_recv() {
+            if let SourceError::Permanent(_) = problem {
+                return Err(problem);
+            }
+        }
+        if self.has_found_topics
+            && let Err(SourceError::Permanent(error)) = found
+        {
+            found = Err(SourceError::Transient(error));
+        }
+        self.has_found_topics |= found.is_ok();
+        found
+    }
+
+    async fn next(&mut self) -> Result<Option<(Delivery, KafkaReceipt)>, SourceError> {
+        let (member, dead_letters) = self.open.as_mut().ok_or("not connected")?;
+        let (message, offsets) = tokio::select! {
+            biased;
+            Some(problem) = member.problems.recv() => return Err(problem),
+            next = member.messages.recv() => next.ok_or("the Kafka client has failed")?,
         };
         let receipt = KafkaReceipt {
             message,
             offsets,
-            dead_letters: self.dead_letters.clone(),
+            dead_letters: Arc::clone(dead_letters),
         };
         Ok(Some((delivery(&receipt.message), receipt)))
     }
 
     async fn close(self) {
-        if let Some(Member { messages, ended }) = self.member {
-            // Ends the thread, which commits the last offsets and leaves the group.
-            drop(messages);
-            let _ = ended.await;
+        if let Some((member, _)) = self.open {
+            drop((member.messages, member.problems));
+            let _ = member.ended.await;
         }
     }
 }
@@ -157,131 +220,56 @@ impl Receipt for KafkaReceipt {
         Ok(())
     }
 
-    async fn dead_letter(&self, _: &Delivery, reason: &str) -> Result<(), BoxError> {
-        let own = self.message.headers().into_iter().flat_map(Headers::iter);
-        let headers = own
-            .fold(OwnedHeaders::new(), OwnedHeaders::insert)
-            .insert(Header {
-                key: REASON_HEADER,
-                value: Some(reason),
-            });
+    async fn dead_letter(
+        &self,
+        _: &Delivery,
+        further: &[(&'static str, String)],
+    ) -> Result<(), BoxError> {
+        let mut headers = headers(&self.message)
+            .filter(|header| further.iter().all(|(name, _)| *name != header.key))
+            .fold(OwnedHeaders::new(), OwnedHeaders::insert);
+        for (key, value) in further {
+            let value = Some(value);
+            headers = headers.insert(Header { key, value });
+        }
+        let DeadLetters { producer, topic } = &*self.dead_letters;
         let record = FutureRecord::<[u8], [u8]> {
             key: self.message.key(),
             payload: self.message.payload(),
             headers: Some(headers),
-            ..FutureRecord::to(&self.dead_letters.topic)
+            ..FutureRecord::to(topic)
         };
-        let sent = self
-            .dead_letters
-            .producer
-            .send(record, Duration::ZERO)
-            .await;
+        let sent = producer.send(record, Duration::ZERO).await;
         sent.map(drop).map_err(|(error, _)| error.into())
     }
+
+    fn is_revoked(&self) -> bool {
+        self.offsets.lock().is_revoked
+    }
+}
+
+/// Leaves out headers whose name is not UTF-8, on which rdkafka panics.
+fn headers(message: &OwnedMessage) -> impl Iterator<Item = Header<'_, &[u8]>> {
+    message.headers().into_iter().flat_map(|headers| {
+        let get = move |index| catch_unwind(AssertUnwindSafe(|| headers.try_get(index))).ok()?;
+        (0..headers.count()).filter_map(get)
+    })
 }
 
 fn delivery(message: &OwnedMessage) -> Delivery {
-    let headers = message.headers().into_iter().flat_map(Headers::iter);
-    let text = |header: Header<'_, &[u8]>| {
-        let value = String::from_utf8(header.value?.to_vec()).ok()?;
-        Some((header.key.to_owned(), value))
+    let own = |header: Header<'_, &[u8]>| {
+        (
+            header.key.to_owned(),
+            header.value.unwrap_or_default().to_vec(),
+        )
     };
     let (topic, partition, offset) = (message.topic(), message.partition(), message.offset());
+    let millis = message.timestamp().to_millis();
     Delivery {
-        topic: topic.to_owned(),
-        payload: message.payload().unwrap_or_default().to_vec(),
-        headers: headers.filter_map(text).collect(),
-        id_property: None,
+        key: message.key().map(<[u8]>::to_vec),
+        headers: headers(message).map(own).collect(),
+        timestamp: millis.and_then(DateTime::from_timestamp_millis),
         position: Some(format!("kafka:{topic}:{partition}:{offset}")),
-    }
-}
-
-/// Receives messages until the source is dropped or the client fails.
-fn consume(consumer: &BaseConsumer<Group>, messages: &mpsc::Sender<(OwnedMessage, Arc<Offsets>)>) {
-    let mut is_paused = false;
-    while !messages.is_closed() {
-        match consumer.poll(POLL_TIMEOUT) {
-            Some(Ok(message)) => {
-                let message = message.detach();
-                let (offsets, was_truncated) = consumer
-                    .context()
-                    .receive(message.partition(), message.offset());
-                if was_truncated {
-                    commit_back(consumer, &message, offsets.lock().position());
-                }
-                // There is a place, unless a partition that was just assigned brings messages in
-                // spite of the pause.
-                let _ = messages.blocking_send((message, offsets));
-            }
-            Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => {
-                tracing::warn!(%error, "the Kafka client has failed and joins its group again");
-                return;
-            }
-            // The client recovers by itself.
-            Some(Err(error)) => tracing::warn!(%error, "Kafka reports a problem"),
-            None => {}
-        }
-        consumer.context().store_offsets(consumer, |_| true);
-        let is_full = if is_paused {
-            messages.capacity() < BUFFER / 2
-        } else {
-            !has_place(messages)
-        };
-        if is_full || is_paused {
-            let set = if is_full {
-                BaseConsumer::pause
-            } else {
-                BaseConsumer::resume
-            };
-            if let Err(error) = consumer
-                .assignment()
-                .and_then(|partitions| set(consumer, &partitions))
-            {
-                tracing::warn!(%error, "partitions were not paused or resumed");
-            }
-            is_paused = is_full;
-        }
-    }
-}
-
-/// Waits until the buffer has a place, but not for long: the member must poll to stay in its group.
-/// Then the partitions are paused. That is the last resort, because librdkafka discards what it has
-/// fetched of a paused partition.
-fn has_place<T>(messages: &mpsc::Sender<T>) -> bool {
-    let start = Instant::now();
-    while messages.capacity() == 0 && !messages.is_closed() {
-        if start.elapsed() > PAUSE_AFTER {
-            return false;
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
-    true
-}
-
-/// Tells the group that the log of a partition was cut, by an unclean election or because the topic
-/// was created again. librdkafka itself commits only forward, and after a restart the group would
-/// skip what is new before its old offset.
-fn commit_back(consumer: &BaseConsumer<Group>, message: &OwnedMessage, offset: i64) {
-    let (topic, partition) = (message.topic(), message.partition());
-    tracing::warn!(
-        topic,
-        partition,
-        offset,
-        "the log was cut; the group continues from here"
-    );
-    let mut list = TopicPartitionList::new();
-    let added = list.add_partition_offset(topic, partition, Offset::Offset(offset));
-    if let Err(error) = added.and_then(|()| consumer.commit(&list, CommitMode::Async)) {
-        tracing::warn!(%error, "the offset was not committed");
-    }
-}
-
-/// Commits the last offsets and returns the partitions to the group, so that others need not wait
-/// for a timeout.
-fn leave(consumer: &BaseConsumer<Group>) {
-    consumer.unsubscribe();
-    let start = Instant::now();
-    while !consumer.context().partitions().is_empty() && start.elapsed() < LEAVE_TIMEOUT {
-        drop(consumer.poll(POLL_TIMEOUT));
+        ..Delivery::new(topic, message.payload().unwrap_or_default())
     }
 }

@@ -1,119 +1,104 @@
-//! Consumers for RabbitMQ, Kafka and NATS JetStream. They differ in their [`Source`] only.
+//! Consumers for RabbitMQ, Kafka and NATS JetStream. You write the handler, and choose a source:
+//! `RabbitSource`, `KafkaSource` or `NatsSource` with the broker's [feature](crate#features), or
+//! [`MemorySource`] in tests.
 //!
-//! [`Consumer`] applies the same rules to every delivery:
+//! ```no_run
+//! use std::{collections::HashMap, sync::Arc};
+//! use inboxd::consumer::{Failure, Inbox, broker::{Consumer, Delivery, IdSource, Source}};
+//! use sqlx::{PgConnection, PgPool};
 //!
-//! 1. A message is acknowledged only after its work is committed, or if it is a duplicate.
-//! 2. A message that cannot be processed yet stays with this consumer, which tries again after a
-//!    growing, random pause. It is not returned to the broker, so it uses up no delivery limit.
-//! 3. A message without an id, one that is too old, and one whose handler failed in every attempt
-//!    are sent to the source's dead-letter queue with the reason, and acknowledged after the broker
-//!    confirmed that.
-//! 4. While the database is away, or no message can be inserted, nothing counts as a failed
-//!    attempt. The consumer takes no further deliveries once it holds as many as it may work on.
-//! 5. An acknowledgement that gets lost does no harm: the next delivery is a duplicate.
+//! struct Shop {
+//!     prices: HashMap<String, i64>,
+//! }
+//!
+//! impl Shop {
+//!     // A test can call this with a transaction of its own and `Delivery::new`.
+//!     async fn order(&self, database: &mut PgConnection, order: &Delivery) -> anyhow::Result<()> {
+//!         let item: String = serde_json::from_slice(&order.payload).map_err(Failure::reject)?;
+//!         let cents = self.prices.get(&item).ok_or_else(|| Failure::reject("unknown item"))?;
+//!         let insert = sqlx::query("insert into orders (id, cents) values ($1, $2)");
+//!         insert.bind(&order.id).bind(cents).execute(database).await?;
+//!         Ok(())
+//!     }
+//! }
+//!
+//! async fn consume(shop: Arc<Shop>, pool: PgPool, source: impl Source) -> anyhow::Result<()> {
+//!     Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"))
+//!         .run(source, tokio::signal::ctrl_c(), async move |mut transaction, delivery| {
+//!             shop.order(&mut transaction, &delivery).await
+//!         })
+//!         .await?;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # What becomes of a message
+//!
+//! | if | the message |
+//! | --- | --- |
+//! | its work is committed, or it is a duplicate | is acknowledged |
+//! | the handler returns [`Failure::reject`], or there is no valid id | is dead-lettered at once |
+//! | the handler returns [`Failure::retry_after`] | waits that long, as often as necessary |
+//! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
+//! | there is an outage | waits until the outage is over, and [`Health`] reports it |
+//!
+//! Outages are a database that is away, full or read-only, a lock or statement timeout, and a
+//! missing table, partition, column or privilege. Deadlocks use up no attempt either. Keep sqlx's
+//! error inside of yours, as `?` does: an outage cannot be recognised from a `String`.
+//!
+//! A message waits inside the consumer, and holds no connection meanwhile. Later messages of its
+//! [key](Consumer::ordered_by) wait behind it, and all others go on.
+//!
+//! # Dead letters
+//!
+//! A dead letter is a copy of the message with the further headers `inboxd-reason`, `inboxd-id`,
+//! `inboxd-topic`, `inboxd-position` and `inboxd-timestamp`. The message is acknowledged after the
+//! broker has confirmed the copy.
+//!
+//! To replay a dead letter, publish it again with all its headers. The consumer restores the
+//! original [`Delivery`] from them, so the message is processed at most once. Any producer can set
+//! these headers, so do not base an authorisation on [`Delivery::topic`].
+//!
+//! [`Failure::reject`]: super::Failure::reject
+//! [`Failure::retry_after`]: super::Failure::retry_after
 
+mod attempt;
 mod consumer;
+mod dead_letter;
+mod delivery;
+mod health;
 mod id_source;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod memory;
 #[cfg(feature = "nats")]
 mod nats;
+mod queue;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
+mod retry;
+mod run;
+mod source;
 
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use consumer::Consumer;
+pub use dead_letter::REASON_HEADER;
+pub use delivery::Delivery;
+pub use health::{Health, Status};
 pub use id_source::IdSource;
 #[cfg(feature = "kafka")]
 pub use kafka::KafkaSource;
+pub use memory::MemorySource;
 #[cfg(feature = "nats")]
 pub use nats::NatsSource;
 #[cfg(feature = "rabbitmq")]
 pub use rabbitmq::RabbitSource;
+pub use source::{Demand, Receipt, Source, SourceError};
 
 use super::BoxError;
 
-/// The header of a dead letter that contains the reason.
-pub const REASON_HEADER: &str = "inboxd-reason";
-
-/// A message as a broker delivered it. It is the same type for every broker.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Delivery {
-    /// The routing key, the topic or the subject.
-    pub topic: String,
-    /// The content.
-    pub payload: Vec<u8>,
-    /// The headers that are text.
-    pub headers: Vec<(String, String)>,
-    /// The broker's own property for an id: `message-id` of AMQP, or `Nats-Msg-Id`. Kafka has none.
-    pub id_property: Option<String>,
-    /// The place of the message in the broker's log, which is the same for every delivery. RabbitMQ
-    /// has none.
-    pub position: Option<String>,
-}
-
-impl Delivery {
-    /// The last header of this name.
-    #[must_use]
-    pub fn header(&self, name: &str) -> Option<&str> {
-        let header = self.headers.iter().rev().find(|(header, _)| header == name);
-        header.map(|(_, value)| value.as_str())
-    }
-}
-
-/// Where deliveries come from. Implement it to consume from another broker.
-pub trait Source: Send {
-    /// Settles a delivery with the broker.
-    type Receipt: Receipt;
-
-    /// Waits for the next delivery, and connects first if necessary. `None` ends the consumer.
-    ///
-    /// `concurrency` is the number of deliveries that the consumer works on at the same time.
-    ///
-    /// # Errors
-    /// If the broker is away or refuses. The consumer calls again after a pause.
-    fn next(
-        &mut self,
-        concurrency: usize,
-    ) -> impl Future<Output = Result<Option<(Delivery, Self::Receipt)>, BoxError>> + Send;
-
-    /// Returns everything to the broker. Deliveries whose receipt was dropped are delivered again.
-    fn close(self) -> impl Future<Output = ()> + Send
-    where
-        Self: Sized,
-    {
-        async {}
-    }
-}
-
-/// The right to settle one delivery, once. If it is dropped, the broker delivers the message again.
-pub trait Receipt: Send + Sync {
-    /// Reports that the message must not be delivered again.
-    ///
-    /// # Errors
-    /// If the broker may not know it. It will deliver the message again, as a duplicate.
-    fn ack(self) -> impl Future<Output = Result<(), BoxError>> + Send;
-
-    /// Copies the message to the dead-letter queue, with the reason in [`REASON_HEADER`]. It is
-    /// acknowledged afterwards.
-    ///
-    /// # Errors
-    /// If the broker did not confirm that it stored the copy.
-    fn dead_letter(
-        &self,
-        delivery: &Delivery,
-        reason: &str,
-    ) -> impl Future<Output = Result<(), BoxError>> + Send;
-
-    /// How often the broker expects to hear that the delivery is still worked on. `None` if it does
-    /// not.
-    fn progress_interval(&self) -> Option<Duration> {
-        None
-    }
-
-    /// Reports that the delivery is still worked on.
-    fn report_progress(&self) -> impl Future<Output = ()> + Send {
-        async {}
-    }
+/// No code of a user runs under these locks, so a panic cannot leave their values half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,27 +1,52 @@
 //! NATS JetStream: a durable pull consumer with explicit acknowledgements.
 
-use std::time::Duration;
+mod order;
+mod pull;
+
+use std::{
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use async_nats::{
-    HeaderMap,
+    HeaderMap, HeaderValue,
     jetstream::{
-        self, AckKind,
-        consumer::{AckPolicy, PullConsumer, pull},
+        self, ErrorCode,
+        consumer::{AckPolicy, Config, PullConsumer},
+        context::{ConsumerInfoErrorKind, GetStreamByNameErrorKind, GetStreamErrorKind},
+        message::StreamMessage,
+        stream::Stream,
     },
 };
-use futures_util::StreamExt;
 
-use super::{BoxError, Delivery, REASON_HEADER, Receipt, Source};
+use self::{
+    order::Order,
+    pull::{Outstanding, Puller},
+};
+use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError};
 
 const ID_HEADER: &str = "Nats-Msg-Id";
 
-/// How long a request for messages waits at the server. A lost server is noticed after this time.
-const PULL_EXPIRES: Duration = Duration::from_secs(5);
+/// The server acts on headers that begin with `Nats-`, and could refuse, drop or expire a dead
+/// letter because of them. A dead letter keeps them behind this prefix.
+const ORIGINAL: &str = "inboxd-original-";
 
-/// A consumer of a JetStream stream.
+/// The beginning of a dead letter's own `Nats-Msg-Id`, by which the server drops a second copy.
+const DEAD_LETTER_ID: &str = "inboxd-dead-letter:";
+
+/// A pull consumer of a JetStream stream.
 ///
 /// The server hears three times in its `ack_wait` that a delivery is still worked on. Set no
 /// `max_deliver` on the consumer, after which the server would drop messages.
+///
+/// # Order
+/// After a crash, JetStream delivers new messages before the unacknowledged ones. With
+/// [`ordered_by`](super::Consumer::ordered_by), the source first reads the messages that it has
+/// missed from the stream. That needs the deliver policy `all` or `by_start_sequence`, and the
+/// permission for `$JS.API.STREAM.MSG.GET`.
+///
+/// Several processes on one consumer keep the order too, but each then reads the other's messages.
+/// To share ordered work, give each process a consumer with subjects of its own.
 pub struct NatsSource {
     context: jetstream::Context,
     stream: String,
@@ -31,22 +56,37 @@ pub struct NatsSource {
 }
 
 struct Open {
-    messages: pull::Stream,
-    ack_wait: Duration,
+    puller: Puller,
+    order: Option<Order>,
+    link: Arc<Link>,
+}
+
+struct Link {
+    context: jetstream::Context,
+    outstanding: Arc<Outstanding>,
+    consumer: String,
+    dead_letter_subject: String,
     /// Identifies the stream, also if it is deleted and created again.
     stream_id: String,
 }
 
+struct Fetched {
+    message: StreamMessage,
+    /// The consumer's number for this delivery. `None` if the message was read from the stream.
+    number: Option<u64>,
+    is_redelivery: bool,
+}
+
 /// The right to acknowledge a delivery.
 pub struct NatsReceipt {
-    message: jetstream::Message,
-    dead_letter_subject: String,
-    ack_wait: Duration,
+    number: Option<u64>,
+    sequence: u64,
+    link: Arc<Link>,
 }
 
 impl NatsSource {
     /// An existing consumer of an existing stream. Messages that cannot be processed are published
-    /// to `dead_letter_subject`, which must belong to a stream as well.
+    /// to `dead_letter_subject`. A stream must store it, and this consumer must not receive it.
     pub fn new(
         context: jetstream::Context,
         stream: impl Into<String>,
@@ -62,120 +102,218 @@ impl NatsSource {
         }
     }
 
-    async fn open(&self, batch: usize) -> Result<Open, BoxError> {
-        let stream = self.context.get_stream(&self.stream).await?;
-        let consumer: PullConsumer = stream.get_consumer(&self.consumer).await?;
-        let config = &consumer.cached_info().config;
-        if config.ack_policy != AckPolicy::Explicit {
-            return Err(format!(
-                "the consumer {} needs the ack policy `explicit`",
-                self.consumer
-            )
-            .into());
-        }
-        let ack_wait = config.ack_wait;
-        let stream_id = format!(
-            "{}@{}",
-            self.stream,
-            stream.cached_info().created.unix_timestamp_nanos()
-        );
-        let messages = consumer
-            .stream()
-            .max_messages_per_batch(batch)
-            .expires(PULL_EXPIRES)
-            .heartbeat(PULL_EXPIRES / 5);
-        Ok(Open {
-            messages: messages.messages().await?,
-            ack_wait,
-            stream_id,
+    async fn find_stream(&self) -> Result<Stream, SourceError> {
+        let found = self.context.get_stream(&self.stream).await;
+        found.map_err(|error| match error.kind() {
+            GetStreamErrorKind::Request => error.into(),
+            GetStreamErrorKind::JetStream(cause)
+                if cause.error_code() != ErrorCode::STREAM_NOT_FOUND =>
+            {
+                error.into()
+            }
+            _ => permanent(format!("there is no stream {:?}; create it", self.stream)),
         })
+    }
+
+    async fn find_consumer(&self, stream: &Stream) -> Result<PullConsumer, SourceError> {
+        let name = &self.consumer;
+        let found = stream.consumer_info(name).await;
+        let info = found.map_err(|error| match error.kind() {
+            ConsumerInfoErrorKind::NotFound | ConsumerInfoErrorKind::InvalidName => {
+                permanent(format!("the stream has no consumer {name:?}; create it"))
+            }
+            _ => error.into(),
+        })?;
+        if info.config.ack_policy != AckPolicy::Explicit || info.config.deliver_subject.is_some() {
+            let reason = format!("{name:?} must be a pull consumer with the ack policy `explicit`");
+            return Err(permanent(reason));
+        }
+        if info.config.max_deliver > 0 {
+            tracing::warn!(name, "restarts can lose messages; remove max_deliver");
+        }
+        Ok(stream.get_consumer(name).await?)
+    }
+
+    async fn check_dead_letters(&self, config: &Config) -> Result<(), SourceError> {
+        let subject = &self.dead_letter_subject;
+        let refuse = |reason| permanent(format!("the dead-letter subject {subject:?} {reason}"));
+        if subject
+            .split('.')
+            .any(|token| ["*", ">", ""].contains(&token))
+        {
+            return Err(refuse("must have no wildcard and no empty part"));
+        }
+        let found = self.context.stream_by_subject(subject).await;
+        let stream = found.map_err(|error| match error.kind() {
+            GetStreamByNameErrorKind::NotFound | GetStreamByNameErrorKind::InvalidSubject => {
+                refuse("belongs to no stream; correct it, or create a stream for it")
+            }
+            _ => error.into(),
+        })?;
+        if stream == self.stream
+            && filters(config)
+                .iter()
+                .any(|filter| matches(filter, subject))
+        {
+            return Err(refuse(
+                "leads back to this consumer; choose another subject",
+            ));
+        }
+        Ok(())
     }
 }
 
 impl Source for NatsSource {
+    const SYSTEM: &'static str = "nats";
+
     type Receipt = NatsReceipt;
 
-    async fn next(
-        &mut self,
-        concurrency: usize,
-    ) -> Result<Option<(Delivery, NatsReceipt)>, BoxError> {
-        let open = match self.open.take() {
-            Some(open) => open,
-            None => self.open(concurrency).await?,
-        };
-        let open = self.open.insert(open);
-        let mut message = match open.messages.next().await {
-            Some(Ok(message)) => message,
-            failure => {
-                // The next call opens the consumer again.
-                self.open = None;
-                return Err(failure.map_or("the consumer has ended".into(), |error| {
-                    format!("{error:?}").into()
-                }));
-            }
-        };
-        let headers = message.headers.iter().flat_map(HeaderMap::iter);
-        let headers = headers.flat_map(|(name, values)| {
-            values
-                .iter()
-                .map(|value| (name.to_string(), value.to_string()))
-        });
-        let headers: Vec<_> = headers.collect();
-        let sequence = message.info()?.stream_sequence;
-        let delivery = Delivery {
-            topic: message.subject.to_string(),
-            id_property: headers
-                .iter()
-                .find(|(name, _)| name == ID_HEADER)
-                .map(|(_, id)| id.clone()),
-            headers,
-            position: Some(format!("nats:{}:{sequence}", open.stream_id)),
-            payload: std::mem::take(&mut message.message.payload).into(),
-        };
-        let receipt = NatsReceipt {
-            message,
+    async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
+        if let Some(open) = self.open.take() {
+            open.puller.hand_back().await;
+        }
+        let stream = self.find_stream().await?;
+        let consumer = self.find_consumer(&stream).await?;
+        let info = consumer.cached_info();
+        self.check_dead_letters(&info.config).await?;
+        let created = SystemTime::from(stream.cached_info().created).duration_since(UNIX_EPOCH)?;
+        let order = demand
+            .is_ordered
+            .then(|| Order::new(stream, info))
+            .transpose()?;
+        let puller = Puller::start(self.context.clone(), consumer, demand.prefetch).await?;
+        let link = Arc::new(Link {
+            context: self.context.clone(),
+            outstanding: Arc::clone(&puller.outstanding),
+            consumer: self.consumer.clone(),
             dead_letter_subject: self.dead_letter_subject.clone(),
-            ack_wait: open.ack_wait,
+            stream_id: format!("{}@{}", self.stream, created.as_nanos()),
+        });
+        self.open = Some(Open {
+            puller,
+            order,
+            link,
+        });
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<(Delivery, NatsReceipt)>, SourceError> {
+        let open = self.open.as_mut().ok_or("not connected")?;
+        let Fetched {
+            message, number, ..
+        } = match &mut open.order {
+            Some(order) => order.next(&mut open.puller).await?,
+            None => open.puller.next().await?,
         };
-        Ok(Some((delivery, receipt)))
+        // A stream that has the dead letters' stream as a source passes the check at the start.
+        if *message.subject == *self.dead_letter_subject {
+            let reason = "the consumer receives its own dead letters; choose another subject";
+            return Err(permanent(reason));
+        }
+        let receipt = NatsReceipt {
+            number,
+            sequence: message.sequence,
+            link: Arc::clone(&open.link),
+        };
+        Ok(Some((delivery(message, &open.link.stream_id), receipt)))
+    }
+
+    async fn close(self) {
+        if let Some(open) = self.open {
+            open.puller.hand_back().await;
+        }
     }
 }
 
 impl Receipt for NatsReceipt {
     async fn ack(self) -> Result<(), BoxError> {
-        // Waits for the server's answer.
-        self.message.double_ack().await
+        match self.number {
+            Some(number) => self.link.outstanding.ack(number).await,
+            // The server delivers the message again, and that duplicate is acknowledged.
+            None => Ok(()),
+        }
     }
 
-    async fn dead_letter(&self, delivery: &Delivery, reason: &str) -> Result<(), BoxError> {
-        let mut headers = self.message.headers.clone().unwrap_or_default();
-        headers.insert(REASON_HEADER, one_line(reason));
-        if let Some(id) = &delivery.id_property {
-            // The same id would be a duplicate in the stream of the original, which the server
-            // drops.
-            headers.insert(ID_HEADER, format!("{id} dead letter"));
+    async fn dead_letter(
+        &self,
+        delivery: &Delivery,
+        further: &[(&'static str, String)],
+    ) -> Result<(), BoxError> {
+        let link = &self.link;
+        let mut headers = HeaderMap::new();
+        for (name, value) in &delivery.headers {
+            let prefix = if name.starts_with("Nats-") {
+                ORIGINAL
+            } else {
+                ""
+            };
+            let value: HeaderValue = String::from_utf8_lossy(value).parse()?;
+            headers.append(format!("{prefix}{name}"), value);
         }
-        let payload = delivery.payload.clone().into();
-        let publish = self.message.context.publish_with_headers(
-            self.dead_letter_subject.clone(),
-            headers,
-            payload,
-        );
-        publish.await?.await?;
+        for (name, value) in further {
+            headers.insert(*name, value.parse::<HeaderValue>()?);
+        }
+        let (stream, consumer, sequence) = (&link.stream_id, &link.consumer, self.sequence);
+        let id = format!("{DEAD_LETTER_ID}{stream}:{consumer}:{sequence}");
+        headers.insert(ID_HEADER, id);
+        let (subject, payload) = (link.dead_letter_subject.clone(), delivery.payload.clone());
+        link.context
+            .publish_with_headers(subject, headers, payload.into())
+            .await?
+            .await?;
         Ok(())
     }
 
-    fn progress_interval(&self) -> Option<Duration> {
-        Some((self.ack_wait / 3).max(Duration::from_millis(10)))
-    }
-
-    async fn report_progress(&self) {
-        // If it does not arrive, the message is delivered again.
-        let _ = self.message.ack_with(AckKind::Progress).await;
+    fn is_revoked(&self) -> bool {
+        self.link.outstanding.revoked.is_cancelled()
     }
 }
 
-/// Headers of NATS must not contain line breaks.
-fn one_line(text: &str) -> String {
-    text.replace(char::is_control, " ")
+fn delivery(message: StreamMessage, stream_id: &str) -> Delivery {
+    let mut delivery = Delivery::new(&*message.subject, message.payload);
+    let mut originals = Vec::new();
+    for (name, values) in message.headers.iter() {
+        let name: &str = name.as_ref();
+        for value in values.iter().map(HeaderValue::as_str) {
+            match name
+                .strip_prefix(ORIGINAL)
+                .filter(|name| name.starts_with("Nats-"))
+            {
+                Some(name) => originals.push((name.to_owned(), value.into())),
+                None if name == ID_HEADER && value.starts_with(DEAD_LETTER_ID) => {}
+                None => delivery.headers.push((name.to_owned(), value.into())),
+            }
+        }
+    }
+    // The last header of a name counts, so the original id outranks that of a replay.
+    delivery.headers.extend(originals);
+    delivery.id_property = delivery.header(ID_HEADER).map(str::to_owned);
+    delivery.timestamp = Some(SystemTime::from(message.time).into());
+    delivery.position = Some(format!("nats:{stream_id}:{}", message.sequence));
+    delivery
+}
+
+/// The subjects that a consumer receives.
+fn filters(config: &Config) -> Vec<String> {
+    match (&*config.filter_subject, &*config.filter_subjects) {
+        ("", []) => vec![">".to_owned()],
+        ("", several) => several.to_vec(),
+        (one, _) => vec![one.to_owned()],
+    }
+}
+
+fn matches(filter: &str, subject: &str) -> bool {
+    let mut tokens = subject.split('.');
+    for pattern in filter.split('.') {
+        match tokens.next() {
+            Some(_) if pattern == ">" => return true,
+            Some(token) if pattern == "*" || pattern == token => {}
+            _ => return false,
+        }
+    }
+    tokens.next().is_none()
+}
+
+fn permanent(reason: impl Into<BoxError>) -> SourceError {
+    SourceError::Permanent(reason.into())
 }

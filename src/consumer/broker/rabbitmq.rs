@@ -1,41 +1,54 @@
-//! RabbitMQ over AMQP 0-9-1.
+//! RabbitMQ over AMQP 0-9-1. Unacknowledged messages return to their queue with the connection.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
+use chrono::DateTime;
 use futures_util::StreamExt;
 use lapin::{
-    BasicProperties, Confirmation, Connection, ConnectionProperties,
+    BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, ErrorKind,
     message::Delivery as Inner,
-    options::{
-        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
-        ConfirmSelectOptions,
-    },
-    types::{AMQPValue, FieldTable},
+    options::{BasicPublishOptions, QueueDeclareOptions},
+    types::{AMQPValue, FieldTable, ShortString},
+    uri::AMQPUri,
 };
 
-use super::{BoxError, Delivery, REASON_HEADER, Receipt, Source};
+use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError};
 
-/// The longest wait for a connection. Without it, the client waits for ever for a broker that does
-/// not answer.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const SUCCESS: u16 = 200;
+const ACCESS_REFUSED: u16 = 403;
+const NOT_FOUND: u16 = 404;
+const NOT_ALLOWED: u16 = 530;
 
 /// A queue of RabbitMQ.
 ///
-/// The broker closes the channel of a consumer that works on a delivery for longer than its
-/// `consumer_timeout`, 30 minutes by default, and delivers the message again. Keep
-/// [`Consumer::with_timeout`](super::Consumer::with_timeout) below it.
+/// RabbitMQ spreads messages over the consumers of a queue without regard to keys. To keep their
+/// [order](super::Consumer::ordered_by) with several processes, also during a deployment, declare
+/// the queue with `x-single-active-consumer`.
+///
+/// The broker takes all messages back if one is held for longer than its `consumer_timeout`, 30
+/// minutes by default. That and each restart count towards the `delivery-limit` of a quorum queue,
+/// so give such a queue a dead-letter exchange or no limit.
+///
+/// Handlers see numbers in headers as text, and nested headers under names such as
+/// `x-death.0.queue`. The properties `content-type`, `content-encoding`, `correlation-id`,
+/// `reply-to`, `type` and `app-id` appear as headers too.
 pub struct RabbitSource {
     uri: String,
     queue: String,
     dead_letter_queue: String,
-    open: Option<(Arc<Connection>, lapin::Consumer)>,
+    open: Option<(Arc<Link>, lapin::Consumer)>,
+}
+
+struct Link {
+    connection: Connection,
+    channel: Channel,
+    dead_letter_queue: ShortString,
 }
 
 /// The right to acknowledge a delivery on the channel that brought it.
 pub struct RabbitReceipt {
-    inner: Inner,
-    connection: Arc<Connection>,
-    dead_letter_queue: String,
+    inner: Box<Inner>,
+    link: Arc<Link>,
 }
 
 impl RabbitSource {
@@ -54,146 +67,203 @@ impl RabbitSource {
         }
     }
 
-    async fn connect(
-        &self,
-        prefetch: usize,
-    ) -> Result<(Arc<Connection>, lapin::Consumer), BoxError> {
-        let name = format!("inboxd {}", self.queue);
-        let properties = ConnectionProperties::default().with_connection_name(name.into());
-        let connection = Connection::connect(&self.uri, properties).await?;
-        let channel = connection.create_channel().await?;
-        let prefetch = u16::try_from(prefetch).unwrap_or(u16::MAX);
-        channel
-            .basic_qos(prefetch, BasicQosOptions::default())
-            .await?;
-        let options = BasicConsumeOptions::default();
-        let consumer = channel.basic_consume(
-            self.queue.as_str().into(),
-            "".into(),
-            options,
-            FieldTable::default(),
-        );
-        Ok((Arc::new(connection), consumer.await?))
+    fn settings(&self) -> Result<(AMQPUri, ShortString, ShortString), BoxError> {
+        if self.queue == self.dead_letter_queue {
+            return Err(format!("dead letters need another queue than {:?}", self.queue).into());
+        }
+        // The parser's own error may quote the password.
+        let invalid = |_| "the URI is not valid; write amqp://user:password@host:5672/%2f";
+        Ok((
+            self.uri.parse().map_err(invalid)?,
+            ShortString::try_new(&self.queue)?,
+            ShortString::try_new(&self.dead_letter_queue)?,
+        ))
+    }
+
+    async fn disconnect(&mut self) {
+        if let Some((link, _consumer)) = self.open.take() {
+            // The broker answers the first call after it has taken the channel's acknowledgements.
+            let _ = link.channel.close(SUCCESS, "".into()).await;
+            let _ = link.connection.close(SUCCESS, "".into()).await;
+        }
     }
 }
 
 impl Source for RabbitSource {
+    const SYSTEM: &'static str = "rabbitmq";
+
     type Receipt = RabbitReceipt;
 
-    async fn next(
-        &mut self,
-        concurrency: usize,
-    ) -> Result<Option<(Delivery, RabbitReceipt)>, BoxError> {
-        let open = match self.open.take() {
-            Some(open) => open,
-            None => tokio::time::timeout(CONNECT_TIMEOUT, self.connect(concurrency)).await??,
+    async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
+        self.disconnect().await;
+        let (uri, queue, dead_letter_queue) = self.settings().map_err(SourceError::Permanent)?;
+        let open = async {
+            let name = format!("inboxd {queue}");
+            let properties = ConnectionProperties::default().with_connection_name(name.into());
+            let connection = Connection::connect_uri(uri, properties).await?;
+            let channel = connection.create_channel().await?;
+            let only_check = QueueDeclareOptions {
+                passive: true,
+                ..Default::default()
+            };
+            channel
+                .queue_declare(dead_letter_queue.clone(), only_check, FieldTable::default())
+                .await?;
+            let prefetch = u16::try_from(demand.prefetch).unwrap_or(u16::MAX);
+            channel.basic_qos(prefetch, Default::default()).await?;
+            let consumer = channel
+                .basic_consume(queue, "".into(), Default::default(), FieldTable::default())
+                .await?;
+            let link = Link {
+                connection,
+                channel,
+                dead_letter_queue,
+            };
+            Ok((Arc::new(link), consumer))
         };
-        let (connection, consumer) = self.open.insert(open);
-        let mut inner = match consumer.next().await {
-            Some(Ok(delivery)) => delivery,
-            lost => {
-                // The next call connects again.
-                self.open = None;
-                return Err(lost
-                    .and_then(Result::err)
-                    .map_or("the queue was closed".into(), Into::into));
-            }
-        };
-        let payload = std::mem::take(&mut inner.data);
-        let delivery = delivery(&inner, payload);
-        let receipt = RabbitReceipt {
-            inner,
-            connection: Arc::clone(connection),
-            dead_letter_queue: self.dead_letter_queue.clone(),
-        };
-        Ok(Some((delivery, receipt)))
+        self.open = Some(open.await.map_err(classify)?);
+        Ok(())
     }
 
-    async fn close(self) {
-        if let Some((connection, _)) = self.open {
-            // Unacknowledged messages return to the queue in any case.
-            let _ = connection.close(200, "".into()).await;
-        }
+    async fn next(&mut self) -> Result<Option<(Delivery, RabbitReceipt)>, SourceError> {
+        let (link, consumer) = self.open.as_mut().ok_or("not connected")?;
+        let mut inner = Box::new(consumer.next().await.ok_or("the queue was closed")??);
+        let link = Arc::clone(link);
+        Ok(Some((delivery(&mut inner), RabbitReceipt { inner, link })))
+    }
+
+    async fn close(mut self) {
+        self.disconnect().await;
+    }
+}
+
+fn classify(error: lapin::Error) -> SourceError {
+    let is_permanent = match error.kind() {
+        // Only the text separates a wrong setting from a node that is down or a limit that is hit.
+        ErrorKind::ProtocolError(error) => match (error.get_id(), error.get_message().as_str()) {
+            (ACCESS_REFUSED, text) => !text.contains("exclusive use"),
+            (NOT_FOUND, text) => text.contains("no queue"),
+            (NOT_ALLOWED, text) => !text.contains("is reached") && !text.contains("is down"),
+            _ => false,
+        },
+        // rustls reports a bad certificate as invalid data.
+        ErrorKind::IOError(error) => error.kind() == std::io::ErrorKind::InvalidData,
+        ErrorKind::InvalidProtocolVersion(_) | ErrorKind::AuthProviderError(_) => true,
+        _ => false,
+    };
+    match is_permanent {
+        true => SourceError::Permanent(error.into()),
+        false => error.into(),
     }
 }
 
 impl Receipt for RabbitReceipt {
     async fn ack(self) -> Result<(), BoxError> {
-        match self.inner.acker.ack(BasicAckOptions::default()).await? {
-            true => Ok(()),
-            false => Err("the channel of the delivery is closed".into()),
-        }
+        let (channel, tag) = (&self.link.channel, self.inner.delivery_tag);
+        Ok(channel.basic_ack(tag, Default::default()).await?)
     }
 
-    async fn dead_letter(&self, delivery: &Delivery, reason: &str) -> Result<(), BoxError> {
-        if !self.connection.status().connected() {
-            // The broker delivers the message again. The acknowledgement will fail, which ends this
-            // delivery.
-            return Ok(());
-        }
-        // A channel of its own, because the broker closes it if the queue does not exist.
-        let channel = self.connection.create_channel().await?;
-        channel
-            .confirm_select(ConfirmSelectOptions::default())
-            .await?;
+    async fn dead_letter(
+        &self,
+        delivery: &Delivery,
+        headers: &[(&'static str, String)],
+    ) -> Result<(), BoxError> {
+        // A channel of its own, because the broker closes it if it refuses the message.
+        let channel = self.link.connection.create_channel().await?;
+        channel.confirm_select(Default::default()).await?;
         let options = BasicPublishOptions {
             mandatory: true,
             ..Default::default()
         };
-        let properties = dead_letter_properties(&self.inner.properties, reason);
-        let queue = self.dead_letter_queue.as_str();
-        let publish = channel.basic_publish(
-            "".into(),
-            queue.into(),
-            options,
-            &delivery.payload,
-            properties,
-        );
+        let properties = dead_letter_properties(&self.inner.properties, headers);
+        let (queue, payload) = (&self.link.dead_letter_queue, &delivery.payload);
+        let publish = channel.basic_publish("".into(), queue.clone(), options, payload, properties);
         let confirmation = publish.await?.await?;
-        channel.close(200, "".into()).await?;
+        channel.close(SUCCESS, "".into()).await?;
         match confirmation {
             Confirmation::Ack(None) => Ok(()),
-            Confirmation::Ack(Some(_)) => Err(format!("there is no queue {queue:?}").into()),
+            Confirmation::Ack(Some(_)) => Err(format!("there is no queue {queue}").into()),
             _ => Err("the broker did not store the message".into()),
         }
     }
-}
 
-fn delivery(inner: &Inner, payload: Vec<u8>) -> Delivery {
-    let headers = inner
-        .properties
-        .headers()
-        .iter()
-        .flat_map(FieldTable::inner);
-    let text = |value: &AMQPValue| match value {
-        AMQPValue::LongString(text) => String::from_utf8(text.as_bytes().to_vec()).ok(),
-        AMQPValue::ShortString(text) => Some(text.to_string()),
-        _ => None,
-    };
-    Delivery {
-        // A fanout exchange needs no routing key.
-        topic: match inner.routing_key.as_str() {
-            "" => inner.exchange.to_string(),
-            routing_key => routing_key.to_owned(),
-        },
-        payload,
-        headers: headers
-            .filter_map(|(name, value)| Some((name.to_string(), text(value)?)))
-            .collect(),
-        id_property: inner
-            .properties
-            .message_id()
-            .as_ref()
-            .map(ToString::to_string),
-        position: None,
+    fn is_revoked(&self) -> bool {
+        !self.link.channel.status().connected()
     }
 }
 
-/// The properties of the message and the reason. Without its expiration, after which the copy would
-/// be lost, and its user, who is not the one that publishes the copy.
-fn dead_letter_properties(own: &BasicProperties, reason: &str) -> BasicProperties {
-    let mut headers = own.headers().clone().unwrap_or_default();
-    headers.insert(REASON_HEADER.into(), AMQPValue::LongString(reason.into()));
+fn delivery(inner: &mut Inner) -> Delivery {
+    let properties = &inner.properties;
+    let mut headers = Vec::new();
+    for (name, value) in [
+        ("content-type", properties.content_type()),
+        ("content-encoding", properties.content_encoding()),
+        ("correlation-id", properties.correlation_id()),
+        ("reply-to", properties.reply_to()),
+        ("type", properties.kind()),
+        ("app-id", properties.app_id()),
+    ] {
+        headers.extend(value.iter().map(|text| (name.into(), text.as_str().into())));
+    }
+    for (name, value) in properties.headers().iter().flat_map(FieldTable::inner) {
+        flatten(name.to_string(), value, &mut headers);
+    }
+    // A fanout exchange needs no routing key.
+    let topic = match inner.routing_key.as_str() {
+        "" => inner.exchange.as_str(),
+        routing_key => routing_key,
+    };
+    let time = |seconds: u64| DateTime::from_timestamp(seconds.try_into().ok()?, 0);
+    Delivery {
+        headers,
+        timestamp: properties.timestamp().and_then(time),
+        id_property: properties.message_id().as_ref().map(ToString::to_string),
+        ..Delivery::new(topic, std::mem::take(&mut inner.data))
+    }
+}
+
+fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>) {
+    let text = match value {
+        AMQPValue::LongString(text) => return headers.push((name, text.as_bytes().to_vec())),
+        AMQPValue::ByteArray(bytes) => return headers.push((name, bytes.as_slice().to_vec())),
+        AMQPValue::FieldArray(array) => {
+            let items = array.as_slice().iter().enumerate();
+            return items.for_each(|(n, item)| flatten(format!("{name}.{n}"), item, headers));
+        }
+        AMQPValue::FieldTable(table) => {
+            let items = table.inner().iter();
+            return items.for_each(|(key, item)| flatten(format!("{name}.{key}"), item, headers));
+        }
+        AMQPValue::ShortString(value) => value.to_string(),
+        AMQPValue::Boolean(value) => value.to_string(),
+        AMQPValue::ShortShortInt(value) => value.to_string(),
+        AMQPValue::ShortShortUInt(value) => value.to_string(),
+        AMQPValue::ShortInt(value) => value.to_string(),
+        AMQPValue::ShortUInt(value) => value.to_string(),
+        AMQPValue::LongInt(value) => value.to_string(),
+        AMQPValue::LongUInt(value) => value.to_string(),
+        AMQPValue::LongLongInt(value) => value.to_string(),
+        AMQPValue::Float(value) => value.to_string(),
+        AMQPValue::Double(value) => value.to_string(),
+        AMQPValue::Timestamp(value) => value.to_string(),
+        AMQPValue::DecimalValue(decimal) => format!("{}e-{}", decimal.value, decimal.scale),
+        AMQPValue::Void => String::new(),
+    };
+    headers.push((name, text.into()));
+}
+
+/// The properties of the message with further headers. Its expiration would lose the copy, its user
+/// is not the one that publishes the copy, and `CC` would route the copy to other queues.
+fn dead_letter_properties(own: &BasicProperties, further: &[(&str, String)]) -> BasicProperties {
+    let mut headers = FieldTable::default();
+    for (name, value) in own.headers().iter().flat_map(FieldTable::inner) {
+        if !["CC", "BCC"].contains(&name.as_str()) {
+            headers.insert(name.clone(), value.clone());
+        }
+    }
+    for (name, value) in further {
+        headers.insert((*name).into(), AMQPValue::LongString(value.as_str().into()));
+    }
     let persistent = 2;
     let mut properties = BasicProperties::default()
         .with_headers(headers)

@@ -1,25 +1,30 @@
 //! NATS JetStream. `tests/setup` installs the server.
 
-use std::{process::Command, time::Duration};
+use std::process::Command;
 
 use async_nats::{
     HeaderMap,
-    jetstream::{self, consumer::pull},
+    jetstream::{self, consumer::pull, stream},
 };
-use futures_util::StreamExt;
 use inboxd::consumer::broker::NatsSource;
-use uuid::Uuid;
 
-use super::{Broker, CONCURRENCY, DEAD_LETTERS, QUEUE, process::Process};
-use crate::support::{Proxy, free_port};
+use super::{process::Process, throughput::ByHand, *};
+use crate::support::free_port;
 
 struct Nats {
     _server: Process,
     proxy: Proxy,
+    /// The port to which sources connect.
+    port: u16,
     context: jetstream::Context,
 }
 
+/// A message that is not handed back stays away for longer than any test waits.
 async fn start() -> Nats {
+    start_with(10 * PATIENCE).await
+}
+
+async fn start_with(ack_wait: Duration) -> Nats {
     let port = free_port();
     let folder = tempfile::tempdir().unwrap();
     let mut command = Command::new("/usr/sbin/nats-server");
@@ -27,102 +32,175 @@ async fn start() -> Nats {
         .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"])
         .arg(folder.path());
     let server = Process::start(&mut command, folder, port);
-    let context = jetstream::new(
-        async_nats::connect(format!("127.0.0.1:{port}"))
-            .await
-            .unwrap(),
-    );
+    let mut context = connect(port).await;
+    context.set_timeout(PATIENCE);
     for name in [QUEUE, DEAD_LETTERS] {
-        let config = jetstream::stream::Config {
+        let config = stream::Config {
             name: name.to_owned(),
+            subjects: vec![name.to_owned(), format!("{name}.>")],
+            duplicate_window: Duration::from_millis(100),
             ..Default::default()
         };
         let stream = context.create_stream(config).await.unwrap();
         let config = pull::Config {
             durable_name: Some("worker".to_owned()),
-            ack_wait: Duration::from_secs(2),
+            ack_wait,
+            // New messages can overtake those that a killed consumer has left.
+            max_ack_pending: 5_000,
             ..Default::default()
         };
         stream.create_consumer(config).await.unwrap();
     }
+    let proxy = Proxy::start(port).await;
     Nats {
         _server: server,
-        proxy: Proxy::start(port).await,
+        port: proxy.port,
+        proxy,
         context,
     }
 }
 
-impl Nats {
-    /// Connects through the proxy.
-    async fn connect(&self) -> jetstream::Context {
-        let options = async_nats::ConnectOptions::new().retry_on_initial_connect();
-        jetstream::new(
-            options
-                .connect(format!("127.0.0.1:{}", self.proxy.port))
-                .await
-                .unwrap(),
-        )
-    }
+async fn connect(port: u16) -> jetstream::Context {
+    let options = async_nats::ConnectOptions::new().retry_on_initial_connect();
+    jetstream::new(options.connect(format!("127.0.0.1:{port}")).await.unwrap())
 }
 
 impl Broker for Nats {
     type Source = NatsSource;
 
-    async fn publish(&self, id: Option<&str>, payload: &str) {
-        let mut headers = HeaderMap::new();
-        if let Some(id) = id {
-            headers.insert("event-id", id);
+    async fn publish(&self, messages: &[Delivery]) {
+        let mut confirmations = Vec::new();
+        for message in messages {
+            let mut headers = HeaderMap::new();
+            for (name, value) in &message.headers {
+                headers.append(name.as_str(), str::from_utf8(value).unwrap());
+            }
+            let payload = message.payload.clone().into();
+            let publish = self.context.publish_with_headers(QUEUE, headers, payload);
+            confirmations.push(publish.await.unwrap());
         }
-        let publish = self
-            .context
-            .publish_with_headers(QUEUE, headers, payload.to_owned().into());
-        publish.await.unwrap().await.unwrap();
+        for confirmation in confirmations {
+            assert!(!confirmation.await.unwrap().duplicate);
+        }
     }
 
-    async fn source(&self, queue: &str) -> NatsSource {
-        NatsSource::new(self.connect().await, queue, "worker", DEAD_LETTERS)
-    }
-
-    async fn consume_by_hand(&self, process: impl AsyncFn(Uuid)) {
-        let stream = self.connect().await.get_stream(QUEUE).await.unwrap();
-        let consumer = stream.get_consumer::<pull::Config>("worker").await.unwrap();
-        let handle = async |message: Result<jetstream::Message, pull::MessagesError>| {
-            let message = message.unwrap();
-            process(Uuid::try_parse_ascii(&message.payload).unwrap()).await;
-            message.ack().await.unwrap();
-        };
-        consumer
-            .messages()
-            .await
-            .unwrap()
-            .for_each_concurrent(CONCURRENCY, handle)
-            .await;
+    async fn source_of(&self, queue: &str, dead_letters: &str) -> NatsSource {
+        NatsSource::new(connect(self.port).await, queue, "worker", dead_letters)
     }
 
     async fn unacknowledged(&self) -> u64 {
         let stream = self.context.get_stream(QUEUE).await.unwrap();
-        let consumer = stream.get_consumer::<pull::Config>("worker").await.unwrap();
-        let info = consumer.cached_info();
+        let info = stream.consumer_info("worker").await.unwrap();
         info.num_pending + info.num_ack_pending as u64
     }
 
-    fn proxy(&self) -> &Proxy {
-        &self.proxy
+    fn set_reachable(&self, is_reachable: bool) {
+        set_reachable(&self.proxy, is_reachable);
+    }
+
+    async fn consume_by_hand(&self, by_hand: ByHand<'_>) {
+        let context = connect(self.port).await;
+        let stream = context.get_stream(QUEUE).await.unwrap();
+        let consumer = stream.get_consumer::<pull::Config>("worker").await.unwrap();
+        let messages = consumer.messages().await.unwrap();
+        by_hand
+            .run(
+                messages,
+                |message| &message.payload,
+                async |message| message.ack().await.unwrap(),
+            )
+            .await;
+        context.client().flush().await.unwrap();
     }
 }
 
+conformance!(start());
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_worked_on_once() {
-    super::every_message_is_worked_on_once(start().await).await;
+    storm::one_at_a_time(start_with(Duration::from_secs(2)).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_keep_each_key_in_order() {
+    storm::in_ordered_batches(start_with(Duration::from_secs(2)).await).await;
 }
 
 #[tokio::test]
-async fn what_cannot_be_processed_is_dead_lettered() {
-    super::what_cannot_be_processed_is_dead_lettered(start().await).await;
+async fn dead_letters_that_a_wildcard_would_bring_back_are_refused_at_the_start() {
+    let (broker, database) = (start().await, prepared().await);
+    let source = broker.source_of(QUEUE, "orders.dead").await;
+    let error = refusal(consumer(&database.pool), source).await;
+    assert!(error.contains("leads back"), "{error}");
+
+    let config = pull::Config {
+        durable_name: Some("new".to_owned()),
+        filter_subject: "orders.new.*".to_owned(),
+        ..Default::default()
+    };
+    broker
+        .context
+        .create_consumer_on_stream(config, QUEUE)
+        .await
+        .unwrap();
+    for (subject, is_accepted) in [("orders.dead", true), ("orders.new.dead", false)] {
+        let mut source = NatsSource::new(broker.context.clone(), QUEUE, "new", subject);
+        assert_eq!(source.connect(DEMAND).await.is_ok(), is_accepted);
+    }
+}
+
+#[tokio::test]
+async fn headers_for_the_server_neither_stop_a_dead_letter_nor_change_its_id() {
+    let (broker, database) = (start().await, prepared().await);
+    let poison = |number: u32| {
+        Delivery::new(QUEUE, "malformed")
+            .with_header("Nats-Msg-Id", number.to_string())
+            .with_header("Nats-Expected-Stream", QUEUE)
+    };
+    let messages: Vec<_> = (0..10).map(poison).collect();
+    let consume = async |is_fixed: bool| {
+        let inbox = Inbox::new("inbox").unwrap();
+        let consumer = Consumer::new(inbox, database.pool.clone(), IdSource::property());
+        let handler = async |transaction, delivery| match is_fixed {
+            true => record(transaction, delivery).await,
+            false => work(transaction, delivery).await,
+        };
+        consumer
+            .run(broker.source().await, broker.drained(), handler)
+            .await
+            .unwrap();
+    };
+    broker.publish(&messages).await;
+    consume(false).await;
+
+    tokio::time::sleep(Duration::from_millis(200)).await; // the stream's duplicate window
+    broker.publish(&messages[..5]).await;
+    let dead = broker.context.get_stream(DEAD_LETTERS).await.unwrap();
+    for sequence in 1..=10 {
+        let letter = dead.get_raw_message(sequence).await.unwrap();
+        let replay = broker
+            .context
+            .publish_with_headers(QUEUE, letter.headers, letter.payload);
+        replay.await.unwrap().await.unwrap();
+    }
+    consume(true).await;
+    assert_worked_once_in_order(&database, 10).await;
+}
+
+async fn without_proxy() -> Nats {
+    let mut broker = start().await;
+    broker.port = broker.context.client().server_info().port;
+    broker
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark"]
 async fn throughput() {
-    super::throughput::compare(start().await).await;
+    throughput::compare(without_proxy().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark"]
+async fn memory_with_a_backlog() {
+    throughput::memory(without_proxy().await).await;
 }

@@ -2,26 +2,24 @@
 
 use std::{path::PathBuf, process::Command, sync::OnceLock};
 
-use futures_util::StreamExt;
 use inboxd::consumer::broker::RabbitSource;
 use lapin::{
     BasicProperties, Channel, Connection, ConnectionProperties,
-    options::{
-        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
-        ConfirmSelectOptions, QueueDeclareOptions,
-    },
+    options::{ConfirmSelectOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
 };
-use uuid::Uuid;
 
-use super::{Broker, CONCURRENCY, DEAD_LETTERS, QUEUE, process::Process};
-use crate::support::{Proxy, free_port};
+use super::{process::Process, throughput::ByHand, *};
+use crate::support::free_port;
 
 struct Rabbit {
     proxy: Proxy,
+    /// The port to which sources connect.
+    port: u16,
     channel: Channel,
     _connection: Connection,
     prefix: String,
+    has_single_active_consumer: bool,
 }
 
 /// Starts a node, which the tests share because that takes seconds.
@@ -75,7 +73,11 @@ fn uri(port: u16) -> String {
     format!("amqp://guest:guest@127.0.0.1:{port}/%2f")
 }
 
-async fn start(prefix: &str) -> Rabbit {
+async fn start() -> Rabbit {
+    start_with(true).await
+}
+
+async fn start_with(has_single_active_consumer: bool) -> Rabbit {
     let port = tokio::task::spawn_blocking(node).await.unwrap();
     let connection = Connection::connect(&uri(port), ConnectionProperties::default())
         .await
@@ -85,11 +87,14 @@ async fn start(prefix: &str) -> Rabbit {
         .confirm_select(ConfirmSelectOptions::default())
         .await
         .unwrap();
+    let proxy = Proxy::start(port).await;
     let rabbit = Rabbit {
-        proxy: Proxy::start(port).await,
+        port: proxy.port,
+        proxy,
         channel,
         _connection: connection,
-        prefix: prefix.to_owned(),
+        prefix: uuid::Uuid::new_v4().to_string(),
+        has_single_active_consumer,
     };
     for queue in [QUEUE, DEAD_LETTERS] {
         rabbit.declare(queue).await;
@@ -113,6 +118,10 @@ impl Rabbit {
             "x-queue-type".into(),
             AMQPValue::LongString("quorum".into()),
         );
+        arguments.insert(
+            "x-single-active-consumer".into(),
+            self.has_single_active_consumer.into(),
+        );
         let declare = self
             .channel
             .queue_declare(self.queue(queue).into(), options, arguments);
@@ -123,75 +132,113 @@ impl Rabbit {
 impl Broker for Rabbit {
     type Source = RabbitSource;
 
-    async fn publish(&self, id: Option<&str>, payload: &str) {
-        let mut headers = FieldTable::default();
-        if let Some(id) = id {
-            headers.insert("event-id".into(), AMQPValue::LongString(id.into()));
+    async fn publish(&self, messages: &[Delivery]) {
+        let mut confirmations = Vec::new();
+        for message in messages {
+            let mut headers = FieldTable::default();
+            for (name, value) in &message.headers {
+                headers.insert(
+                    name.as_str().into(),
+                    AMQPValue::LongString(value.clone().into()),
+                );
+            }
+            let properties = BasicProperties::default()
+                .with_headers(headers)
+                .with_timestamp(1);
+            let (queue, payload) = (self.queue(QUEUE).into(), &message.payload);
+            let publish = self.channel.basic_publish(
+                "".into(),
+                queue,
+                Default::default(),
+                payload,
+                properties,
+            );
+            confirmations.push(publish.await.unwrap());
         }
-        let (queue, options) = (self.queue(QUEUE), BasicPublishOptions::default());
-        let properties = BasicProperties::default().with_headers(headers);
-        let publish = self.channel.basic_publish(
-            "".into(),
-            queue.into(),
-            options,
-            payload.as_bytes(),
-            properties,
-        );
-        publish.await.unwrap().await.unwrap();
+        for confirmation in confirmations {
+            assert!(confirmation.await.unwrap().is_ack());
+        }
     }
 
-    async fn source(&self, queue: &str) -> RabbitSource {
-        RabbitSource::new(
-            uri(self.proxy.port),
-            self.queue(queue),
-            self.queue(DEAD_LETTERS),
-        )
-    }
-
-    async fn consume_by_hand(&self, process: impl AsyncFn(Uuid)) {
-        let connection =
-            Connection::connect(&uri(self.proxy.port), ConnectionProperties::default())
-                .await
-                .unwrap();
-        let channel = connection.create_channel().await.unwrap();
-        channel
-            .basic_qos(CONCURRENCY as u16, BasicQosOptions::default())
-            .await
-            .unwrap();
-        let (queue, options) = (self.queue(QUEUE), BasicConsumeOptions::default());
-        let consumer = channel
-            .basic_consume(queue.into(), "".into(), options, FieldTable::default())
-            .await
-            .unwrap();
-        let handle = async |delivery: Result<lapin::message::Delivery, lapin::Error>| {
-            let delivery = delivery.unwrap();
-            process(Uuid::try_parse_ascii(&delivery.data).unwrap()).await;
-            delivery.ack(BasicAckOptions::default()).await.unwrap();
-        };
-        consumer.for_each_concurrent(CONCURRENCY, handle).await;
+    async fn source_of(&self, queue: &str, dead_letters: &str) -> RabbitSource {
+        RabbitSource::new(uri(self.port), self.queue(queue), self.queue(dead_letters))
     }
 
     async fn unacknowledged(&self) -> u64 {
         self.declare(QUEUE).await.into()
     }
 
-    fn proxy(&self) -> &Proxy {
-        &self.proxy
+    fn set_reachable(&self, is_reachable: bool) {
+        set_reachable(&self.proxy, is_reachable);
+    }
+
+    async fn consume_by_hand(&self, by_hand: ByHand<'_>) {
+        let connection = Connection::connect(&uri(self.port), Default::default())
+            .await
+            .unwrap();
+        let channel = connection.create_channel().await.unwrap();
+        channel.basic_qos(1_000, Default::default()).await.unwrap();
+        let queue = self.queue(QUEUE).into();
+        let messages =
+            channel.basic_consume(queue, "".into(), Default::default(), Default::default());
+        let mut messages = messages.await.unwrap();
+        by_hand
+            .run(
+                &mut messages,
+                |message| &message.data,
+                async |message| {
+                    message.ack(Default::default()).await.unwrap();
+                },
+            )
+            .await;
+        channel.close(200, "".into()).await.unwrap();
     }
 }
 
+conformance!(start());
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_worked_on_once() {
-    super::every_message_is_worked_on_once(start("once").await).await;
+    storm::one_at_a_time(start_with(false).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_keep_each_key_in_order() {
+    storm::in_ordered_batches(start().await).await;
 }
 
 #[tokio::test]
-async fn what_cannot_be_processed_is_dead_lettered() {
-    super::what_cannot_be_processed_is_dead_lettered(start("rejected").await).await;
+async fn a_wrong_password_or_address_ends_the_run_and_is_not_printed() {
+    let (broker, database) = (start().await, prepared().await);
+    for (right, wrong, reason) in [
+        (":guest", ":s3cret", "REFUSED"),
+        ("%2f", "nowhere", "nowhere"),
+        ("amqp://guest:guest", "guest:s3cret", "URI"),
+    ] {
+        let uri = uri(broker.port).replace(right, wrong);
+        let source = RabbitSource::new(uri, broker.queue(QUEUE), broker.queue(DEAD_LETTERS));
+        let error = refusal(consumer(&database.pool), source).await;
+        assert!(
+            error.contains(reason) && !error.contains("s3cret"),
+            "{error}"
+        );
+    }
+}
+
+async fn without_proxy() -> Rabbit {
+    let mut broker = start().await;
+    broker.port = node();
+    broker
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark"]
 async fn throughput() {
-    super::throughput::compare(start("throughput").await).await;
+    throughput::compare(without_proxy().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark"]
+async fn memory_with_a_backlog() {
+    throughput::memory(without_proxy().await).await;
 }

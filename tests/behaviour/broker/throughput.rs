@@ -1,101 +1,208 @@
-//! Messages per second, beside a consumer written by hand with the broker's client. A benchmark,
-//! not a test:
+//! Benchmarks, not tests: messages per second beside loops that are written by hand with the
+//! broker's client, and memory with a backlog. Disk flushes are on.
 //!
 //! ```sh
-//! cargo test --release --all-features --test behaviour throughput -- --ignored --nocapture --test-threads 1
+//! cargo test --release --all-features --test behaviour broker -- \
+//!     --ignored --nocapture --test-threads 1
 //! ```
 
-use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Instant,
-};
+use std::{cell::Cell, fmt::Debug, time::Instant};
 
-use inboxd::consumer::BoxError;
-use sqlx::{PgConnection, PgPool};
-use tokio::sync::Notify;
+use futures_util::{Stream, StreamExt, future::join_all};
+use sqlx::{AssertSqlSafe, PgConnection};
 use uuid::Uuid;
 
-use super::{Broker, CONCURRENCY, QUEUE, consumer};
-use crate::{consumer::create_tables, support::database};
+use super::*;
 
-const MESSAGES: usize = 5_000;
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 7;
+const CONCURRENCY: usize = 10;
+const BATCH: usize = 100;
 
-async fn work(connection: &mut PgConnection) -> Result<(), BoxError> {
-    sqlx::query("insert into work values (gen_random_uuid())")
-        .execute(connection)
-        .await?;
-    Ok(())
+/// Messages at each end of a round that are not timed, while buffers fill and drain.
+const MARGIN: usize = 1_000;
+
+/// The name, the table of a loop by hand, and the size of a batch.
+const VARIANTS: [(&str, Option<&str>, usize); 6] = [
+    ("by hand, ordinary table", Some("ordinary"), 1),
+    ("by hand, inbox", Some("inbox"), 1),
+    ("library, inbox", None, 1),
+    ("batches by hand, ordinary table", Some("ordinary"), BATCH),
+    ("batches by hand, inbox", Some("inbox"), BATCH),
+    ("batches of the library, inbox", None, BATCH),
+];
+
+/// The variants whose rates are divided, round by round.
+const RATIOS: [(usize, usize); 3] = [(2, 1), (5, 0), (5, 4)];
+
+#[derive(Default)]
+struct Round {
+    messages: usize,
+    done: Cell<usize>,
+    start: Cell<Option<Instant>>,
+    rate: Cell<f64>,
+    finished: CancellationToken,
 }
 
-async fn process_by_hand(pool: &PgPool, id: Uuid) -> Result<(), BoxError> {
-    let mut transaction = pool.begin().await?;
-    let insert = sqlx::query(
-        "insert into inbox (message_id, topic) values ($1, 'orders') on conflict do nothing",
-    );
-    if insert
-        .bind(id)
-        .execute(&mut *transaction)
-        .await?
-        .rows_affected()
-        == 1
-    {
-        work(&mut transaction).await?;
+impl Round {
+    async fn publish(broker: &impl Broker, messages: usize) -> Self {
+        for _ in 0..messages / 1_000 {
+            let ids = (0..1_000).map(|_| Uuid::new_v4().to_string());
+            broker
+                .publish(&ids.map(|id| message(&id, &id)).collect::<Vec<_>>())
+                .await;
+        }
+        Self {
+            messages,
+            ..Self::default()
+        }
     }
-    Ok(transaction.commit().await?)
+
+    /// The same in every variant: one statement for each message.
+    async fn work(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
+        sqlx::query("insert into work (id) values ('work')")
+            .execute(connection)
+            .await?;
+        self.done.update(|done| done + 1);
+        match self.done.get() {
+            MARGIN => self.start.set(Some(Instant::now())),
+            done if done == self.messages - MARGIN => {
+                let seconds = self.start.get().unwrap().elapsed().as_secs_f64();
+                self.rate.set((done - MARGIN) as f64 / seconds);
+            }
+            done if done == self.messages => self.finished.cancel(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn with_library(&self, broker: &impl Broker, pool: &PgPool, batch: usize) {
+        let consumer = consumer(pool)
+            .with_concurrency(CONCURRENCY)
+            .with_batches(batch, Duration::from_millis(10));
+        let run = consumer.run(
+            broker.source().await,
+            self.finished.cancelled(),
+            async |mut transaction, _| self.work(&mut transaction).await,
+        );
+        timeout(30 * PATIENCE, run).await.unwrap().unwrap();
+    }
+}
+
+/// A loop without retries, order, time limits and dead letters. Payloads are ids.
+pub(super) struct ByHand<'a> {
+    round: &'a Round,
+    pool: &'a PgPool,
+    table: &'a str,
+    batch: usize,
+}
+
+impl ByHand<'_> {
+    pub(super) async fn run<M>(
+        &self,
+        messages: impl Stream<Item = Result<M, impl Debug>>,
+        payload: impl Fn(&M) -> &[u8],
+        ack: impl AsyncFn(M),
+    ) {
+        let handle = async |batch: Vec<M>| {
+            let id = |message| Uuid::try_parse_ascii(payload(message)).unwrap();
+            self.process(batch.iter().map(id).collect()).await.unwrap();
+            join_all(batch.into_iter().map(|message| ack(message))).await;
+        };
+        let batches = messages
+            .map(Result::unwrap)
+            .take(self.round.messages)
+            .chunks(self.batch);
+        timeout(PATIENCE, batches.for_each_concurrent(CONCURRENCY, handle))
+            .await
+            .unwrap();
+    }
+
+    async fn process(&self, ids: Vec<Uuid>) -> sqlx::Result<()> {
+        let insert = |rows: &str, end: &str| {
+            let table = self.table;
+            sqlx::query(AssertSqlSafe(format!(
+                "insert into {table} (message_id, topic) {rows} on conflict do nothing {end}"
+            )))
+        };
+        let claim = match ids[..] {
+            [id] => insert("values ($1, 'orders')", "").bind(id),
+            _ => insert(
+                "select unnest($1), 'orders' order by 1",
+                "returning message_id",
+            )
+            .bind(ids),
+        };
+        let mut transaction = self.pool.begin().await?;
+        for _ in 0..claim.execute(&mut *transaction).await?.rows_affected() {
+            self.round.work(&mut transaction).await?;
+        }
+        transaction.commit().await
+    }
 }
 
 pub(super) async fn compare<B: Broker>(broker: B) {
-    let database = database().await;
-    create_tables(&database).await;
-    let (processed, all) = (AtomicUsize::new(0), Notify::new());
-    // Without the time until a consumer gets its first message. Kafka lets it join a group first.
-    let start = Mutex::new(Instant::now());
-    let count = || match processed.fetch_add(1, Ordering::Relaxed) % MESSAGES {
-        0 => *start.lock().unwrap() = Instant::now(),
-        number if number == MESSAGES - 1 => all.notify_one(),
-        _ => {}
-    };
-    let mut rates = [Vec::new(), Vec::new()];
-    for _ in 0..ROUNDS {
-        for (rates, by_hand) in rates.iter_mut().zip([true, false]) {
-            let ids: Vec<_> = (0..MESSAGES).map(|_| Uuid::new_v4().to_string()).collect();
-            for ids in ids.chunks(100) {
-                futures_util::future::join_all(ids.iter().map(|id| broker.publish(Some(id), id)))
-                    .await;
-            }
-            if by_hand {
-                let process = async |id| {
-                    process_by_hand(&database.pool, id).await.unwrap();
-                    count();
-                };
-                tokio::select! {
-                    () = broker.consume_by_hand(process) => unreachable!("the queue is open"),
-                    () = all.notified() => {}
+    let server = Server::start(&[("fsync", "on")]);
+    let database = prepare(server.database().await).await;
+    let ordinary = "create table ordinary (message_id uuid primary key,
+        topic varchar(255) not null, processed_at timestamptz default now())";
+    database.execute(ordinary).await;
+    let (pool, mut rates) = (&database.pool, [[0.0; VARIANTS.len()]; ROUNDS]);
+    for (number, rates) in rates.iter_mut().enumerate() {
+        // Short turns in a changing order, so that noise hits all variants alike.
+        for variant in (0..VARIANTS.len()).map(|turn| (turn + number) % VARIANTS.len()) {
+            let (_, table, batch) = VARIANTS[variant];
+            let round = &Round::publish(&broker, if batch == 1 { 5_000 } else { 12_000 }).await;
+            match table {
+                Some(table) => {
+                    broker
+                        .consume_by_hand(ByHand {
+                            round,
+                            pool,
+                            table,
+                            batch,
+                        })
+                        .await
                 }
-            } else {
-                let consumer = consumer(&database.pool).with_concurrency(CONCURRENCY);
-                let handler = async |mut transaction: inboxd::consumer::HandlerTransaction, _| {
-                    work(&mut transaction).await?;
-                    count();
-                    Ok(())
-                };
-                consumer
-                    .run(broker.source(QUEUE).await, all.notified(), handler)
-                    .await;
+                None => round.with_library(&broker, pool, batch).await,
             }
-            rates.push(MESSAGES as f64 / start.lock().unwrap().elapsed().as_secs_f64());
+            assert_eq!(round.done.get(), round.messages);
+            broker.drained().await;
+            rates[variant] = round.rate.get();
         }
     }
-    let [by_hand, inboxd] = rates.map(|mut rates| {
-        rates.sort_by(f64::total_cmp);
-        rates[ROUNDS / 2]
-    });
     println!(
-        "{}: {by_hand:.0}/s by hand, {inboxd:.0}/s with inboxd",
-        std::any::type_name::<B::Source>()
+        "\n{}: median and range of {ROUNDS} rounds",
+        B::Source::SYSTEM
     );
+    for (variant, (name, ..)) in VARIANTS.iter().enumerate() {
+        print(name, 0, rates.map(|rates| rates[variant]));
+    }
+    for (a, b) in RATIOS {
+        let name = format!("{} / {}", VARIANTS[a].0, VARIANTS[b].0);
+        print(&name, 2, rates.map(|rates| rates[a] / rates[b]));
+    }
+}
+
+fn print(name: &str, digits: usize, mut values: [f64; ROUNDS]) {
+    values.sort_by(f64::total_cmp);
+    let [least, median, most] = [0, ROUNDS / 2, ROUNDS - 1].map(|index| values[index]);
+    println!("{name:58} {median:.digits$} ({least:.digits$}–{most:.digits$})");
+}
+
+/// Prints the resident memory of this process while it works through a million messages.
+pub(super) async fn memory(broker: impl Broker) {
+    let server = Server::start(&[("fsync", "on")]);
+    let database = prepare(server.database().await).await;
+    let round = Round::publish(&broker, 1_000_000).await;
+    let watch = async {
+        for mark in (0..=round.messages).step_by(100_000) {
+            while round.done.get() < mark {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            let status = std::fs::read_to_string("/proc/self/status").unwrap();
+            let resident = status.lines().find(|line| line.starts_with("VmRSS"));
+            println!("after {mark} messages: {}", resident.unwrap());
+        }
+    };
+    tokio::join!(watch, round.with_library(&broker, &database.pool, BATCH));
 }

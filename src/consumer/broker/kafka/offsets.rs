@@ -2,19 +2,17 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
-use rdkafka::{
-    ClientContext,
-    consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance},
-};
+use crate::consumer::broker::lock;
+
+/// A topic and the number of one of its partitions.
+type Partition = (String, i32);
 
 /// The partitions that the group assigned to this member, as far as they have delivered messages.
-pub(super) struct Group {
-    pub(super) topic: String,
-    pub(super) partitions: Mutex<HashMap<i32, Arc<Offsets>>>,
-}
+#[derive(Default)]
+pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Offsets>>>);
 
 /// What is known of a partition from its assignment until it is revoked.
 pub(super) struct Offsets(Mutex<Range>);
@@ -29,15 +27,23 @@ pub(super) struct Range {
     end: i64,
     /// What librdkafka was handed last.
     stored: i64,
+    pub(super) is_revoked: bool,
 }
 
 impl Offsets {
     pub(super) fn lock(&self) -> MutexGuard<'_, Range> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
 impl Range {
+    fn revoke(&mut self) {
+        self.is_revoked = true;
+        if let Some(earlier) = &self.earlier {
+            earlier.lock().revoke();
+        }
+    }
+
     /// The offset before which every message is settled that is still in the log.
     pub(super) fn position(&self) -> i64 {
         let earlier = self
@@ -49,17 +55,11 @@ impl Range {
     }
 }
 
-impl Group {
-    pub(super) fn partitions(&self) -> MutexGuard<'_, HashMap<i32, Arc<Offsets>>> {
-        self.partitions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
+impl Partitions {
     /// Records a received message. Returns `true` if its offset is lower than an earlier one, which
     /// means that the log was truncated there.
-    pub(super) fn receive(&self, partition: i32, offset: i64) -> (Arc<Offsets>, bool) {
-        let mut partitions = self.partitions();
+    pub(super) fn receive(&self, partition: Partition, offset: i64) -> (Arc<Offsets>, bool) {
+        let mut partitions = lock(&self.0);
         let earlier = partitions.get(&partition).cloned();
         let was_truncated = earlier
             .as_ref()
@@ -71,9 +71,10 @@ impl Group {
                 unsettled: BTreeSet::new(),
                 end: offset,
                 stored: offset,
+                is_revoked: false,
             };
             range.stored = range.position();
-            partitions.insert(partition, Arc::new(Offsets(Mutex::new(range))));
+            partitions.insert(partition.clone(), Arc::new(Offsets(Mutex::new(range))));
         }
         let offsets = Arc::clone(&partitions[&partition]);
         let mut range = offsets.lock();
@@ -85,53 +86,22 @@ impl Group {
 
     /// The partitions of which more is settled without a gap than before, with the offset that
     /// follows.
-    fn settled(&self, is_included: impl Fn(i32) -> bool) -> Vec<(i32, i64)> {
-        let advance = |(partition, offsets): (&i32, &Arc<Offsets>)| {
+    pub(super) fn settled(&self) -> Vec<(Partition, i64)> {
+        let advance = |(partition, offsets): (&Partition, &Arc<Offsets>)| {
             let mut range = offsets.lock();
             let position = range.position();
             let before = std::mem::replace(&mut range.stored, position);
-            (position != before).then_some((*partition, position))
+            (position != before).then(|| (partition.clone(), position))
         };
-        let partitions = self.partitions();
-        let included = partitions
-            .iter()
-            .filter(|(partition, _)| is_included(**partition));
-        included.filter_map(advance).collect()
+        lock(&self.0).iter().filter_map(advance).collect()
     }
 
-    /// Hands librdkafka the offsets that it may commit.
-    pub(super) fn store_offsets(
-        &self,
-        consumer: &BaseConsumer<Self>,
-        is_included: impl Fn(i32) -> bool,
-    ) {
-        for (partition, offset) in self.settled(is_included) {
-            if let Err(error) = consumer.store_offset(&self.topic, partition, offset - 1) {
-                tracing::warn!(%error, partition, offset, "the offset will not be committed");
-            }
+    /// Forgets partitions, and marks their messages as revoked.
+    pub(super) fn revoke(&self, is_revoked: impl Fn(&str, i32) -> bool) {
+        let mut partitions = lock(&self.0);
+        for (_, offsets) in partitions.extract_if(|(topic, number), _| is_revoked(topic, *number)) {
+            offsets.lock().revoke();
         }
-    }
-}
-
-impl ClientContext for Group {}
-
-impl ConsumerContext for Group {
-    fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        let Rebalance::Revoke(revoked) = rebalance else {
-            return;
-        };
-        // A partition that comes back later would still be paused.
-        if let Err(error) = consumer.resume(revoked) {
-            tracing::warn!(%error, "revoked partitions stay paused");
-        }
-        let revoked: BTreeSet<i32> = revoked
-            .elements()
-            .iter()
-            .map(|element| element.partition())
-            .collect();
-        self.store_offsets(consumer, |partition| revoked.contains(&partition));
-        self.partitions()
-            .retain(|partition, _| !revoked.contains(partition));
     }
 }
 
@@ -139,38 +109,38 @@ impl ConsumerContext for Group {
 mod tests {
     use super::*;
 
-    fn group() -> Group {
-        Group {
-            topic: "orders".to_owned(),
-            partitions: Mutex::default(),
-        }
+    fn orders() -> Partition {
+        ("orders".to_owned(), 0)
     }
 
     #[test]
     fn an_offset_is_committed_once_everything_before_it_is_settled() {
-        let group = group();
-        let [offsets, ..] = [4, 5, 6, 9].map(|offset| group.receive(0, offset).0);
+        let group = Partitions::default();
+        let [offsets, ..] = [4, 5, 6, 9].map(|offset| group.receive(orders(), offset).0);
         for (settled, committed) in [(5, None), (9, None), (4, Some(6)), (6, Some(10))] {
             offsets.lock().unsettled.remove(&settled);
-            let expected: Vec<_> = committed.map(|offset| (0, offset)).into_iter().collect();
-            assert_eq!(group.settled(|_| true), expected, "after {settled}");
+            let expected: Vec<_> = committed
+                .map(|offset| (orders(), offset))
+                .into_iter()
+                .collect();
+            assert_eq!(group.settled(), expected, "after {settled}");
         }
     }
 
     #[test]
     fn a_log_that_was_truncated_is_followed_from_there() {
-        let group = group();
-        let (old, _) = group.receive(0, 5);
-        assert!(!group.receive(0, 100).1);
-        let (new, was_truncated) = group.receive(0, 7);
+        let group = Partitions::default();
+        let (old, _) = group.receive(orders(), 5);
+        assert!(!group.receive(orders(), 100).1);
+        let (new, was_truncated) = group.receive(orders(), 7);
         assert!(was_truncated);
         new.lock().unsettled.clear();
         assert_eq!(
-            group.settled(|_| true),
+            group.settled(),
             [],
             "5 is still in the log, and not settled"
         );
         old.lock().unsettled.remove(&5);
-        assert_eq!(group.settled(|_| true), [(0, 8)]);
+        assert_eq!(group.settled(), [(orders(), 8)]);
     }
 }

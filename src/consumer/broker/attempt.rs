@@ -1,0 +1,215 @@
+//! One attempt at a batch: one transaction, or one dead letter. It ends as settled only after the
+//! commit, or after the broker has confirmed the dead letter.
+
+use std::{
+    any::Any,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::{Duration, Instant},
+};
+
+use futures_util::FutureExt;
+use sqlx::Executor;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, Span, field::Empty};
+
+use super::{
+    Consumer, Delivery, Receipt, Source, dead_letter, health::Activity, queue::Held, retry::Failed,
+    run::ANSWER_TIMEOUT,
+};
+use crate::consumer::{
+    BoxError, Claim, Error, ErrorKind, HandlerTransaction, backoff::Backoff, metrics,
+    transaction::Lease,
+};
+
+/// Keeps a thousand waiting messages from flooding a sick database with new connections.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) enum Ending {
+    /// The batch can be acknowledged. The connection can serve the next one.
+    Settled(Option<Lease>),
+    Again,
+    Fatal(Error),
+}
+
+/// How far a transaction has come.
+#[derive(Default)]
+struct Progress {
+    is_claimed: bool,
+    handling: Option<usize>,
+}
+
+impl Consumer {
+    pub(super) async fn attempt<S: Source, F: Future<Output = Result<(), BoxError>>>(
+        &self,
+        batch: &mut [Held<S::Receipt>],
+        lease: Option<Lease>,
+        stopping: &CancellationToken,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Ending {
+        if let [held] = batch
+            && let Err(error) = held.message.clone()
+        {
+            drop(lease);
+            return self.dead_letter(held, error).await;
+        }
+        let lease = match lease {
+            Some(lease) => Ok(lease),
+            None => tokio::select! {
+                lease = self.begin() => lease,
+                () = stopping.cancelled() => return Ending::Again,
+            },
+        };
+        if batch.iter().any(|held| held.receipt.is_revoked()) {
+            return Ending::Again;
+        }
+        let spans: Vec<_> = batch
+            .iter()
+            .map(|held| self.span(S::SYSTEM, &held.delivery))
+            .collect();
+        let result = match lease {
+            Ok(lease) => self.transact(lease, batch, &spans, handler).await,
+            Err(error) => Err(error.into()),
+        };
+        let failed = match result {
+            Ok(lease) => return Ending::Settled(Some(lease)),
+            Err(failed) => failed,
+        };
+        let kind = failed.error.kind();
+        for span in &spans {
+            span.record("error.type", kind.label());
+            span.record("otel.status_code", "error");
+        }
+        if kind == ErrorKind::Misconfigured {
+            return Ending::Fatal(failed.error);
+        }
+        spans[failed.culprit.unwrap_or(0)].in_scope(|| self.plan_retry(batch, failed));
+        if matches!(kind, ErrorKind::Unavailable | ErrorKind::Unusable) {
+            sleep(RECONNECT_PAUSE).await;
+        }
+        Ending::Again
+    }
+
+    pub(super) async fn begin(&self) -> Result<Lease, Error> {
+        let limit = self
+            .pool
+            .options()
+            .get_acquire_timeout()
+            .saturating_add(ANSWER_TIMEOUT);
+        let lease = timeout(limit, Lease::begin(&self.inbox, &self.pool)).await;
+        lease.unwrap_or_else(|_| Err(no_answer()))
+    }
+
+    /// Claims the batch, runs the handler for each new message, and commits.
+    async fn transact<R: Receipt, F: Future<Output = Result<(), BoxError>>>(
+        &self,
+        mut lease: Lease,
+        batch: &[Held<R>],
+        spans: &[Span],
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<Lease, Failed> {
+        let messages: Result<Vec<_>, _> = batch.iter().map(|held| held.message.clone()).collect();
+        let (start, mut progress) = (Instant::now(), Progress::default());
+        let work = async {
+            let (messages, handler) = (messages?, handler);
+            let claims = self.inbox.claim_on(&mut *lease.lend()?, &messages).await?;
+            progress.is_claimed = true;
+            for (index, span) in spans.iter().enumerate() {
+                span.record("inboxd.duplicate", claims[index] == Claim::Duplicate);
+                if claims[index] == Claim::New {
+                    progress.handling = Some(index);
+                    let (transaction, delivery) = (lease.lend()?, batch[index].delivery.clone());
+                    let handling = span.in_scope(|| handler.clone()(transaction, delivery));
+                    handling
+                        .instrument(span.clone())
+                        .await
+                        .map_err(Error::from_handler)?;
+                }
+            }
+            progress.handling = None;
+            lease.commit().await?;
+            metrics::committed(&self.inbox, &claims, start);
+            Ok(())
+        };
+        let (error, is_lost) =
+            match timeout(self.timeout, AssertUnwindSafe(work).catch_unwind()).await {
+                Ok(Ok(Ok(()))) => return Ok(lease),
+                Ok(Ok(Err(error))) => lease.fail(error).await,
+                Ok(Err(panic)) => lease.fail(Error::from_handler(panic_error(panic))).await,
+                // If the connection is silent, the rollback shows that the handler is not at fault.
+                Err(_) if progress.handling.is_some() => {
+                    lease
+                        .fail(Error::from_handler("it took too long".into()))
+                        .await
+                }
+                Err(_) => return Err(no_answer().into()),
+            };
+        let is_disconnect = is_lost && progress.is_claimed && self.database_answers().await;
+        Err(Failed {
+            error,
+            culprit: progress.handling,
+            is_disconnect,
+        })
+    }
+
+    async fn database_answers(&self) -> bool {
+        let answer = timeout(ANSWER_TIMEOUT, self.pool.execute("select")).await;
+        matches!(answer, Ok(Ok(_)))
+    }
+
+    async fn dead_letter<R: Receipt>(&self, held: &mut Held<R>, reason: Error) -> Ending {
+        if held.receipt.is_revoked() {
+            return Ending::Again;
+        }
+        let Delivery { id, topic, .. } = &held.delivery;
+        let headers = dead_letter::headers(&held.delivery, &reason.to_string());
+        let stored = timeout(
+            ANSWER_TIMEOUT,
+            held.receipt.dead_letter(&held.delivery, &headers),
+        );
+        if let Err(error) = stored.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            let problem = format!("the dead letter of message {id:?} was not stored: {error}");
+            self.health.pause(Activity::Processing, problem);
+            held.history.retries += 1;
+            held.delay(Backoff::DEFAULT.after(held.history.retries));
+            return Ending::Again;
+        }
+        tracing::error!(id, topic, %reason, "a message was dead-lettered");
+        metrics::dead_lettered(&self.inbox, reason.kind());
+        Ending::Settled(None)
+    }
+
+    fn span(&self, system: &str, delivery: &Delivery) -> Span {
+        let span = tracing::info_span!(
+            parent: None,
+            "process",
+            otel.name = format!("process {}", delivery.topic),
+            otel.kind = "consumer",
+            otel.status_code = Empty,
+            messaging.system = system,
+            messaging.operation.name = "process",
+            "messaging.operation.type" = "process",
+            messaging.destination.name = delivery.topic,
+            messaging.message.id = delivery.id,
+            traceparent = delivery.header("traceparent"),
+            inboxd.attempt = delivery.attempt,
+            inboxd.duplicate = Empty,
+            "error.type" = Empty,
+        );
+        if let Some(hook) = &self.span_hook {
+            // A broken trace is no reason to fail a message. The panic has been printed.
+            let _ = catch_unwind(AssertUnwindSafe(|| hook(&span, delivery)));
+        }
+        span
+    }
+}
+
+pub(super) fn no_answer() -> Error {
+    Error::caused_by(ErrorKind::Unavailable, "it did not answer in time")
+}
+
+pub(super) fn panic_error(panic: Box<dyn Any + Send>) -> BoxError {
+    let text = panic.downcast_ref::<&str>().copied();
+    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    format!("panic: {}", text.unwrap_or_default()).into()
+}

@@ -1,0 +1,83 @@
+//! Whether a consumer is working. Changes are logged here, so that an outage is not logged for each
+//! message that waits.
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex},
+};
+
+use super::lock;
+
+/// Reports the status of a consumer, for a readiness probe. It is cheap to clone.
+///
+/// # Examples
+/// ```no_run
+/// use axum::{Router, http::StatusCode, routing::get};
+/// use inboxd::consumer::broker::{Consumer, Status};
+///
+/// # fn example(consumer: Consumer) -> Router {
+/// let health = consumer.health();
+/// Router::new().route("/readyz", get(async move || match health.status() {
+///     Status::Working => StatusCode::OK,
+///     _ => StatusCode::SERVICE_UNAVAILABLE,
+/// }))
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Health(Arc<Mutex<[Status; 2]>>);
+
+/// The status of a consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Status {
+    /// It has not reached the database and the broker yet.
+    Starting,
+    /// It processes messages, or waits for some. An idle consumer does not watch the database.
+    Working,
+    /// The broker is away, or the latest attempt met an outage. This is the reason.
+    Paused(String),
+    /// [`Consumer::run`](super::Consumer::run) has ended.
+    Stopped,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Activity {
+    Receiving,
+    Processing,
+}
+
+impl Health {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new([Status::Starting, Status::Working])))
+    }
+
+    /// The status now.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        match &*lock(&self.0) {
+            [status, Status::Working] | [_, status] => status.clone(),
+        }
+    }
+
+    pub(super) fn pause(&self, activity: Activity, reason: impl fmt::Display) {
+        let before = self.set(activity, Status::Paused(reason.to_string()));
+        if !matches!(before, Status::Paused(_)) {
+            tracing::warn!(%reason, "the consumer is paused, and keeps trying");
+        }
+    }
+
+    pub(super) fn resume(&self, activity: Activity) {
+        if self.set(activity, Status::Working) != Status::Working
+            && self.status() == Status::Working
+        {
+            tracing::info!("the consumer is working");
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        self.set(Activity::Processing, Status::Stopped);
+    }
+
+    fn set(&self, activity: Activity, status: Status) -> Status {
+        std::mem::replace(&mut lock(&self.0)[activity as usize], status)
+    }
+}

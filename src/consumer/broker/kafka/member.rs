@@ -1,0 +1,256 @@
+//! A member of a consumer group, on a thread of its own. The thread polls whatever the handlers do,
+//! so that a slow one does not cost the member its partitions.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, Weak},
+    thread,
+    time::{Duration, Instant},
+};
+
+use rdkafka::{
+    ClientConfig, ClientContext, Offset, TopicPartitionList,
+    consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance},
+    error::{KafkaError, RDKafkaErrorCode as Code},
+    message::{Message, OwnedMessage},
+};
+use tokio::sync::{mpsc, oneshot};
+
+use super::offsets::{Offsets, Partitions};
+use crate::consumer::{
+    BoxError,
+    broker::{SourceError, lock},
+};
+
+/// The most messages that wait for the consumer, beside those that librdkafka has fetched.
+const BUFFER: usize = 1_000;
+/// How long the thread waits for a place in the buffer before it pauses the partitions.
+const PAUSE_AFTER: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Fetched = (OwnedMessage, Arc<Offsets>);
+
+/// Dropping it ends the thread, which commits the last offsets and leaves the group.
+pub(super) struct Member {
+    /// Weak, because dropping the client blocks.
+    pub(super) client: Weak<BaseConsumer<Group>>,
+    pub(super) messages: mpsc::Receiver<Fetched>,
+    pub(super) problems: mpsc::Receiver<SourceError>,
+    pub(super) ended: oneshot::Receiver<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Group {
+    partitions: Partitions,
+    /// The text of the latest error. `poll` returns only its code.
+    reason: Mutex<String>,
+}
+
+impl Member {
+    pub(super) fn join(
+        config: &ClientConfig,
+        topics: &[String],
+        prefetch: usize,
+    ) -> Result<Self, BoxError> {
+        let consumer = config
+            .create_with_context(Group::default())
+            .map_err(super::refused)?;
+        let consumer: Arc<BaseConsumer<_>> = Arc::new(consumer);
+        consumer.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
+        let client = Arc::downgrade(&consumer);
+        let (send, messages) = mpsc::channel(prefetch.clamp(1, BUFFER));
+        let (report, problems) = mpsc::channel(16);
+        let (end, ended) = oneshot::channel();
+        let work = move || {
+            consume(&consumer, &send, &report);
+            consumer.context().store_offsets(&consumer);
+            consumer.context().partitions.revoke(|_, _| true);
+            drop(send);
+            leave(&consumer);
+            drop(consumer);
+            let _ = end.send(());
+        };
+        thread::Builder::new()
+            .name("inboxd-kafka".to_owned())
+            .spawn(work)?;
+        Ok(Self {
+            client,
+            messages,
+            problems,
+            ended,
+        })
+    }
+}
+
+impl Group {
+    /// Hands librdkafka the offsets that it may commit.
+    fn store_offsets(&self, consumer: &BaseConsumer<Self>) {
+        for ((topic, partition), offset) in self.partitions.settled() {
+            if let Err(error) = consumer.store_offset(&topic, partition, offset - 1) {
+                tracing::warn!(%error, topic, partition, "the offset will not be committed");
+            }
+        }
+    }
+
+    /// `None` if the client recovers by itself, and other brokers may still deliver.
+    fn classify(&self, error: &KafkaError) -> Option<SourceError> {
+        let reason = std::mem::take(&mut *lock(&self.reason));
+        let is_permanent = match error.rdkafka_error_code()? {
+            Code::AllBrokersDown | Code::UnknownTopicOrPartition => false,
+            // A connection that breaks during a handshake has these codes too.
+            Code::Authentication => !reason.contains("Local: "),
+            Code::SSL => reason.contains("certificate"),
+            Code::SaslAuthenticationFailed
+            | Code::TopicAuthorizationFailed
+            | Code::GroupAuthorizationFailed
+            | Code::InvalidSessionTimeout
+            | Code::InconsistentGroupProtocol
+            | Code::AutoOffsetReset
+            // The client would skip the messages that it cannot read.
+            | Code::BadCompression
+            | Code::NotImplemented => true,
+            _ => {
+                tracing::warn!(%error, reason, "Kafka reports a problem");
+                return None;
+            }
+        };
+        let error = format!("{error}: {reason}");
+        Some(match is_permanent {
+            true => SourceError::Permanent(error.into()),
+            false => error.into(),
+        })
+    }
+}
+
+impl ClientContext for Group {
+    fn error(&self, _: KafkaError, reason: &str) {
+        *lock(&self.reason) = reason.to_owned();
+    }
+}
+
+impl ConsumerContext for Group {
+    fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        let Rebalance::Revoke(revoked) = rebalance else {
+            return;
+        };
+        // A partition that comes back later would still be paused.
+        if let Err(error) = consumer.resume(revoked) {
+            tracing::warn!(%error, "revoked partitions stay paused");
+        }
+        self.store_offsets(consumer);
+        self.partitions
+            .revoke(|topic, partition| revoked.find_partition(topic, partition).is_some());
+    }
+}
+
+/// Receives messages until the member is dropped or the client fails.
+fn consume(
+    consumer: &BaseConsumer<Group>,
+    messages: &mpsc::Sender<Fetched>,
+    problems: &mpsc::Sender<SourceError>,
+) {
+    let group = consumer.context();
+    // A partition that was just assigned can bring a message in spite of a pause.
+    let mut unsent = VecDeque::new();
+    let (mut is_paused, mut stored_at) = (false, Instant::now());
+    while !messages.is_closed() {
+        match consumer.poll(POLL_TIMEOUT) {
+            Some(Ok(message)) => unsent.push_back(receive(consumer, message.detach())),
+            Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => {
+                return tracing::warn!(%error, "the Kafka client has failed");
+            }
+            Some(Err(error)) => match group.classify(&error) {
+                Some(error @ SourceError::Permanent(_)) => {
+                    return drop(problems.blocking_send(error));
+                }
+                Some(error) => drop(problems.try_send(error)),
+                None => {}
+            },
+            None => {}
+        }
+        if stored_at.elapsed() >= POLL_TIMEOUT {
+            group.store_offsets(consumer);
+            stored_at = Instant::now();
+        }
+        let patience = if is_paused {
+            Duration::ZERO
+        } else {
+            PAUSE_AFTER
+        };
+        let is_full = !hand_over(&mut unsent, messages, patience)
+            || is_paused && messages.capacity() < messages.max_capacity() / 2;
+        if is_full || is_paused {
+            set_paused(consumer, is_full);
+            is_paused = is_full;
+        }
+    }
+}
+
+fn receive(consumer: &BaseConsumer<Group>, message: OwnedMessage) -> Fetched {
+    let partition = (message.topic().to_owned(), message.partition());
+    let partitions = &consumer.context().partitions;
+    let (offsets, was_truncated) = partitions.receive(partition, message.offset());
+    if was_truncated {
+        commit_back(consumer, &message, offsets.lock().position());
+    }
+    (message, offsets)
+}
+
+/// Returns whether all messages have found a place in time. The member must poll to stay in its
+/// group, so it cannot wait for long.
+fn hand_over<T>(unsent: &mut VecDeque<T>, messages: &mpsc::Sender<T>, patience: Duration) -> bool {
+    let start = Instant::now();
+    while let Some(message) = unsent.pop_front() {
+        if let Err(error) = messages.try_send(message) {
+            unsent.push_front(error.into_inner());
+            if start.elapsed() >= patience || messages.is_closed() {
+                return false;
+            }
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+    true
+}
+
+/// A pause is the last resort, because librdkafka discards what it has fetched.
+fn set_paused(consumer: &BaseConsumer<Group>, is_paused: bool) {
+    let result = consumer
+        .assignment()
+        .and_then(|partitions| match is_paused {
+            true => consumer.pause(&partitions),
+            false => consumer.resume(&partitions),
+        });
+    if let Err(error) = result {
+        tracing::warn!(%error, "partitions were not paused or resumed");
+    }
+}
+
+/// Tells the group that the log of a partition was cut, by an unclean election or because the topic
+/// was created again. librdkafka itself commits only forward, and after a restart the group would
+/// skip what is new before its old offset.
+fn commit_back(consumer: &BaseConsumer<Group>, message: &OwnedMessage, offset: i64) {
+    let (topic, partition) = (message.topic(), message.partition());
+    tracing::warn!(
+        topic,
+        partition,
+        offset,
+        "the log was cut; the group continues from here"
+    );
+    let mut list = TopicPartitionList::new();
+    let added = list.add_partition_offset(topic, partition, Offset::Offset(offset));
+    if let Err(error) = added.and_then(|()| consumer.commit(&list, CommitMode::Async)) {
+        tracing::warn!(%error, "the offset was not committed");
+    }
+}
+
+/// Commits the last offsets and returns the partitions to the group, so that others need not wait
+/// for a timeout.
+fn leave(consumer: &BaseConsumer<Group>) {
+    consumer.unsubscribe();
+    let start = Instant::now();
+    let has_partitions = || consumer.assignment().is_ok_and(|list| list.count() > 0);
+    while has_partitions() && start.elapsed() < LEAVE_TIMEOUT {
+        drop(consumer.poll(POLL_TIMEOUT));
+    }
+}

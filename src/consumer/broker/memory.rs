@@ -1,0 +1,110 @@
+//! A source without a broker, for tests of handlers.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+};
+
+use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
+
+/// A source for tests. The consumer ends when it has settled all of its deliveries. Clones share
+/// the deliveries and the results.
+///
+/// # Examples
+/// The test needs PostgreSQL, but an ordinary table will do for the inbox.
+/// ```no_run
+/// use inboxd::consumer::{Failure, Inbox, broker::*};
+///
+/// # async fn example(pool: sqlx::PgPool) -> anyhow::Result<()> {
+/// sqlx::query("create table inbox (message_id uuid primary key)").execute(&pool).await?;
+/// let source = MemorySource::new([
+///     Delivery::new("orders", "990").with_header("event-id", "1"),
+///     Delivery::new("orders", "not JSON").with_header("event-id", "2"),
+/// ]);
+/// Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"))
+///     .run(source.clone(), std::future::pending::<()>(), async |_transaction, delivery| {
+///         serde_json::from_slice::<i64>(&delivery.payload).map_err(Failure::reject)?;
+///         anyhow::Ok(())
+///     })
+///     .await?;
+///
+/// let dead = source.dead_letters();
+/// assert_eq!((dead.len(), dead[0].id.as_str()), (1, "2"));
+/// assert!(dead[0].header(REASON_HEADER).unwrap().contains("rejected"));
+/// # Ok(())
+/// # }
+/// ```
+/// A missing table is an outage, for which the consumer waits. So put `tokio::time::timeout` around
+/// `run`, and print [`Health::status`](super::Health::status) or the log to see the reason.
+#[derive(Debug, Clone)]
+pub struct MemorySource(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    waiting: VecDeque<Delivery>,
+    acknowledged: usize,
+    dead_letters: Vec<Delivery>,
+}
+
+/// The right to settle a delivery.
+pub struct MemoryReceipt(Arc<Mutex<State>>);
+
+impl MemorySource {
+    /// Delivers each of these once, in their order.
+    pub fn new(deliveries: impl IntoIterator<Item = Delivery>) -> Self {
+        let waiting = deliveries.into_iter().collect();
+        Self(Arc::new(Mutex::new(State {
+            waiting,
+            ..State::default()
+        })))
+    }
+
+    /// The number of deliveries that were processed, were duplicates, or were dead-lettered.
+    #[must_use]
+    pub fn acknowledged(&self) -> usize {
+        lock(&self.0).acknowledged
+    }
+
+    /// The dead letters, with the reason in [`REASON_HEADER`](super::REASON_HEADER).
+    #[must_use]
+    pub fn dead_letters(&self) -> Vec<Delivery> {
+        lock(&self.0).dead_letters.clone()
+    }
+}
+
+impl Source for MemorySource {
+    const SYSTEM: &'static str = "memory";
+
+    type Receipt = MemoryReceipt;
+
+    async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<(Delivery, MemoryReceipt)>, SourceError> {
+        let next = lock(&self.0).waiting.pop_front();
+        Ok(next.map(|delivery| (delivery, MemoryReceipt(Arc::clone(&self.0)))))
+    }
+
+    async fn close(self) {}
+}
+
+impl Receipt for MemoryReceipt {
+    async fn ack(self) -> Result<(), BoxError> {
+        lock(&self.0).acknowledged += 1;
+        Ok(())
+    }
+
+    async fn dead_letter(
+        &self,
+        delivery: &Delivery,
+        headers: &[(&'static str, String)],
+    ) -> Result<(), BoxError> {
+        let mut copy = delivery.clone();
+        for (name, value) in headers {
+            copy = copy.with_header(*name, value.as_str());
+        }
+        lock(&self.0).dead_letters.push(copy);
+        Ok(())
+    }
+}

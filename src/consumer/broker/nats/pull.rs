@@ -1,0 +1,228 @@
+//! Fetches messages in a task of its own, and knows each one until it is acknowledged. The client's
+//! own stream has a hidden buffer, whose messages can be neither kept alive nor handed back.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use async_nats::{
+    Client, StatusCode, Subject, Subscriber,
+    jetstream::{
+        self, AckKind,
+        consumer::{PullConsumer, pull::BatchConfig},
+        message::StreamMessage,
+    },
+};
+use futures_util::StreamExt;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::{sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use super::Fetched;
+use crate::consumer::{BoxError, broker::lock};
+
+/// How long a request for messages waits at the server. A shutdown waits for its end.
+const PULL_EXPIRES: Duration = Duration::from_secs(1);
+
+/// The server counts as lost if it does not answer a request for this long.
+const PULL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long the task waits for room for a whole request, before it sends a smaller one.
+const ROOM_TIMEOUT: Duration = Duration::from_millis(20);
+
+pub(super) struct Puller {
+    pub(super) outstanding: Arc<Outstanding>,
+    messages: mpsc::UnboundedReceiver<Result<Fetched, BoxError>>,
+    task: AbortOnDropHandle<()>,
+}
+
+/// The deliveries that are not acknowledged.
+pub(super) struct Outstanding {
+    client: Client,
+    /// Their subjects for replies, by the number of the delivery.
+    replies: Mutex<BTreeMap<u64, Subject>>,
+    has_room: Notify,
+    prefetch: usize,
+    pub(super) revoked: CancellationToken,
+}
+
+struct Task {
+    context: jetstream::Context,
+    consumer: PullConsumer,
+    inbox: Subject,
+    subscriber: Subscriber,
+    outstanding: Arc<Outstanding>,
+    messages: mpsc::UnboundedSender<Result<Fetched, BoxError>>,
+    latest_number: u64,
+}
+
+impl Puller {
+    pub(super) async fn start(
+        context: jetstream::Context,
+        consumer: PullConsumer,
+        prefetch: usize,
+    ) -> Result<Self, BoxError> {
+        let client = context.client();
+        let inbox = Subject::from(client.new_inbox());
+        let subscriber = client.subscribe(inbox.clone()).await?;
+        let outstanding = Arc::new(Outstanding {
+            client,
+            replies: Mutex::default(),
+            has_room: Notify::new(),
+            prefetch,
+            revoked: CancellationToken::new(),
+        });
+        let (sender, messages) = mpsc::unbounded_channel();
+        let task = Task {
+            context,
+            consumer,
+            inbox,
+            subscriber,
+            outstanding: Arc::clone(&outstanding),
+            messages: sender,
+            latest_number: 0,
+        };
+        let task = AbortOnDropHandle::new(tokio::spawn(task.run()));
+        Ok(Self {
+            outstanding,
+            messages,
+            task,
+        })
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Fetched, BoxError> {
+        self.messages.recv().await.ok_or("not connected")?
+    }
+
+    /// Returns all deliveries to the server. If that fails, they return after `ack_wait`.
+    pub(super) async fn hand_back(self) {
+        self.outstanding.revoked.cancel();
+        // An open request would fetch them again.
+        let _ = self.task.await;
+        self.outstanding.reply_to_all(AckKind::Nak(None)).await;
+        let _ = self.outstanding.client.flush().await;
+    }
+}
+
+impl Outstanding {
+    pub(super) async fn ack(&self, number: u64) -> Result<(), BoxError> {
+        let reply = lock(&self.replies)
+            .remove(&number)
+            .ok_or("it is acknowledged already")?;
+        if self.room() >= self.request_size() {
+            self.has_room.notify_waiters();
+        }
+        Ok(self.client.publish(reply, AckKind::Ack.into()).await?)
+    }
+
+    fn room(&self) -> usize {
+        self.prefetch.saturating_sub(lock(&self.replies).len())
+    }
+
+    fn request_size(&self) -> usize {
+        self.prefetch.div_ceil(4)
+    }
+
+    async fn reply_to_all(&self, kind: AckKind) {
+        let replies: Vec<_> = lock(&self.replies).values().cloned().collect();
+        for reply in replies {
+            let _ = self.client.publish(reply, kind.into()).await;
+        }
+    }
+}
+
+impl Task {
+    async fn run(mut self) {
+        let outstanding = Arc::clone(&self.outstanding);
+        let ack_wait = self.consumer.cached_info().config.ack_wait;
+        let keep_alive = async {
+            loop {
+                sleep(ack_wait / 3).await;
+                outstanding.reply_to_all(AckKind::Progress).await;
+            }
+        };
+        let fetch = async {
+            while !outstanding.revoked.is_cancelled() {
+                if let Err(error) = self.request().await {
+                    let _ = self.messages.send(Err(error));
+                    outstanding.revoked.cancel();
+                }
+            }
+        };
+        tokio::select! {
+            () = fetch => {}
+            () = keep_alive => {}
+        }
+    }
+
+    /// Sends one request if there is room, and receives all of its messages.
+    async fn request(&mut self) -> Result<(), BoxError> {
+        let outstanding = &self.outstanding;
+        if outstanding.room() < outstanding.request_size() {
+            let _ = timeout(ROOM_TIMEOUT, outstanding.has_room.notified()).await;
+        }
+        let config = &self.consumer.cached_info().config;
+        let mut batch = outstanding.room().min(outstanding.request_size());
+        if let Ok(limit @ 1..) = usize::try_from(config.max_batch) {
+            batch = batch.min(limit);
+        }
+        if batch == 0 {
+            return Ok(());
+        }
+        let expires = Some(match config.max_expires {
+            Duration::ZERO => PULL_EXPIRES,
+            limit => PULL_EXPIRES.min(limit),
+        });
+        let request = BatchConfig {
+            batch,
+            expires,
+            ..BatchConfig::default()
+        };
+        self.consumer
+            .request_batch(request, self.inbox.clone())
+            .await?;
+        for _ in 0..batch {
+            let answer = timeout(PULL_TIMEOUT, self.subscriber.next()).await;
+            let message = answer.ok().flatten().ok_or("the server does not answer")?;
+            match message.status {
+                _ if message.reply.is_some() => self.receive(message)?,
+                Some(StatusCode::TIMEOUT | StatusCode::NOT_FOUND) => break,
+                _ => {
+                    let reason = message.description.as_deref().unwrap_or("no responders");
+                    return Err(format!("the server has ended a request: {reason}").into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, message: async_nats::Message) -> Result<(), BoxError> {
+        let context = self.context.clone();
+        let message = jetstream::Message { message, context };
+        let info = message.info()?;
+        let (number, is_redelivery) = (info.consumer_sequence, info.delivered > 1);
+        let (sequence, time) = (info.stream_sequence, info.published);
+        let message = message.message;
+        if std::mem::replace(&mut self.latest_number, number) >= number {
+            return Err("the consumer was reset or created again".into());
+        }
+        lock(&self.outstanding.replies).extend(message.reply.map(|reply| (number, reply)));
+        let message = StreamMessage {
+            subject: message.subject,
+            headers: message.headers.unwrap_or_default(),
+            payload: message.payload,
+            sequence,
+            time,
+        };
+        let _ = self.messages.send(Ok(Fetched {
+            message,
+            number: Some(number),
+            is_redelivery,
+        }));
+        Ok(())
+    }
+}

@@ -1,0 +1,203 @@
+//! The messages that a consumer holds, in one lane for each key. A lane is ready, asleep, or taken
+//! by one batch, and messages leave it only at its front. That keeps each key in order.
+
+use std::{
+    collections::{BTreeSet, HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{Delivery, Receipt, retry::History};
+use crate::consumer::{Error, Message};
+
+/// Longer waits are cut to this, so that no deadline overflows.
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Lane {
+    Key(Arc<[u8]>),
+    /// A message without a key has a lane of its own.
+    Own(u64),
+}
+
+/// A message that is not settled yet.
+pub(super) struct Held<R> {
+    pub(super) delivery: Delivery,
+    pub(super) receipt: R,
+    /// The row for the inbox, or the reason for a dead letter.
+    pub(super) message: Result<Message, Error>,
+    /// The largest batch that it may join. It is 1 for a dead letter.
+    pub(super) max_batch: usize,
+    pub(super) history: History,
+    /// When it arrived, or when its pause ends.
+    due: Instant,
+    lane: Lane,
+}
+
+impl<R> Held<R> {
+    pub(super) fn delay(&mut self, pause: Duration) {
+        self.due = Instant::now() + pause.min(LONGEST_WAIT);
+    }
+}
+
+pub(super) struct Queue<R> {
+    lanes: HashMap<Lane, VecDeque<Held<R>>>,
+    ready: VecDeque<Lane>,
+    asleep: BTreeSet<(Instant, Lane)>,
+    batch_size: usize,
+    waiting: usize,
+    taken: usize,
+    received: u64,
+}
+
+impl<R: Receipt> Queue<R> {
+    pub(super) fn new(batch_size: usize) -> Self {
+        Self {
+            lanes: HashMap::new(),
+            ready: VecDeque::new(),
+            asleep: BTreeSet::new(),
+            batch_size,
+            waiting: 0,
+            taken: 0,
+            received: 0,
+        }
+    }
+
+    /// The messages that wait or are in progress.
+    pub(super) fn len(&self) -> usize {
+        self.waiting + self.taken
+    }
+
+    pub(super) fn push(
+        &mut self,
+        key: Option<Vec<u8>>,
+        delivery: Delivery,
+        receipt: R,
+        message: Result<Message, Error>,
+    ) {
+        self.received += 1;
+        self.waiting += 1;
+        let lane = key.map_or(Lane::Own(self.received), |key| Lane::Key(key.into()));
+        let messages = self.lanes.entry(lane.clone()).or_insert_with(|| {
+            self.ready.push_back(lane.clone());
+            VecDeque::with_capacity(1)
+        });
+        messages.push_back(Held {
+            max_batch: if message.is_ok() { self.batch_size } else { 1 },
+            delivery,
+            receipt,
+            message,
+            history: History::default(),
+            due: Instant::now(),
+            lane,
+        });
+    }
+
+    /// When [`Queue::take`] may have a batch, if nothing else happens.
+    pub(super) fn next_deadline(&self, batch_wait: Duration) -> Option<Instant> {
+        let waking = self.asleep.first().map(|(due, _)| *due);
+        waking
+            .into_iter()
+            .chain(self.batch_deadline(batch_wait))
+            .min()
+    }
+
+    fn batch_deadline(&self, batch_wait: Duration) -> Option<Instant> {
+        let first = self.lanes.get(self.ready.front()?)?.front()?;
+        let is_complete = self.waiting >= first.max_batch || first.max_batch < self.batch_size;
+        Some(
+            first.due
+                + if is_complete {
+                    Duration::ZERO
+                } else {
+                    batch_wait
+                },
+        )
+    }
+
+    /// The next batch, if it is full or has waited long enough. Its lanes stay taken until
+    /// [`Queue::release`] or [`Queue::put_back`].
+    pub(super) fn take(&mut self, batch_wait: Duration) -> Option<Vec<Held<R>>> {
+        let now = Instant::now();
+        while self.asleep.first().is_some_and(|(due, _)| *due <= now) {
+            self.ready
+                .extend(self.asleep.pop_first().map(|(_, lane)| lane));
+        }
+        self.batch_deadline(batch_wait).filter(|due| *due <= now)?;
+        let (mut batch, mut limit) = (Vec::new(), self.batch_size);
+        while let Some(messages) = self.ready.front().and_then(|lane| self.lanes.get_mut(lane)) {
+            let before = batch.len();
+            while let Some(held) = messages
+                .pop_front_if(|held| held.due <= now && batch.len() < limit.min(held.max_batch))
+            {
+                limit = limit.min(held.max_batch);
+                batch.push(held);
+            }
+            if batch.len() == before {
+                break;
+            }
+            self.ready.pop_front();
+        }
+        self.waiting -= batch.len();
+        self.taken += batch.len();
+        Some(batch)
+    }
+
+    /// Lets the lanes of a settled batch go on.
+    pub(super) fn release(&mut self, batch: &[Held<R>]) {
+        self.taken -= batch.len();
+        lanes_of(batch)
+            .into_iter()
+            .for_each(|lane| self.schedule(lane));
+    }
+
+    /// Returns the messages of a batch to the front of their lanes.
+    pub(super) fn put_back(&mut self, batch: Vec<Held<R>>) {
+        self.taken -= batch.len();
+        self.waiting += batch.len();
+        let lanes = lanes_of(&batch);
+        let has_revoked = batch.iter().any(|held| held.receipt.is_revoked());
+        for held in batch.into_iter().rev() {
+            self.lanes
+                .entry(held.lane.clone())
+                .or_default()
+                .push_front(held);
+        }
+        lanes.into_iter().for_each(|lane| self.schedule(lane));
+        if has_revoked {
+            self.drop_revoked();
+        }
+    }
+
+    /// Drops the waiting messages that the broker has taken back.
+    pub(super) fn drop_revoked(&mut self) {
+        for messages in self.lanes.values_mut() {
+            messages.retain(|held| !held.receipt.is_revoked());
+        }
+        let waiting = self.lanes.values().map(VecDeque::len).sum();
+        if std::mem::replace(&mut self.waiting, waiting) != waiting {
+            let mut lanes = std::mem::take(&mut self.ready);
+            lanes.extend(
+                std::mem::take(&mut self.asleep)
+                    .into_iter()
+                    .map(|(_, lane)| lane),
+            );
+            lanes.into_iter().for_each(|lane| self.schedule(lane));
+        }
+    }
+
+    fn schedule(&mut self, lane: Lane) {
+        match self.lanes.get(&lane).and_then(VecDeque::front) {
+            Some(held) if held.due <= Instant::now() => self.ready.push_back(lane),
+            Some(held) => drop(self.asleep.insert((held.due, lane))),
+            None => drop(self.lanes.remove(&lane)),
+        }
+    }
+}
+
+fn lanes_of<R>(batch: &[Held<R>]) -> Vec<Lane> {
+    let runs = batch.chunk_by(|a, b| a.lane == b.lane);
+    runs.map(|run| run[0].lane.clone()).collect()
+}

@@ -1,0 +1,267 @@
+//! The loop that every broker shares: receive, queue, attempt, acknowledge. Nothing is acknowledged
+//! before it is settled.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    time::Duration,
+};
+
+use futures_util::{
+    StreamExt, TryFutureExt,
+    future::{OptionFuture, join_all},
+    stream::{self, FuturesUnordered},
+};
+use tokio::time::{interval, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Consumer, Delivery, Demand, Receipt, Source, SourceError,
+    attempt::{Ending, no_answer, panic_error},
+    dead_letter,
+    health::Activity,
+    queue::{Held, Queue},
+};
+use crate::consumer::{BoxError, Error, ErrorKind, HandlerTransaction, Message, backoff::Backoff};
+
+/// The longest wait for the answer to a short request.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time to finish the transactions in progress. Closing the source follows, and Kubernetes
+/// kills a process after 30 seconds.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long one connection serves batch after batch, before others of its pool get their turn.
+const LEASE_TIME: Duration = Duration::from_millis(100);
+
+/// How soon revoked messages make room, if they are waiting for a retry.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Consumer {
+    /// Processes messages until `shutdown` completes or the source ends. Transactions in progress
+    /// then have 20 seconds to finish, and all other messages are handed back to the broker.
+    ///
+    /// The handler is an `async fn` or a closure. It is cloned for each message, so it should
+    /// borrow shared state or own an `Arc` of it. Its error is any error type or `anyhow::Error`. A
+    /// closure that uses `?` must name that type, as `anyhow::Ok(())` or `Ok::<_, MyError>(())` do.
+    ///
+    /// All handlers share the task that awaits this method, so they must not block.
+    ///
+    /// # Errors
+    /// If waiting cannot help: a password is wrong, a queue or the place for dead letters does not
+    /// exist, the columns do not match the inbox, or the inbox is missing at the start.
+    pub async fn run<S, F, E>(
+        mut self,
+        mut source: S,
+        shutdown: impl Future,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<(), Error>
+    where
+        S: Source,
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
+    {
+        let connections = self.pool.options().get_max_connections() as usize;
+        self.concurrency = self.concurrency.min(connections);
+        // A wait for a lock must end as an outage, before it counts as a slow handler.
+        self.inbox.lock_timeout = self.inbox.lock_timeout.min(self.timeout / 2);
+        let handler = move |transaction, delivery| handler(transaction, delivery).err_into();
+        let stopping = CancellationToken::new();
+        let consuming = async {
+            stopping
+                .run_until_cancelled(self.wait_for_inbox())
+                .await
+                .transpose()?;
+            self.consume(&mut source, &stopping, handler).await
+        };
+        let too_late = async {
+            shutdown.await;
+            stopping.cancel();
+            sleep(SHUTDOWN_TIMEOUT).await;
+            tracing::warn!("the shutdown took too long; transactions in progress are rolled back");
+        };
+        let result = tokio::select! {
+            result = consuming => result,
+            () = too_late => Ok(()),
+        };
+        if timeout(ANSWER_TIMEOUT, source.close()).await.is_err() {
+            tracing::warn!("timed out while disconnecting from the broker");
+        }
+        result
+    }
+
+    /// Waits for the database, and checks the inbox as far as that is possible without a message.
+    async fn wait_for_inbox(&self) -> Result<(), Error> {
+        for failures in 1.. {
+            let check = async {
+                let mut lease = self.begin().await?;
+                let table =
+                    timeout(ANSWER_TIMEOUT, self.inbox.read_table(&mut *lease.lend()?)).await;
+                let table = table.map_err(|_| no_answer())??;
+                match self.set_columns {
+                    Some(_) => table.keys_with_id(&self.inbox).map(drop),
+                    None => table.plan(&self.inbox, Vec::new()).map(drop),
+                }
+            };
+            let Err(error) = check.await else { break };
+            if matches!(error.kind(), ErrorKind::Misconfigured | ErrorKind::Unusable) {
+                return Err(error);
+            }
+            self.health.pause(Activity::Processing, error);
+            sleep(Backoff::DEFAULT.after(failures)).await;
+        }
+        self.health.resume(Activity::Processing);
+        Ok(())
+    }
+
+    async fn consume<S: Source, F: Future<Output = Result<(), BoxError>>>(
+        &self,
+        source: &mut S,
+        stopping: &CancellationToken,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<(), Error> {
+        // A stream keeps its pending call, so `select!` never cancels the source.
+        let mut deliveries = pin!(stream::unfold(
+            (source, false),
+            |(source, is_connected)| async move {
+                let next = self.receive(source, is_connected).await.transpose()?;
+                Some((next, (source, true)))
+            }
+        ));
+        let mut queue = Queue::<S::Receipt>::new(self.batch_size);
+        let (mut attempts, mut acks) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let (mut stop, mut sweep) = (pin!(stopping.cancelled()), interval(SWEEP_INTERVAL));
+        let (mut is_stopping, mut has_ended, mut spare) = (false, false, None);
+        loop {
+            let has_room = !has_ended && queue.len() < self.prefetch;
+            let batch_wait = if has_room {
+                self.batch_wait
+            } else {
+                Duration::ZERO
+            };
+            let slots = if stopping.is_cancelled() {
+                0
+            } else {
+                self.concurrency
+            };
+            while attempts.len() < slots
+                && let Some(mut batch) = queue.take(batch_wait)
+            {
+                let (lease, handler) = (spare.take(), handler.clone());
+                attempts.push(async move {
+                    let ending = self
+                        .attempt::<S, F>(&mut batch, lease, stopping, handler)
+                        .await;
+                    (batch, ending)
+                });
+            }
+            // No transaction stays open while there is no work.
+            spare = None;
+            let is_done = is_stopping || has_ended && queue.len() == 0;
+            if is_done && attempts.is_empty() && acks.is_empty() {
+                return Ok(());
+            }
+            let deadline = queue
+                .next_deadline(batch_wait)
+                .filter(|_| attempts.len() < slots);
+            tokio::select! {
+                Some((batch, ending)) = attempts.next() => match ending {
+                    Ending::Settled(lease) => {
+                        self.health.resume(Activity::Processing);
+                        spare = lease.filter(|lease| lease.since.elapsed() < LEASE_TIME);
+                        queue.release(&batch);
+                        acks.push(acknowledge(batch));
+                    }
+                    Ending::Again => queue.put_back(batch),
+                    Ending::Fatal(error) => return Err(error),
+                },
+                next = deliveries.next(), if has_room && !is_stopping => match next.transpose()? {
+                    Some((delivery, receipt)) => self.admit(&mut queue, delivery, receipt),
+                    None => has_ended = true,
+                },
+                Some(()) = acks.next() => {}
+                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
+                _ = sweep.tick() => self.sweep(&mut queue),
+                () = &mut stop, if !is_stopping => is_stopping = true,
+            }
+        }
+    }
+
+    /// The next delivery, however long the broker is away.
+    async fn receive<S: Source>(
+        &self,
+        source: &mut S,
+        is_connected: bool,
+    ) -> Result<Option<(Delivery, S::Receipt)>, Error> {
+        let demand = Demand {
+            prefetch: self.prefetch,
+            is_ordered: self.find_key.is_some(),
+        };
+        let mut failures = 0;
+        loop {
+            let next = async {
+                if failures > 0 || !is_connected {
+                    timeout(CONNECT_TIMEOUT, source.connect(demand)).await??;
+                    self.health.resume(Activity::Receiving);
+                }
+                source.next().await
+            };
+            let problem = match next.await {
+                Ok(next) => return Ok(next),
+                Err(SourceError::Permanent(error)) => {
+                    return Err(Error::caused_by(ErrorKind::Broker, error));
+                }
+                Err(SourceError::Transient(error)) => Error::caused_by(ErrorKind::Broker, error),
+            };
+            self.health.pause(Activity::Receiving, problem);
+            failures += 1;
+            sleep(Backoff::DEFAULT.after(failures)).await;
+        }
+    }
+
+    /// Finds the id, the key and the columns of a delivery, and queues it. If one of the user's
+    /// functions fails or panics, only this message is rejected.
+    fn admit<R: Receipt>(&self, queue: &mut Queue<R>, mut delivery: Delivery, receipt: R) {
+        dead_letter::restore(&mut delivery);
+        delivery.attempt = 1;
+        let mut key = None;
+        let message = catch_unwind(AssertUnwindSafe(|| {
+            let id = self.id_source.find(&delivery).ok_or("it has no valid id")?;
+            delivery.id = id.to_string();
+            key = match &self.find_key {
+                Some(find) => find(&delivery).map(String::into_bytes),
+                None => delivery.key.clone(),
+            };
+            delivery.key = delivery.key.take().or_else(|| key.clone());
+            let message = Message::new(id, &delivery.topic);
+            match &self.set_columns {
+                Some(set) => set(message, &delivery),
+                None => Ok(message),
+            }
+        }));
+        let message = message.unwrap_or_else(|panic| Err(panic_error(panic)));
+        let message = message.map_err(|error| Error::caused_by(ErrorKind::Rejected, error));
+        queue.push(key, delivery, receipt, message);
+    }
+
+    fn sweep<R: Receipt>(&self, queue: &mut Queue<R>) {
+        queue.drop_revoked();
+        if queue.len() == 0 {
+            // The messages that met an outage may have gone to another consumer.
+            self.health.resume(Activity::Processing);
+        }
+    }
+}
+
+async fn acknowledge<R: Receipt>(batch: Vec<Held<R>>) {
+    let acks = join_all(batch.into_iter().map(|held| held.receipt.ack()));
+    let error = match timeout(ANSWER_TIMEOUT, acks).await {
+        Ok(results) => results.into_iter().find_map(Result::err),
+        Err(elapsed) => Some(elapsed.into()),
+    };
+    if let Some(error) = error {
+        tracing::warn!(%error, "a settled message will be delivered again");
+    }
+}

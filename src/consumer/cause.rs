@@ -1,0 +1,111 @@
+//! Finds the kind of an error, and so whether its message is at fault. No other module of the
+//! library matches SQLSTATEs.
+
+use std::{error::Error as StdError, io};
+
+use sqlx::{error::DatabaseError, postgres::PgDatabaseError};
+
+use super::{ErrorKind, failure::Request};
+
+type AnyError = dyn StdError + 'static;
+
+/// An error and its sources.
+pub(super) fn chain(error: &AnyError) -> impl Iterator<Item = &AnyError> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+pub(super) fn find<T: StdError + 'static>(error: &AnyError) -> Option<&T> {
+    chain(error).find_map(|error| error.downcast_ref())
+}
+
+/// The server's error. `anyhow` and transparent wrappers hide `sqlx::Error`, but not this source.
+pub(super) fn server_error(error: &AnyError) -> Option<&PgDatabaseError> {
+    find::<Box<dyn DatabaseError>>(error)?.try_downcast_ref()
+}
+
+/// The kind of an error while connecting or inserting into the inbox.
+pub(super) fn in_claim(error: &sqlx::Error) -> ErrorKind {
+    match error {
+        sqlx::Error::PoolClosed | sqlx::Error::Configuration(_) => ErrorKind::Misconfigured,
+        // rustls reports a bad certificate as invalid data.
+        sqlx::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => ErrorKind::Unusable,
+        sqlx::Error::Tls(_) => ErrorKind::Unusable,
+        sqlx::Error::Io(_)
+        | sqlx::Error::Protocol(_)
+        | sqlx::Error::PoolTimedOut
+        | sqlx::Error::WorkerCrashed => ErrorKind::Unavailable,
+        _ => server_error(error).map_or(ErrorKind::Database, of_server),
+    }
+}
+
+/// The kind of a handler's error. An outage outranks a rejection, because a handler that rejects
+/// on every error would lose valid messages.
+pub(super) fn in_handler(error: &AnyError) -> ErrorKind {
+    match (find(error), outage(error)) {
+        (Some(Request::RetryAfter(..)), _) => ErrorKind::Postponed,
+        (_, Some(kind)) => kind,
+        (Some(Request::Reject(_)), None) => ErrorKind::Rejected,
+        _ => ErrorKind::Handler,
+    }
+}
+
+/// The kind of an error in answer to COMMIT.
+pub(super) fn in_commit(error: &sqlx::Error) -> ErrorKind {
+    match in_claim(error) {
+        ErrorKind::Unavailable => ErrorKind::CommitUnknown,
+        _ if server_error(error).is_none() => ErrorKind::CommitUnknown,
+        _ => outage(error).unwrap_or(ErrorKind::RolledBack),
+    }
+}
+
+/// The kind of an error in a handler's work. `None` if the message may be at fault.
+fn outage(error: &AnyError) -> Option<ErrorKind> {
+    let Some(server) = server_error(error) else {
+        // This error has no source, so only its text passes through a transparent wrapper.
+        let no_connection = sqlx::Error::PoolTimedOut.to_string();
+        let is_away = find(error).is_some_and(|error| in_claim(error) != ErrorKind::Database)
+            || chain(error).any(|error| error.to_string() == no_connection);
+        return is_away.then_some(ErrorKind::Unavailable);
+    };
+    match of_server(server) {
+        _ if server.code() == "57014" => Some(ErrorKind::Blocked),
+        kind @ (ErrorKind::Conflict | ErrorKind::Unavailable) => Some(kind),
+        ErrorKind::InProgress
+        | ErrorKind::TooManyMessages
+        | ErrorKind::NoPartition
+        | ErrorKind::Unusable => Some(ErrorKind::Blocked),
+        _ => None,
+    }
+}
+
+fn of_server(error: &PgDatabaseError) -> ErrorKind {
+    match error.code() {
+        "55P03" => ErrorKind::InProgress,
+        "40001" | "40P01" => ErrorKind::Conflict,
+        "53200" => ErrorKind::TooManyMessages,
+        "23514" if error.constraint().is_none() => ErrorKind::NoPartition,
+        "25P02" => ErrorKind::RolledBack,
+        // A required column is not set, or the password is wrong.
+        "23502" | "28P01" => ErrorKind::Misconfigured,
+        // The day is closed, a sequence has run out, or a table or an index is damaged.
+        "IX002" | "2200H" | "XX001" | "XX002" => ErrorKind::Unusable,
+        // A standby, and sessions that the server ends after a timeout.
+        "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
+        // A migration has changed the result of a prepared statement. A new connection cures it.
+        "0A000" if error.routine() == Some("RevalidateCachedQuery") => ErrorKind::Unavailable,
+        // These two are about values: a policy refuses the row, or a `tsquery` is malformed.
+        "42501" if error.routine() == Some("ExecWithCheckOptions") => ErrorKind::Database,
+        "42601" if error.position().is_none() => ErrorKind::Database,
+        code => match code.get(..2) {
+            // A value is malformed or too long.
+            Some("22" | "54") => ErrorKind::Rejected,
+            // A prepared statement, role, database, schema, table, column or privilege is missing,
+            // or an object is not ready.
+            Some("26" | "28" | "3D" | "3F" | "42" | "55") => ErrorKind::Unusable,
+            // Lost connections, a lack of resources, the intervention of an operator, and errors of
+            // the system.
+            Some("08" | "53" | "57" | "58") => ErrorKind::Unavailable,
+            _ => ErrorKind::Database,
+        },
+    }
+}

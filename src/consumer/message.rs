@@ -1,0 +1,43 @@
+//! A message as the inbox records it: its id, and values for the table's other columns.
+
+use std::{collections::BTreeMap, fmt};
+
+use super::MessageId;
+
+/// A message as the inbox records it. [`Inbox`](super::Inbox) has an example.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message {
+    /// The same for every delivery of the message.
+    pub id: MessageId,
+    /// A topic, subject or routing key. It is stored if the table has a column `topic`.
+    pub topic: String,
+    pub(super) columns: BTreeMap<String, Vec<u8>>,
+}
+
+impl Message {
+    /// A message from a topic.
+    pub fn new(id: MessageId, topic: impl Into<String>) -> Self {
+        Self {
+            id,
+            topic: topic.into(),
+            columns: BTreeMap::new(),
+        }
+    }
+
+    /// Sets a column of the inbox, named without quotes. Set each further column of the key, and
+    /// each required column. The others get their defaults.
+    ///
+    /// The value is sent as a parameter, and PostgreSQL reads its text as the column's type. That
+    /// works for numbers, UUIDs, chrono's times and `serde_json::Value`.
+    #[must_use]
+    pub fn with(self, column: impl Into<String>, value: impl fmt::Display) -> Self {
+        self.with_bytes(column, value.to_string())
+    }
+
+    /// Sets a column to bytes, such as a payload. They must be UTF-8 unless the column is `bytea`.
+    #[must_use]
+    pub fn with_bytes(mut self, column: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
+        self.columns.insert(column.into(), value.as_ref().to_vec());
+        self
+    }
+}

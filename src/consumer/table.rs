@@ -1,0 +1,258 @@
+//! The columns and keys of an inbox table, and the inserts that follow from them. No insert is sent
+//! unless it sets a whole unique key, because it could not recognise a duplicate.
+
+use std::collections::{BTreeMap, HashMap};
+
+use sqlx::{AssertSqlSafe, PgConnection, Row};
+use uuid::Uuid;
+
+use super::{Claim, Error, ErrorKind, Inbox, Message};
+use crate::name::quote;
+
+const COLUMNS: &str = include_str!("../../sql/catalog/consumer_columns.sql");
+const TOPIC: &str = "topic";
+const INTEGERS: [&str; 3] = ["smallint", "integer", "bigint"];
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    columns: BTreeMap<String, Column>,
+    keys: BTreeMap<String, Vec<String>>,
+}
+
+#[derive(Debug)]
+struct Column {
+    name: String,
+    /// As SQL, and without a length, to which a cast would cut the value.
+    type_name: String,
+    /// Whether `returning` gives back the very text that [`Column::text`] has sent.
+    is_returned_as_sent: bool,
+    may_insert: bool,
+}
+
+/// The insert for messages that set the same columns.
+pub(super) struct Insert<'a> {
+    inbox: &'a Inbox,
+    /// The key's columns come first.
+    columns: Vec<&'a Column>,
+    key_length: usize,
+}
+
+impl Table {
+    pub(super) async fn read(inbox: &Inbox, connection: &mut PgConnection) -> Result<Self, Error> {
+        let query = sqlx::query(COLUMNS).bind(inbox.name.quoted());
+        let mut table = Self::default();
+        for row in query
+            .persistent(inbox.persistent)
+            .fetch_all(connection)
+            .await?
+        {
+            let name: String = row.try_get("name")?;
+            for key in row.try_get::<Vec<String>, _>("keys")? {
+                table.keys.entry(key).or_default().push(name.clone());
+            }
+            let type_name: String = row.try_get("type")?;
+            let has_one_form = ["uuid", "text", "character varying"].contains(&&*type_name)
+                || INTEGERS.contains(&&*type_name)
+                || row.try_get("is_enum")?;
+            let column = Column {
+                name: name.clone(),
+                type_name,
+                is_returned_as_sent: has_one_form && row.try_get("may_select")?,
+                may_insert: row.try_get("may_insert")?,
+            };
+            table.columns.insert(name, column);
+        }
+        Ok(table)
+    }
+
+    /// The unique keys that contain the id. There is at least one.
+    pub(super) fn keys_with_id(&self, inbox: &Inbox) -> Result<Vec<&Vec<String>>, Error> {
+        let (table, id) = (&inbox.label, &inbox.id_column);
+        let keys: Vec<_> = self.keys.values().filter(|key| key.contains(id)).collect();
+        if keys.is_empty() {
+            return Err(misconfigured(format!(
+                "{table} has no unique key with a column {id:?}; add one, or name the id's column \
+                 with Inbox::with_id_column"
+            )));
+        }
+        if !self.columns[id].may_insert {
+            let reason = format!("the role lacks the privilege insert on {table}");
+            return Err(Error::caused_by(ErrorKind::Unusable, reason));
+        }
+        Ok(keys)
+    }
+
+    /// The insert for the id, the topic and these further columns.
+    pub(super) fn plan<'a>(
+        &'a self,
+        inbox: &'a Inbox,
+        mut names: Vec<&'a str>,
+    ) -> Result<Insert<'a>, Error> {
+        let table = &inbox.label;
+        names.push(&inbox.id_column);
+        names.extend(self.columns.contains_key(TOPIC).then_some(TOPIC));
+        let keys = self.keys_with_id(inbox)?;
+        let is_set = |name: &String| names.contains(&&**name);
+        let complete = keys.iter().filter(|key| key.iter().all(is_set));
+        let Some(key) = complete.min_by_key(|key| key.len()) else {
+            return Err(misconfigured(format!(
+                "the key of {table} is ({}); set all of its columns with Message::with",
+                keys[0].join(", ")
+            )));
+        };
+        names.sort_by_key(|name| (!key.iter().any(|column| column == name), *name));
+        names.dedup();
+        let find = |name: &str| {
+            let missing = || misconfigured(format!("{table} has no column {name:?}"));
+            self.columns.get(name).ok_or_else(missing)
+        };
+        let columns = names.into_iter().map(find).collect::<Result<_, _>>()?;
+        Ok(Insert {
+            inbox,
+            columns,
+            key_length: key.len(),
+        })
+    }
+
+    /// Inserts messages, and answers in their order.
+    pub(super) async fn insert(
+        &self,
+        inbox: &Inbox,
+        connection: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        let groups: Vec<_> = messages
+            .chunk_by(|a, b| a.columns.keys().eq(b.columns.keys()))
+            .collect();
+        let mut claims = Vec::with_capacity(messages.len());
+        for group in groups {
+            let insert = self.plan(inbox, group[0].columns.keys().map(String::as_str).collect())?;
+            let key = &insert.columns[..insert.key_length];
+            if group.len() > 1 && key.iter().all(|column| column.is_returned_as_sent) {
+                claims.extend(insert.many(connection, group).await?);
+                continue;
+            }
+            for message in group {
+                claims.push(insert.one(connection, message).await?);
+            }
+        }
+        Ok(claims)
+    }
+}
+
+impl Insert<'_> {
+    async fn one(&self, connection: &mut PgConnection, message: &Message) -> Result<Claim, Error> {
+        let statement = format!(
+            "insert into {} ({}) values ({}) on conflict do nothing",
+            self.inbox.name.quoted(),
+            list(&self.columns, |_, column| quote(&column.name)),
+            list(&self.columns, |n, column| format!(
+                "${n}::{}",
+                column.type_name
+            )),
+        );
+        let mut query = sqlx::query(AssertSqlSafe(statement)).persistent(self.inbox.persistent);
+        for value in self.values(message)? {
+            query = query.bind(value);
+        }
+        Ok(match query.execute(connection).await?.rows_affected() {
+            0 => Claim::Duplicate,
+            _ => Claim::New,
+        })
+    }
+
+    async fn many(
+        &self,
+        connection: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        // A message that is there twice can be new the first time only.
+        let mut first_with_key = HashMap::new();
+        let mut arrays = vec![Vec::new(); self.columns.len()];
+        for (index, message) in messages.iter().enumerate() {
+            let values = self.values(message)?;
+            let key = values[..self.key_length].to_vec();
+            if *first_with_key.entry(key).or_insert(index) == index {
+                for (array, value) in arrays.iter_mut().zip(values) {
+                    array.push(value);
+                }
+            }
+        }
+        let statement = AssertSqlSafe(self.batch_statement());
+        let mut query = sqlx::query_scalar(statement).persistent(self.inbox.persistent);
+        for array in arrays {
+            query = query.bind(array);
+        }
+        let inserted: Vec<Vec<String>> = query.fetch_all(connection).await?;
+        let mut claims = vec![Claim::Duplicate; messages.len()];
+        for key in inserted {
+            let changed = || Error::caused_by(ErrorKind::Database, "the table has changed a key");
+            claims[*first_with_key.get(&key).ok_or_else(changed)?] = Claim::New;
+        }
+        Ok(claims)
+    }
+
+    /// Inserts in the order of keys, so that two batches never deadlock here. Only `returning`
+    /// shows which rows are new: Citus counts duplicates as inserted.
+    fn batch_statement(&self) -> String {
+        let key = &self.columns[..self.key_length];
+        format!(
+            "insert into {} ({}) select {} from unnest({}) as batch ({}) order by {} \
+             on conflict do nothing returning array[{}]",
+            self.inbox.name.quoted(),
+            list(&self.columns, |_, column| quote(&column.name)),
+            list(&self.columns, |n, column| format!(
+                "c{n}::{}",
+                column.type_name
+            )),
+            list(&self.columns, |n, _| format!("${n}::text[]")),
+            list(&self.columns, |n, _| format!("c{n}")),
+            list(key, |n, _| n.to_string()),
+            list(key, |_, column| format!(
+                r#"{}::text collate "C""#,
+                quote(&column.name)
+            )),
+        )
+    }
+
+    fn values(&self, message: &Message) -> Result<Vec<String>, Error> {
+        let value = |column: &&Column| match message.columns.get(&column.name) {
+            Some(value) => column.text(value),
+            None if column.name != self.inbox.id_column => column.text(message.topic.as_bytes()),
+            None if column.type_name == "uuid" => Ok(message.id.uuid().to_string()),
+            None => column.text(message.id.as_str().as_bytes()),
+        };
+        self.columns.iter().map(value).collect()
+    }
+}
+
+impl Column {
+    /// A value as the server reads it. UUIDs and integers get the form in which it writes them.
+    fn text(&self, value: &[u8]) -> Result<String, Error> {
+        if self.type_name == "bytea" {
+            let halves = value.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+            let digits = halves.filter_map(|half| char::from_digit(half.into(), 16));
+            return Ok(r"\x".chars().chain(digits).collect());
+        }
+        let text = str::from_utf8(value).map_err(|_| {
+            let reason = format!("the value for the column {:?} is not UTF-8", self.name);
+            Error::caused_by(ErrorKind::Rejected, reason)
+        })?;
+        let usual = match &*self.type_name {
+            "uuid" => Uuid::try_parse(text).ok().map(|id| id.to_string()),
+            name if INTEGERS.contains(&name) => text.parse().ok().map(|n: i64| n.to_string()),
+            _ => None,
+        };
+        Ok(usual.unwrap_or_else(|| text.to_owned()))
+    }
+}
+
+/// An item for each column and its number from 1, with commas.
+fn list(columns: &[&Column], item: impl Fn(usize, &Column) -> String) -> String {
+    let items = (1..).zip(columns).map(|(n, column)| item(n, column));
+    items.collect::<Vec<_>>().join(", ")
+}
+
+fn misconfigured(reason: String) -> Error {
+    Error::caused_by(ErrorKind::Misconfigured, reason)
+}

@@ -1,0 +1,280 @@
+//! The rules of the consumer that have nothing to do with a broker.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Instant,
+};
+
+use inboxd::consumer::{MessageId, broker::MemorySource};
+use sqlx::Executor;
+
+use super::*;
+
+/// Consumes all messages, and returns the reasons of the dead letters.
+pub(super) async fn consume<F: Future<Output = anyhow::Result<()>>>(
+    consumer: Consumer,
+    messages: Vec<Delivery>,
+    handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+) -> Vec<String> {
+    let (count, source) = (messages.len(), MemorySource::new(messages));
+    let run = consumer.run(source.clone(), pending::<()>(), handler);
+    timeout(PATIENCE, run).await.unwrap().unwrap();
+    assert_eq!(source.acknowledged(), count);
+    let reason = |letter: &Delivery| letter.header(REASON_HEADER).unwrap().to_owned();
+    source.dead_letters().iter().map(reason).collect()
+}
+
+#[tokio::test]
+async fn nothing_is_acknowledged_while_the_database_is_away_and_the_consumer_can_stop() {
+    let server = Server::start(&[]);
+    let database = prepare(server.database().await).await;
+    let options = PgPoolOptions::new().acquire_timeout(Duration::from_millis(500));
+    let pool = options.connect_lazy_with(database.options.clone());
+    let first = consumer(&pool).with_attempts(1).with_prefetch(2);
+    let (source, health) = (MemorySource::new(numbered(0..3, 1)), first.health());
+    let once = std::sync::Once::new();
+    let run = first.run(
+        source.clone(),
+        paused(&health, "pool timed out"),
+        async |transaction, delivery| {
+            once.call_once(|| server.stop());
+            work(transaction, delivery).await
+        },
+    );
+    timeout(Duration::from_secs(10), run)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(source.acknowledged(), 0);
+
+    let second = consumer(&pool).with_attempts(1);
+    let health = second.health();
+    let back = async {
+        paused(&health, "not available").await;
+        server.resume();
+    };
+    tokio::join!(consume(second, numbered(0..3, 1), work), back);
+    assert_worked_once_in_order(&database, 3).await;
+}
+
+#[tokio::test]
+async fn no_migration_uses_up_an_attempt() {
+    let database = prepared().await;
+    let mut migration = database.connect().await;
+    for (begin, cause, end) in [
+        ("begin; lock work", "55P03", "commit"),
+        ("begin; lock inbox", "55P03", "commit"),
+        (
+            "alter table work drop key",
+            "42703",
+            "alter table work add key bytea",
+        ),
+    ] {
+        database
+            .execute("delete from inbox; delete from work")
+            .await;
+        migration.execute(begin).await.unwrap();
+        let consumer = consumer(&database.pool)
+            .with_attempts(1)
+            .with_batches(2, PATIENCE);
+        let health = consumer.health();
+        let finish = async {
+            paused(&health, cause).await;
+            migration.execute(end).await.unwrap();
+        };
+        tokio::join!(consume(consumer, numbered(0..3, 1), work), finish);
+        assert_worked_once_in_order(&database, 3).await;
+        assert_eq!(
+            database.value::<i32>("select max(attempt) from work").await,
+            1
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_read_only_connection_is_replaced() {
+    let database = prepared().await;
+    let pool = PgPoolOptions::new()
+        .max_connections(1)
+        .connect_lazy_with(database.options.clone());
+    pool.execute("set default_transaction_read_only = on")
+        .await
+        .unwrap();
+    consume(consumer(&pool).with_attempts(1), numbered(0..1, 1), work).await;
+    assert_worked_once_in_order(&database, 1).await;
+}
+
+#[tokio::test]
+async fn only_a_message_that_ends_its_session_each_time_is_dead_lettered() {
+    let database = prepared().await;
+    let runs = AtomicUsize::new(0);
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        if delivery.id == "0" || runs.fetch_add(1, Ordering::SeqCst) < 3 {
+            transaction
+                .execute("select pg_terminate_backend(pg_backend_pid())")
+                .await?;
+        }
+        work(transaction, delivery).await
+    };
+    let dead = consume(
+        consumer(&database.pool).with_attempts(2),
+        numbered(0..2, 1),
+        handler,
+    )
+    .await;
+    assert!(
+        dead[0].contains("the database is not available"),
+        "{dead:?}"
+    );
+    assert_worked_once_in_order(&database, 1).await;
+}
+
+#[tokio::test]
+async fn a_handler_that_never_returns_is_dead_lettered() {
+    let database = prepared().await;
+    let consumer = consumer(&database.pool)
+        .with_attempts(1)
+        .with_timeout(Duration::from_secs(1));
+    let dead = consume(consumer, numbered(0..1, 1), |_, _| pending()).await;
+    assert_eq!(dead, ["the handler failed: it took too long"]);
+}
+
+#[tokio::test]
+async fn a_postponed_message_holds_up_only_its_own_key() {
+    let database = prepared().await;
+    let (others, pause) = (AtomicUsize::new(0), Duration::from_millis(500));
+    let start = Instant::now();
+    let handler = async |transaction, delivery: Delivery| {
+        if delivery.id == "0" && (others.load(Ordering::SeqCst) < 50 || delivery.attempt < 3) {
+            assert!(start.elapsed() >= pause * (delivery.attempt - 1));
+            return Err(Failure::retry_after(pause, "not yet").into());
+        }
+        others.fetch_add(1, Ordering::SeqCst);
+        work(transaction, delivery).await
+    };
+    let consumer = consumer(&database.pool)
+        .ordered_by(key)
+        .with_attempts(1)
+        .with_concurrency(1);
+    consume(consumer, numbered(0..100, 2), handler).await;
+    assert_worked_once_in_order(&database, 100).await;
+}
+
+#[tokio::test]
+async fn poison_of_each_kind_is_isolated_and_the_others_commit_together() {
+    let database = prepared().await;
+    database
+        .execute("alter table work add unique (id) initially deferred")
+        .await;
+    let mut messages = numbered(0..200, 1);
+    messages[10].payload = "poison".into();
+    messages[20].payload = "malformed".into();
+    messages[60].topic = "too long".repeat(100);
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        let statement = match &*delivery.id {
+            "110" => "select 1 / 0",
+            "160" => "insert into work (id) values ('fails at commit'), ('fails at commit')",
+            _ => return work(transaction, delivery).await,
+        };
+        let _ignored = transaction.execute(statement).await;
+        Ok(())
+    };
+    let consumer = consumer(&database.pool)
+        .ordered_by(key)
+        .with_attempts(1)
+        .with_batches(50, PATIENCE);
+    assert_eq!(consume(consumer, messages, handler).await.len(), 5);
+    assert_worked_once_in_order(&database, 195).await;
+    let commits: i64 = database
+        .value("select count(distinct xmin::text) from work")
+        .await;
+    assert!(commits < 40, "{commits}");
+}
+
+#[tokio::test]
+async fn a_panic_in_a_function_of_the_user_rejects_only_its_message() {
+    let database = prepared().await;
+    database
+        .execute("create table own (tenant int, id text, primary key (tenant, id))")
+        .await;
+    let id = IdSource::custom(|delivery| MessageId::new(delivery.header("event-id").unwrap()).ok());
+    let inbox = Inbox::new("own").unwrap().with_id_column("id");
+    let consumer = Consumer::new(inbox, database.pool.clone(), id)
+        .ordered_by(|delivery| Some(key(delivery).unwrap()))
+        .with_columns(|message, delivery| {
+            Ok(message.with("tenant", 6 / delivery.id.parse::<i32>()?))
+        });
+    let mut messages = vec![Delivery::new(QUEUE, "no id"), message(9, "no key")];
+    messages.extend(numbered(0..3, 1));
+    assert_eq!(consume(consumer, messages, work).await.len(), 3);
+    assert_worked_once_in_order(&database, 2).await;
+}
+
+#[tokio::test]
+async fn no_more_than_the_prefetch_is_taken_from_a_backlog() {
+    let database = prepared().await;
+    let (taken, done) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
+    let counter = Arc::clone(&taken);
+    let consumer = consumer(&database.pool)
+        .with_prefetch(20)
+        .with_attempts(1)
+        .ordered_by(move |_| {
+            counter.fetch_add(1, Ordering::SeqCst);
+            None
+        });
+    let handler = async |_, _| {
+        assert!(taken.load(Ordering::SeqCst) <= done.fetch_add(1, Ordering::SeqCst) + 20);
+        Ok(())
+    };
+    assert_eq!(
+        consume(consumer, numbered(0..100, 1), handler).await,
+        [""; 0]
+    );
+}
+
+#[tokio::test]
+async fn a_wrong_database_or_inbox_ends_the_run() {
+    let database = database().await;
+    let run = async |pool| refusal(consumer(pool), MemorySource::new(numbered(0..1, 1))).await;
+    let nowhere = Database::on_port(database.options.get_port(), "nowhere");
+    assert!(run(&nowhere.pool).await.contains("3D000"));
+    assert!(run(&database.pool).await.contains("42P01"));
+    database
+        .execute("create table inbox (message_id uuid unique, body text not null)")
+        .await;
+    assert!(run(&database.pool).await.contains("body"));
+}
+
+#[tokio::test]
+async fn a_spawned_consumer_takes_handlers_that_own_or_borrow_their_state() {
+    let pool = prepared().await.pool;
+    let task = tokio::spawn(async move {
+        let count = Arc::new(AtomicUsize::new(0));
+        let source = |id| MemorySource::new([message(id, "sound")]);
+        let (first, second) = (Arc::clone(&count), Arc::clone(&count));
+        consumer(&pool)
+            .run(source(1), pending::<()>(), async move |_, _| {
+                first.fetch_add(1, Ordering::SeqCst);
+                anyhow::Ok(())
+            })
+            .await?;
+        consumer(&pool)
+            .run(source(2), pending::<()>(), move |_, _| async move {
+                second.fetch_add(1, Ordering::SeqCst);
+                Ok::<_, Failure>(())
+            })
+            .await?;
+        consumer(&pool)
+            .run(source(3), pending::<()>(), async |mut transaction, _| {
+                count.fetch_add(1, Ordering::SeqCst);
+                sqlx::query("select").execute(&mut *transaction).await?;
+                Ok::<_, inboxd::consumer::BoxError>(())
+            })
+            .await?;
+        anyhow::Ok(count.load(Ordering::SeqCst))
+    });
+    assert_eq!(task.await.unwrap().unwrap(), 3);
+}

@@ -1,0 +1,121 @@
+//! Messages are sent twice while handlers fail and panic, consumers join, stop and are killed, and
+//! the connections to the database and to the broker are cut.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use super::*;
+
+const KEYS: usize = 20;
+
+#[derive(Clone, Copy)]
+enum Fault {
+    /// The consumer vanishes with its connection, so it can hand nothing back.
+    Kill,
+    CutBroker,
+    CutDatabase,
+    Join,
+    Stop,
+}
+
+pub(super) async fn one_at_a_time(broker: impl Broker) {
+    storm(&broker, 200, 7, |consumer| consumer).await;
+}
+
+pub(super) async fn in_ordered_batches(broker: impl Broker) {
+    let configure = |consumer| {
+        broker
+            .ordered(consumer)
+            .with_batches(50, Duration::from_millis(5))
+    };
+    storm(&broker, 10_000, 199, configure).await;
+}
+
+async fn storm(
+    broker: &impl Broker,
+    messages: usize,
+    flaky_every: usize,
+    configure: impl Fn(Consumer) -> Consumer,
+) {
+    let direct = prepared().await;
+    let proxy = Proxy::start(direct.options.get_port()).await;
+    let pool = PgPoolOptions::new().connect_lazy_with(direct.options.clone().port(proxy.port));
+    // Messages from here on are postponed, so that each fault meets unsettled ones.
+    let gate = Arc::new(AtomicUsize::new(0));
+    let start = async || {
+        let (gate, stop) = (Arc::clone(&gate), CancellationToken::new());
+        let consumer = configure(consumer(&pool))
+            .with_attempts(3)
+            .with_concurrency(4);
+        let handler = async move |transaction, delivery: Delivery| {
+            if delivery.id.parse::<usize>()? >= gate.load(Ordering::SeqCst) {
+                return Err(Failure::retry_after(Duration::from_millis(300), "not yet").into());
+            }
+            work(transaction, delivery).await
+        };
+        let health = consumer.health();
+        let run = consumer.run(
+            broker.source().await,
+            stop.clone().cancelled_owned(),
+            handler,
+        );
+        (tokio::spawn(run), stop, health)
+    };
+
+    let faults = [
+        Fault::Kill,
+        Fault::CutBroker,
+        Fault::CutDatabase,
+        Fault::Join,
+        Fault::Stop,
+    ];
+    let wave = messages / faults.len();
+    let mut running = vec![start().await];
+    for (fault, first) in faults.into_iter().zip((0..).step_by(wave)) {
+        let mut sent = numbered(first..first + wave, KEYS);
+        sent.iter_mut()
+            .step_by(flaky_every)
+            .for_each(|message| message.payload = "flaky".into());
+        broker.publish(&sent).await;
+        // The others are sent once, so that nothing makes up for an early acknowledgement.
+        broker
+            .publish(&sent.into_iter().step_by(9).collect::<Vec<_>>())
+            .await;
+        gate.store(first + wave * 4 / 5, Ordering::SeqCst);
+        worked(&direct, first + wave / 2).await;
+        match fault {
+            Fault::Kill => {
+                broker.set_reachable(false);
+                running.remove(0).0.abort();
+                tokio::time::sleep(Duration::from_millis(300)).await;
+                broker.set_reachable(true);
+                running.push(start().await);
+            }
+            Fault::CutBroker => {
+                broker.set_reachable(false);
+                paused(&running[0].2, "broker").await;
+                broker.set_reachable(true);
+            }
+            Fault::CutDatabase => {
+                proxy.cut();
+                paused(&running[0].2, "database").await;
+                proxy.restore();
+            }
+            Fault::Join => running.push(start().await),
+            Fault::Stop => {
+                let (task, stop, _) = running.remove(0);
+                stop.cancel();
+                task.await.unwrap().unwrap();
+            }
+        }
+    }
+    gate.store(messages, Ordering::SeqCst);
+    worked(&direct, messages).await;
+    broker.drained().await;
+    let (task, stop, _) = running.remove(0);
+    stop.cancel();
+    task.await.unwrap().unwrap();
+    assert_worked_once_in_order(&direct, messages).await;
+}

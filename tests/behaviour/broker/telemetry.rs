@@ -1,0 +1,61 @@
+//! Spans and metrics of a consumer.
+
+use super::{rules::consume, *};
+
+#[tokio::test]
+async fn a_handler_runs_in_a_span_with_the_names_of_opentelemetry() {
+    let database = prepared().await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(log.reopen().unwrap());
+    // With only one subscriber, a span that another test's thread meets first would stay disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _default = tracing::subscriber::set_default(subscriber.finish());
+    let consumer = consumer(&database.pool).with_span_hook(|span, _| {
+        span.record("otel.name", "from the hook");
+    });
+    let traced = message(7, "sound").with_header("traceparent", "00-ab-cd-01");
+    let handler = async |_, _| {
+        tracing::info!("booked");
+        Ok(())
+    };
+    consume(consumer, vec![traced], handler).await;
+    let log = std::fs::read_to_string(log).unwrap();
+    let line = log.lines().find(|line| line.ends_with("booked")).unwrap();
+    for field in [
+        r#"messaging.system="memory""#,
+        r#"messaging.operation.type="process""#,
+        r#"messaging.destination.name="orders""#,
+        r#"messaging.message.id="7""#,
+        "00-ab-cd-01",
+        "from the hook",
+    ] {
+        assert!(line.contains(field), "{field}: {line}");
+    }
+}
+
+#[tokio::test]
+async fn duplicates_retries_and_dead_letters_are_counted() {
+    let database = prepared().await;
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _default = metrics::set_default_local_recorder(&recorder);
+    let messages = ["sound", "sound", "poison", "malformed"].map(|name| message(name, name));
+    let consumer = consumer(&database.pool)
+        .with_attempts(3)
+        .with_batches(4, PATIENCE);
+    consume(consumer, messages.into(), work).await;
+    let text = recorder
+        .handle()
+        .render()
+        .replace(r#"inbox="public.inbox","#, "");
+    for series in [
+        r#"messages_total{result="processed"} 1"#,
+        r#"messages_total{result="duplicate"} 1"#,
+        r#"retries_total{reason="handler"} 2"#,
+        r#"dead_letters_total{reason="handler"} 1"#,
+        r#"dead_letters_total{reason="rejected"} 1"#,
+    ] {
+        assert!(text.contains(series), "{series}: {text}");
+    }
+}

@@ -1,0 +1,230 @@
+//! The kind of an error decides what becomes of a message.
+
+use inboxd::consumer::Failure;
+
+use super::*;
+
+#[tokio::test]
+async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_say() {
+    let database = database().await;
+    let inbox = create_tables(&database).await;
+    let message = message("order-1");
+    let result = inbox.process(&database.pool, &message, async |_| Err::<(), _>("no stock"));
+    let error = result.await.unwrap_err();
+    assert_eq!(
+        (error.kind(), error.disposition()),
+        (ErrorKind::Handler, Disposition::Retry)
+    );
+    assert_eq!(error.to_string(), "the handler failed: no stock");
+
+    let result = inbox.process(&database.pool, &message, async |mut transaction| {
+        sqlx::query("insert into work values (null)")
+            .execute(&mut *transaction)
+            .await?;
+        Ok::<_, BoxError>(())
+    });
+    let text = result.await.unwrap_err().to_string();
+    assert!(
+        text.contains("(23502); Failing row contains (null)"),
+        "{text}"
+    );
+
+    database.execute("drop table inbox").await;
+    let error = process(&inbox, &database.pool, &message).await.unwrap_err();
+    assert_eq!(
+        (error.kind(), error.disposition()),
+        (ErrorKind::Unusable, Disposition::Pause),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_missing_partition_is_told_from_a_message_that_is_too_old() {
+    let database = database().await;
+    database
+        .execute(
+            "create table inbox (message_id uuid primary key, topic text) partition by \
+         range (message_id)",
+        )
+        .await;
+    let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
+    let [now, old]: [chrono::DateTime<chrono::Utc>; 2] = [
+        database.value("select clock_timestamp()").await,
+        database
+            .value("select clock_timestamp() - interval '8 days'")
+            .await,
+    ];
+    for (message, kind, disposition) in [
+        (
+            MessageId::from_event(now, "a"),
+            ErrorKind::NoPartition,
+            Disposition::Pause,
+        ),
+        (
+            MessageId::from_event(old, "a"),
+            ErrorKind::OutsideRetention,
+            Disposition::Reject,
+        ),
+        (
+            MessageId::new("not a UUIDv7"),
+            ErrorKind::OutsideRetention,
+            Disposition::Reject,
+        ),
+    ] {
+        let error = process(&inbox, &database.pool, &Message::new(message.unwrap(), "a"))
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (error.kind(), error.disposition()),
+            (kind, disposition),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_error_of_the_server_decides_what_becomes_of_the_message() {
+    let database = database().await;
+    let inbox = create_tables(&database).await;
+    let trigger = "create function fail() returns trigger language plpgsql as
+        $$ begin raise exception using errcode = new.topic, message = 'raised'; end $$;
+        create trigger zz_fail before insert on inbox for each row execute function fail()";
+    database.execute(trigger).await;
+    for (code, kind, disposition) in [
+        ("55P03", ErrorKind::InProgress, Disposition::Retry),
+        ("40P01", ErrorKind::Conflict, Disposition::Retry),
+        ("53200", ErrorKind::TooManyMessages, Disposition::Retry),
+        ("53100", ErrorKind::Unavailable, Disposition::Pause),
+        ("57014", ErrorKind::Unavailable, Disposition::Pause),
+        ("IX002", ErrorKind::Unusable, Disposition::Pause),
+        ("42501", ErrorKind::Unusable, Disposition::Pause),
+        ("23514", ErrorKind::NoPartition, Disposition::Pause),
+        ("P0001", ErrorKind::Database, Disposition::Retry),
+    ] {
+        let message = Message::new(message("order-1").id, code);
+        let error = process(&inbox, &database.pool, &message).await.unwrap_err();
+        assert_eq!(
+            (error.kind(), error.disposition()),
+            (kind, disposition),
+            "{error}"
+        );
+        assert!(
+            error.to_string().ends_with(&format!("raised ({code})")),
+            "{error}"
+        );
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Own {
+    #[error(transparent)]
+    Database(#[from] sqlx::Error),
+    #[error(transparent)]
+    Decided(#[from] Failure),
+}
+
+fn wrappers<E: std::error::Error + Into<Own> + Send + Sync + 'static>() -> [fn(E) -> BoxError; 5] {
+    [
+        |error| Box::new(error),
+        |error| anyhow::Error::new(error).into(),
+        |error| anyhow::Error::new(error).context("booking").into(),
+        |error| Box::<Own>::new(error.into()),
+        |error| anyhow::Error::new::<Own>(error.into()).into(),
+    ]
+}
+
+#[tokio::test]
+async fn a_cause_is_recognised_however_the_handler_wraps_it() {
+    let database = database().await;
+    let inbox = create_tables(&database).await;
+    let message = message("order-1");
+    for (statement, kind) in [
+        (
+            "do $$ begin raise deadlock_detected; end $$",
+            ErrorKind::Conflict,
+        ),
+        (
+            "select pg_terminate_backend(pg_backend_pid())",
+            ErrorKind::Unavailable,
+        ),
+        (
+            "do $$ begin raise disk_full; end $$",
+            ErrorKind::Unavailable,
+        ),
+        (
+            "do $$ begin raise query_canceled; end $$",
+            ErrorKind::Blocked,
+        ),
+        ("select missing()", ErrorKind::Blocked),
+        ("select to_tsquery('a b')", ErrorKind::Handler),
+        ("select 1 / 0", ErrorKind::Handler),
+    ] {
+        for wrap in wrappers() {
+            let result = inbox.process(&database.pool, &message, async |mut transaction| {
+                sqlx::raw_sql(statement)
+                    .execute(&mut *transaction)
+                    .await
+                    .map_err(wrap)
+            });
+            assert_eq!(result.await.unwrap_err().kind(), kind, "{statement}");
+        }
+    }
+    for wrap in wrappers() {
+        let reject = async |_| Err::<(), _>(wrap(Failure::reject("no stock")));
+        let error = inbox
+            .process(&database.pool, &message, reject)
+            .await
+            .unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Rejected);
+        assert_eq!(error.to_string().matches("no stock").count(), 1, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_lost_connection_is_told_from_an_io_error_of_the_handler() {
+    let direct = database().await;
+    let inbox = create_tables(&direct).await;
+    let proxy = Proxy::start(direct.options.get_port()).await;
+    let pool = Database::on_port(proxy.port, direct.name()).pool;
+    let message = message("order-1");
+    let own = async |_| Err::<(), _>(std::io::Error::other("the mail server"));
+    let error = inbox.process(&pool, &message, own).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Handler);
+    let result = inbox.process(&pool, &message, async |mut transaction| {
+        proxy.cut();
+        anyhow::Ok(sqlx::query("select").execute(&mut *transaction).await?)
+    });
+    assert_eq!(result.await.unwrap_err().kind(), ErrorKind::Unavailable);
+}
+
+#[tokio::test]
+async fn an_expired_or_poisonous_message_fails_alone_in_its_batch() {
+    let database = database().await;
+    inboxd(&database, &["init", "--partition-by", "message_id"])
+        .run()
+        .await
+        .success();
+    let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
+    let now: chrono::DateTime<chrono::Utc> = database.value("select now()").await;
+    let batch = [(0, "a"), (30, "b"), (0, "c"), (0, "poison"), (0, "e")].map(|(days, name)| {
+        let id = MessageId::from_event(now - chrono::TimeDelta::days(days), name);
+        Message::new(id.unwrap(), "orders")
+    });
+    let handler = async |_, new: Vec<usize>| if new.contains(&3) { Err("no") } else { Ok(()) };
+    let results = inbox.process_batch(&database.pool, &batch, handler).await;
+    let kinds: Vec<_> = results
+        .iter()
+        .map(|result| result.as_ref().err().map(Error::kind))
+        .collect();
+    assert_eq!(
+        kinds,
+        [
+            None,
+            Some(ErrorKind::OutsideRetention),
+            None,
+            Some(ErrorKind::Handler),
+            None
+        ]
+    );
+    assert_eq!(database.value::<i64>("select count(*) from inbox").await, 3);
+}

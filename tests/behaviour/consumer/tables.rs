@@ -1,0 +1,153 @@
+//! The library on tables with keys and columns of their own.
+
+use sqlx::AssertSqlSafe;
+
+use super::*;
+use crate::support::scenario::{Scenario, attempt, message_id};
+
+/// A shape of `tables.json`.
+#[derive(serde::Deserialize)]
+struct Shape {
+    create: String,
+    key: Vec<String>,
+    claim: String,
+    expected: String,
+}
+
+/// Which of the messages are new, in one batch.
+async fn claim(inbox: &Inbox, database: &Database, batch: &[Message]) -> Result<Vec<bool>, Error> {
+    let mut transaction = database.pool.begin().await?;
+    let claims = inbox.claim_batch(&mut transaction, batch).await?;
+    commit(transaction).await?;
+    Ok(claims.iter().map(|claim| *claim == Claim::New).collect())
+}
+
+/// The id's column, and four messages with the values that the shape's own insert stores.
+async fn messages_for(database: &Database, table: &str, shape: &Shape) -> (String, Vec<Message>) {
+    let mut rows = Vec::new();
+    for number in 0..4 {
+        let insert = shape
+            .claim
+            .replace("inbox", table)
+            .replace("$1", &format!("'{}'", message_id(number)));
+        attempt(database, &insert).await.unwrap();
+        let query = format!(
+            "with gone as (delete from {table} returning *)
+             select field.* from gone, jsonb_each_text(jsonb_strip_nulls(to_jsonb(gone))) as field"
+        );
+        let row = sqlx::query_as(AssertSqlSafe(query)).fetch_all(&database.pool);
+        rows.push(HashMap::<String, String>::from_iter(row.await.unwrap()));
+    }
+    let id = shape
+        .key
+        .iter()
+        .find(|id| rows[0][*id] != rows[1][*id])
+        .unwrap();
+    let to_message = |mut row: HashMap<String, String>| {
+        let message = message(&row.remove(id).unwrap());
+        row.retain(|column, _| column != "id");
+        row.iter().fold(message, |message, (column, value)| {
+            message.with(column, value)
+        })
+    };
+    (id.clone(), rows.into_iter().map(to_message).collect())
+}
+
+#[tokio::test]
+async fn real_tables_work_alone_and_in_batches_before_and_after_their_adoption() {
+    let shapes: Vec<Shape> = serde_json::from_str(include_str!("../fixtures/tables.json")).unwrap();
+    let scenario = Scenario::empty().await;
+    let (database, mut inboxes) = (&scenario.app, Vec::new());
+    for (number, shape) in shapes.iter().enumerate() {
+        let table = format!("t{number}");
+        database
+            .execute(&shape.create.replace("inbox", &table))
+            .await;
+        let (id, messages) = messages_for(database, &table, shape).await;
+        let inbox = Inbox::new(&table).unwrap().with_id_column(&id);
+        assert_eq!(
+            claim(&inbox, database, &messages[..1]).await.unwrap(),
+            [true]
+        );
+        assert_eq!(
+            claim(&inbox, database, &messages[..2]).await.unwrap(),
+            [false, true]
+        );
+        // Adoptions take time, and `differential.rs` has all of them.
+        if shape.expected == "adopted" && number % 3 == 0 {
+            scenario.ok(&["adopt", "--yes", "--inbox", &table]).await;
+        }
+        inboxes.push((Inbox::new(&table).unwrap().with_id_column(id), messages));
+    }
+    scenario.skip_days(3);
+    for (inbox, messages) in inboxes {
+        assert_eq!(
+            claim(&inbox, database, &messages[..1]).await.unwrap(),
+            [false]
+        );
+        let batch = [3, 1, 2, 3].map(|index| messages[index].clone());
+        assert_eq!(
+            claim(&inbox, database, &batch).await.unwrap(),
+            [true, false, true, false]
+        );
+    }
+}
+
+#[tokio::test]
+async fn ids_are_equal_if_their_column_finds_them_equal() {
+    let database = database().await;
+    database
+        .execute("create extension citext; create type mood as enum ('a', 'b')")
+        .await;
+    let uuid = "0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10";
+    for (type_name, ids) in [
+        ("uuid", [&*uuid.to_uppercase(), uuid, "text"]),
+        ("text", [uuid, uuid, &uuid.to_uppercase()]),
+        ("bigint", ["007", "7", "8"]),
+        ("numeric(5, 1)", ["1", "1.0", "1.1"]),
+        ("char(5)", ["ab", "ab ", "ac"]),
+        ("citext", ["a", "A", "b"]),
+        ("bytea", ["\\", "\\", "\\\\"]),
+        ("mood", ["b", "b", "a"]),
+    ] {
+        let table = format!(r#""{type_name} ids""#);
+        database
+            .execute(&format!(
+                "create table {table} (message_id {type_name} unique)"
+            ))
+            .await;
+        let (inbox, batch) = (Inbox::new(&table).unwrap(), ids.map(message));
+        for expected in [[true, false, true], [false; 3]] {
+            let new = claim(&inbox, &database, &batch).await.unwrap();
+            assert_eq!(new, expected, "{type_name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_insert_that_could_miss_a_duplicate_or_invent_one_is_refused() {
+    let database = database().await;
+    database.execute("create domain short as varchar(3)").await;
+    for (columns, reason) in [
+        ("message_id text", "no unique key"),
+        ("event_id text primary key", "with_id_column"),
+        (
+            "message_id text, tenant text, unique (tenant, message_id)",
+            "Message::with",
+        ),
+        ("message_id text unique, body text not null", "body"),
+        ("message_id varchar(3) unique", "rejected: value too long"),
+        ("message_id short unique", "rejected: value too long"),
+    ] {
+        database
+            .execute(&format!(
+                "drop table if exists inbox; create table inbox ({columns})"
+            ))
+            .await;
+        let inbox = Inbox::new("inbox").unwrap();
+        let error = process(&inbox, &database.pool, &message("order-1"))
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains(reason), "{columns}: {error}");
+    }
+}
