@@ -185,7 +185,12 @@ impl Inbox {
             .await
             .map_err(|error| {
                 // A migration may have changed the table.
-                *self.cached_table() = None;
+                if matches!(
+                    error.kind(),
+                    ErrorKind::Unusable | ErrorKind::Misconfigured | ErrorKind::Rejected
+                ) {
+                    *self.cached_table() = None;
+                }
                 let error = self.explain(error, messages);
                 match error.disposition() {
                     // The other messages may be valid.

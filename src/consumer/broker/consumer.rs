@@ -140,6 +140,9 @@ impl Consumer {
     }
 
     /// The longest time for one transaction. The default is 5 minutes.
+    ///
+    /// A statement that is still running 5 seconds later looks like a silent server. It counts as a
+    /// [lost connection](Consumer::with_attempts).
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

@@ -77,12 +77,13 @@ impl Consumer {
         metrics::failed(&self.inbox, kind);
         held.max_batch = 1;
         history.retries += 1;
-        history.disconnects = if failed.is_disconnect {
-            history.disconnects + 1
-        } else {
-            0
+        history.disconnects = match kind {
+            _ if failed.is_disconnect => history.disconnects + 1,
+            // The statement of the lost connection may still be running.
+            ErrorKind::InProgress => history.disconnects,
+            _ => 0,
         };
-        let counts = history.disconnects > FREE_DISCONNECTS
+        let counts = failed.is_disconnect && history.disconnects > FREE_DISCONNECTS
             || matches!(
                 kind,
                 ErrorKind::Handler | ErrorKind::RolledBack | ErrorKind::Database

@@ -41,16 +41,10 @@ struct Kafka {
 
 async fn start() -> Kafka {
     let port = free_port();
-    start_advertising(port, port).await
-}
-
-async fn start_advertising(port: u16, advertised: u16) -> Kafka {
     let mut command = Command::new(PROGRAM);
     command.args(["broker", "--storage-engine", "memory://tansu/"]);
     command.arg(format!("--listener-url=tcp://127.0.0.1:{port}"));
-    command.arg(format!(
-        "--advertised-listener-url=tcp://127.0.0.1:{advertised}"
-    ));
+    command.arg(format!("--advertised-listener-url=tcp://127.0.0.1:{port}"));
     let _server = Process::start(&mut command, tempfile::tempdir().unwrap(), port);
     let broker = Kafka::new(format!("127.0.0.1:{port}"), Cluster::Tansu { _server });
     let admin: AdminClient<_> = broker.config.create().unwrap();

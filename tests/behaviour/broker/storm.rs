@@ -10,7 +10,7 @@ use super::*;
 
 const KEYS: usize = 20;
 
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 enum Fault {
     /// The consumer vanishes with its connection, so it can hand nothing back.
     Kill,
@@ -72,6 +72,7 @@ async fn storm(
         Fault::Stop,
     ];
     let wave = messages / faults.len();
+    let began = std::time::Instant::now();
     let mut running = vec![start().await];
     for (fault, first) in faults.into_iter().zip((0..).step_by(wave)) {
         let mut sent = numbered(first..first + wave, KEYS);
@@ -85,6 +86,7 @@ async fn storm(
             .await;
         gate.store(first + wave * 4 / 5, Ordering::SeqCst);
         worked(&direct, first + wave / 2).await;
+        println!("{fault:?} after {:.1?}", began.elapsed());
         match fault {
             Fault::Kill => {
                 broker.set_reachable(false);

@@ -100,7 +100,7 @@ impl Group {
             Code::AllBrokersDown | Code::UnknownTopicOrPartition => false,
             // A connection that breaks during a handshake has these codes too.
             Code::Authentication => !reason.contains("Local: "),
-            Code::SSL => reason.contains("certificate"),
+            Code::SSL => ["verify failed", "bad certificate", "certificate required", "unknown ca"].iter().any(|text| reason.contains(text)),
             Code::SaslAuthenticationFailed
             | Code::TopicAuthorizationFailed
             | Code::GroupAuthorizationFailed

@@ -21,3 +21,50 @@ async fn every_compression_is_read_from_several_topics() {
         .unwrap();
     assert_eq!(broker.unacknowledged().await, 4, "only `orders` is counted");
 }
+
+#[cfg(feature = "kafka-tls")]
+#[tokio::test]
+async fn tls_and_scram_work_and_a_wrong_password_or_certificate_ends_the_run() {
+    let (mut broker, database) = (start().await, prepared().await);
+    broker
+        .publish(&[message(1, "sound"), message(2, "malformed")])
+        .await;
+    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
+    let certificate = folder.path().join("certificate");
+    let mut command = Command::new("python3");
+    command.args(["-c", include_str!("gateway.py"), &port.to_string()]);
+    command
+        .arg(broker.config.get("bootstrap.servers").unwrap())
+        .current_dir(&folder);
+    let _gateway = Process::start(&mut command, folder, port);
+    broker
+        .config
+        .set("bootstrap.servers", format!("127.0.0.1:{port}"))
+        .set("security.protocol", "sasl_ssl")
+        .set("ssl.ca.location", certificate.to_str().unwrap())
+        .set("sasl.mechanism", "SCRAM-SHA-512")
+        .set("sasl.username", "billing")
+        .set("sasl.password", "right");
+    for (setting, value, reason) in [
+        ("sasl.password", "s3cret", "wrong password"),
+        ("sasl.pasword", "s3cret", "sasl.pasword"),
+        ("ssl.ca.location", "probe", "certificate"),
+    ] {
+        let mut config = broker.config.clone();
+        let source = KafkaSource::new(
+            config.set(setting, value).config_map(),
+            [QUEUE],
+            DEAD_LETTERS,
+        );
+        let error = refusal(consumer(&database.pool), source).await;
+        assert!(
+            error.contains(reason) && !error.contains("s3cret"),
+            "{error}"
+        );
+    }
+    consumer(&database.pool)
+        .run(broker.source().await, broker.drained(), work)
+        .await
+        .unwrap();
+    assert_worked_once_in_order(&database, 1).await;
+}
