@@ -75,7 +75,8 @@ impl KafkaSource {
     /// exist as well.
     ///
     /// The settings are those of librdkafka. `bootstrap.servers` and `group.id` are required. A new
-    /// group begins with the earliest message, unless `auto.offset.reset` is set.
+    /// group begins with the earliest message, unless `auto.offset.reset` is set. Do not take the
+    /// settings from `ClientConfig::config_map`, which hides passwords.
     pub fn new(
         settings: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
         topics: impl IntoIterator<Item = impl Into<String>>,

@@ -28,8 +28,13 @@ const PARTITIONS: i32 = 3;
 const TOPICS: [&str; 3] = [QUEUE, DEAD_LETTERS, "refunds"];
 
 enum Cluster {
-    Tansu { _server: Process },
-    Mock(MockCluster<'static, DefaultProducerContext>),
+    Tansu {
+        _server: Process,
+    },
+    Mock {
+        _server: MockCluster<'static, DefaultProducerContext>,
+        proxy: Proxy,
+    },
 }
 
 struct Kafka {
@@ -56,14 +61,26 @@ async fn start() -> Kafka {
     broker
 }
 
-fn start_mock() -> Kafka {
+async fn start_mock() -> Kafka {
     let cluster = MockCluster::new(1).unwrap();
     for topic in TOPICS {
         cluster.create_topic(topic, PARTITIONS, 1).unwrap();
     }
-    let mut broker = Kafka::new(cluster.bootstrap_servers(), Cluster::Mock(cluster));
-    // Each rebalance of the mock takes almost this long.
-    broker.config.set("session.timeout.ms", "2500");
+    // The mock cannot cut connections itself, because the children of this process inherit them.
+    let address = cluster.bootstrap_servers();
+    let port = address.rsplit_once(':').unwrap().1.parse().unwrap();
+    let proxy = Proxy::start(port).await;
+    let advertised = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
+    proxy.replace_in_answers(advertised(port), advertised(proxy.port));
+    let proxied = format!("127.0.0.1:{}", proxy.port);
+    let mut broker = Kafka::new(
+        address,
+        Cluster::Mock {
+            _server: cluster,
+            proxy,
+        },
+    );
+    broker.config.set("bootstrap.servers", proxied);
     broker
 }
 
@@ -73,6 +90,8 @@ impl Kafka {
         config
             .set("bootstrap.servers", address)
             .set("group.id", QUEUE)
+            // Both servers let each rebalance take half of this time or more.
+            .set("session.timeout.ms", "3000")
             .set("heartbeat.interval.ms", "300")
             .set("reconnect.backoff.max.ms", "500");
         Self {
@@ -142,10 +161,9 @@ impl Broker for Kafka {
     }
 
     fn set_reachable(&self, is_reachable: bool) {
-        match (&self.cluster, is_reachable) {
-            (Cluster::Mock(cluster), true) => cluster.broker_up(1).unwrap(),
-            (Cluster::Mock(cluster), false) => cluster.broker_down(1).unwrap(),
-            (Cluster::Tansu { .. }, _) => unreachable!("only the mock's connections are cut"),
+        match &self.cluster {
+            Cluster::Mock { proxy, .. } => set_reachable(proxy, is_reachable),
+            Cluster::Tansu { .. } => unreachable!("only the mock's connections are cut"),
         }
     }
 
@@ -170,12 +188,12 @@ conformance!(start());
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_worked_on_once() {
-    storm::one_at_a_time(start_mock()).await;
+    storm::one_at_a_time(start_mock().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_keep_each_key_in_order() {
-    storm::in_ordered_batches(start_mock()).await;
+    storm::in_ordered_batches(start_mock().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,10 +9,7 @@ const BACKLOG: usize = 4_500;
 
 async fn start_with_backlog() -> Kafka {
     let mut broker = start().await;
-    broker
-        .config
-        .set("session.timeout.ms", "3000")
-        .set("max.poll.interval.ms", "3000");
+    broker.config.set("max.poll.interval.ms", "3000");
     broker.publish(&numbered(0..BACKLOG, BACKLOG)).await;
     broker
 }

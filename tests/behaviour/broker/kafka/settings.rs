@@ -2,10 +2,10 @@
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn every_compression_is_read_from_several_topics() {
     // The mock stores batches as they are sent.
-    let (mut broker, database) = (start_mock(), prepared().await);
+    let (mut broker, database) = (start_mock().await, prepared().await);
     for codec in ["gzip", "snappy", "lz4", "zstd"] {
         let mut config = broker.config.clone();
         broker.producer = config.set("compression.type", codec).create().unwrap();
@@ -45,17 +45,18 @@ async fn tls_and_scram_work_and_a_wrong_password_or_certificate_ends_the_run() {
         .set("sasl.mechanism", "SCRAM-SHA-512")
         .set("sasl.username", "billing")
         .set("sasl.password", "right");
+    let source = |setting, value| {
+        // `config_map` hides the values of secrets.
+        let mut settings = broker.config.config_map();
+        settings.extend([("sasl.password", "right"), (setting, value)]);
+        KafkaSource::new(settings, [QUEUE], DEAD_LETTERS)
+    };
     for (setting, value, reason) in [
         ("sasl.password", "s3cret", "wrong password"),
         ("sasl.pasword", "s3cret", "sasl.pasword"),
         ("ssl.ca.location", "probe", "certificate"),
     ] {
-        let mut config = broker.config.clone();
-        let source = KafkaSource::new(
-            config.set(setting, value).config_map(),
-            [QUEUE],
-            DEAD_LETTERS,
-        );
+        let source = source(setting, value);
         let error = refusal(consumer(&database.pool), source).await;
         assert!(
             error.contains(reason) && !error.contains("s3cret"),
@@ -63,7 +64,7 @@ async fn tls_and_scram_work_and_a_wrong_password_or_certificate_ends_the_run() {
         );
     }
     consumer(&database.pool)
-        .run(broker.source().await, broker.drained(), work)
+        .run(source("client.id", "billing"), broker.drained(), work)
         .await
         .unwrap();
     assert_worked_once_in_order(&database, 1).await;
