@@ -63,6 +63,11 @@ trait Broker {
         eventually("all acknowledgements", is_drained).await;
     }
 
+    /// Leaves [`QUEUE`] empty, after a consumer has acknowledged everything and stopped.
+    async fn clear(&self) {
+        self.drained().await;
+    }
+
     fn ordered(&self, consumer: Consumer) -> Consumer {
         if Self::HAS_KEYS {
             consumer

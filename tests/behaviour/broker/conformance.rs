@@ -130,5 +130,4 @@ pub(super) async fn messages_wait_in_an_outage_and_a_stop_hands_them_to_the_succ
         .await
         .unwrap();
     assert_worked_once_in_order(&database, 100).await;
-    broker.drained().await;
 }

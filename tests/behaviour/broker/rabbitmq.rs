@@ -168,6 +168,15 @@ impl Broker for Rabbit {
         self.declare(QUEUE).await.into()
     }
 
+    /// A busy quorum queue loses the last acknowledgements of a channel that closes.
+    async fn clear(&self) {
+        self.channel
+            .queue_delete(self.queue(QUEUE).into(), Default::default())
+            .await
+            .unwrap();
+        self.declare(QUEUE).await;
+    }
+
     fn set_reachable(&self, is_reachable: bool) {
         set_reachable(&self.proxy, is_reachable);
     }

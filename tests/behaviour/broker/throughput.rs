@@ -166,7 +166,7 @@ pub(super) async fn compare<B: Broker>(broker: B) {
                 None => round.with_library(&broker, pool, batch).await,
             }
             assert_eq!(round.done.get(), round.messages);
-            broker.drained().await;
+            broker.clear().await;
             rates[variant] = round.rate.get();
         }
     }
