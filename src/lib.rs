@@ -6,7 +6,7 @@
 //! delivered again is skipped. `inboxd serve` keeps that table small: it creates a partition for
 //! each day and drops the expired ones.
 //!
-//! **For RabbitMQ, Kafka or NATS, start at [`consumer::broker`].** There you write only the handler.
+//! **For RabbitMQ, Kafka or NATS, start at [`consumer::broker`].** You write only the handler.
 //!
 //! # Process a message
 //!

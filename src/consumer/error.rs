@@ -182,7 +182,7 @@ impl fmt::Display for Error {
         let Some(error) = cause::server_error(self) else {
             return f.write_str(&text);
         };
-        // sqlx leaves out the code, the detail and the hint, and adds a line of the server's source.
+        // sqlx leaves out code, detail and hint, and adds a line of the server's source.
         let message = format!("{} ({})", error.message(), error.code());
         let text = text.replace("error returned from database: ", "");
         f.write_str(&text.replace(&error.to_string(), &message))?;

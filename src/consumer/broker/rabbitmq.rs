@@ -82,7 +82,7 @@ impl RabbitSource {
 
     async fn disconnect(&mut self) {
         if let Some((link, _consumer)) = self.open.take() {
-            // Cancelling the consumer first would let its successor overtake the messages held here.
+            // Cancelling the consumer first would let its successor overtake our messages.
             let _ = link.channel.close(SUCCESS, "".into()).await;
             let _ = link.connection.close(SUCCESS, "".into()).await;
         }

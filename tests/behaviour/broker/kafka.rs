@@ -1,4 +1,4 @@
-//! Kafka's protocol, served by Tansu, which `tests/setup` installs. Tansu does not get over the loss
+//! Kafka's protocol, served by Tansu, which `tests/setup` installs. Tansu does not survive the loss
 //! of a group's leader, so consumers are killed on librdkafka's mock cluster.
 
 mod group;

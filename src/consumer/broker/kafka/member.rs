@@ -29,6 +29,14 @@ const PAUSE_AFTER: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// OpenSSL's words for a certificate that either side refuses.
+const BAD_CERTIFICATE: [&str; 4] = [
+    "verify failed",
+    "bad certificate",
+    "certificate required",
+    "unknown ca",
+];
+
 type Fetched = (OwnedMessage, Arc<Offsets>);
 
 /// Dropping it ends the thread, which commits the last offsets and leaves the group.
@@ -59,7 +67,7 @@ impl Member {
         let consumer: Arc<BaseConsumer<_>> = Arc::new(consumer);
         consumer.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
         let client = Arc::downgrade(&consumer);
-        let (send, messages) = mpsc::channel(prefetch.clamp(1, BUFFER));
+        let (send, messages) = mpsc::channel(prefetch.clamp(BUFFER / 10, BUFFER));
         let (report, problems) = mpsc::channel(16);
         let (end, ended) = oneshot::channel();
         let work = move || {
@@ -100,7 +108,7 @@ impl Group {
             Code::AllBrokersDown | Code::UnknownTopicOrPartition => false,
             // A connection that breaks during a handshake has these codes too.
             Code::Authentication => !reason.contains("Local: "),
-            Code::SSL => ["verify failed", "bad certificate", "certificate required", "unknown ca"].iter().any(|text| reason.contains(text)),
+            Code::SSL => BAD_CERTIFICATE.iter().any(|text| reason.contains(text)),
             Code::SaslAuthenticationFailed
             | Code::TopicAuthorizationFailed
             | Code::GroupAuthorizationFailed
