@@ -11,7 +11,7 @@ pub struct Delivery {
     pub topic: String,
     /// The key of a Kafka record, or else that of [`ordered_by`](super::Consumer::ordered_by).
     pub key: Option<Vec<u8>>,
-    /// The content.
+    /// The content. It is empty for a tombstone of Kafka.
     pub payload: Vec<u8>,
     /// All headers. [`Delivery::header`] finds one as text.
     pub headers: Vec<(String, Vec<u8>)>,

@@ -9,6 +9,7 @@ use std::{
 
 use async_nats::{
     Client, StatusCode, Subject, Subscriber,
+    connection::State,
     jetstream::{
         self, AckKind,
         consumer::{PullConsumer, pull::BatchConfig},
@@ -162,6 +163,9 @@ impl Task {
     /// Sends one request if there is room, and receives all of its messages.
     async fn request(&mut self) -> Result<(), BoxError> {
         let outstanding = &self.outstanding;
+        if outstanding.client.connection_state() != State::Connected {
+            return Err("the connection is lost".into());
+        }
         if outstanding.room() < outstanding.request_size() {
             let _ = timeout(ROOM_TIMEOUT, outstanding.has_room.notified()).await;
         }
