@@ -70,6 +70,12 @@ fn outage(error: &AnyError) -> Option<ErrorKind> {
     match of_server(server) {
         _ if server.code() == "57014" => Some(ErrorKind::Blocked),
         kind @ (ErrorKind::Conflict | ErrorKind::Unavailable) => Some(kind),
+        // A business rule in PL/pgSQL may borrow any SQLSTATE to refuse this one message.
+        ErrorKind::NoPartition | ErrorKind::Unusable
+            if server.routine() == Some("exec_stmt_raise") =>
+        {
+            None
+        }
         ErrorKind::InProgress
         | ErrorKind::TooManyMessages
         | ErrorKind::NoPartition

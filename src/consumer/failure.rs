@@ -55,7 +55,7 @@ pub(super) enum Request {
 
 impl Failure {
     /// No attempt can succeed: the message is dead-lettered at once. The reason is an error or a
-    /// text.
+    /// text. If that error shows an outage of the database, the message waits instead.
     pub fn reject(reason: impl Into<BoxError>) -> Self {
         Self(Request::Reject(reason.into()))
     }

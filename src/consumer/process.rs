@@ -83,7 +83,8 @@ impl Inbox {
     /// The handler gets the indexes of the new ones, and does not run if there are none.
     ///
     /// If a message may have caused a failure, each half of the batch is tried again on its own. So
-    /// only a poison message fails, and those before and after it are committed.
+    /// only a poison message fails, and those before and after it are committed. An outage or
+    /// [`Failure::retry_after`](super::Failure::retry_after) fails the whole part.
     ///
     /// # Examples
     /// ```no_run

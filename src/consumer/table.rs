@@ -27,6 +27,7 @@ struct Column {
     /// Whether `returning` gives back the very text that [`Column::text`] has sent.
     is_returned_as_sent: bool,
     may_insert: bool,
+    may_select: bool,
 }
 
 /// The insert for messages that set the same columns.
@@ -58,6 +59,7 @@ impl Table {
                 name: name.clone(),
                 type_name,
                 is_returned_as_sent: has_one_form && row.try_get("may_select")?,
+                may_select: row.try_get("may_select")?,
                 may_insert: row.try_get("may_insert")?,
             };
             table.columns.insert(name, column);
@@ -130,10 +132,18 @@ impl Table {
             let key = &insert.columns[..insert.key_length];
             if group.len() > 1 && key.iter().all(|column| column.is_returned_as_sent) {
                 claims.extend(insert.many(connection, group).await?);
-                continue;
+            } else {
+                for message in group {
+                    claims.push(insert.one(connection, message).await?);
+                }
             }
-            for message in group {
-                claims.push(insert.one(connection, message).await?);
+            let is_other = |other: &Vec<_>| key.iter().any(|column| !other.contains(&column.name));
+            if self.keys.values().any(is_other) && key.iter().all(|column| column.may_select) {
+                for (message, claim) in group.iter().zip(&claims[claims.len() - group.len()..]) {
+                    if *claim == Claim::Duplicate {
+                        insert.confirm_duplicate(connection, message).await?;
+                    }
+                }
             }
         }
         Ok(claims)
@@ -159,6 +169,30 @@ impl Insert<'_> {
             0 => Claim::Duplicate,
             _ => Claim::New,
         })
+    }
+
+    /// `on conflict do nothing` also skips a new message that clashes with another unique key.
+    async fn confirm_duplicate(
+        &self,
+        connection: &mut PgConnection,
+        message: &Message,
+    ) -> Result<(), Error> {
+        let key = &self.columns[..self.key_length];
+        let statement = format!(
+            "select from {} where ({}) = ({}) limit 1",
+            self.inbox.name.quoted(),
+            list(key, |_, column| quote(&column.name)),
+            list(key, |n, column| format!("${n}::{}", column.type_name)),
+        );
+        let mut query = sqlx::query(AssertSqlSafe(statement)).persistent(self.inbox.persistent);
+        for value in self.values(message)?.into_iter().take(self.key_length) {
+            query = query.bind(value);
+        }
+        let reason = "the message is new, but another unique key of the inbox refuses its row";
+        let found = query.fetch_optional(connection).await?;
+        found
+            .map(drop)
+            .ok_or_else(|| Error::caused_by(ErrorKind::Database, reason))
     }
 
     async fn many(

@@ -11,7 +11,8 @@ use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
 /// the deliveries and the results.
 ///
 /// # Examples
-/// The test needs PostgreSQL, but an ordinary table will do for the inbox.
+/// The test needs a pool for an empty database, as `#[sqlx::test]` provides. An ordinary table will
+/// do for the inbox.
 /// ```no_run
 /// use inboxd::consumer::{Failure, Inbox, broker::*};
 ///
@@ -34,8 +35,9 @@ use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
 /// # Ok(())
 /// # }
 /// ```
-/// A missing table is an outage, for which the consumer waits. So put `tokio::time::timeout` around
-/// `run`, and print [`Health::status`](super::Health::status) or the log to see the reason.
+/// If a table of the handler is missing, the consumer waits as in any outage. So put
+/// `tokio::time::timeout` around `run`, and print [`Health::status`](super::Health::status) or the
+/// log to see the reason.
 #[derive(Debug, Clone)]
 pub struct MemorySource(Arc<Mutex<State>>);
 

@@ -32,6 +32,8 @@
 //! }
 //! ```
 //!
+//! In production, stop on SIGTERM too, as the programs in `examples/` do.
+//!
 //! # What becomes of a message
 //!
 //! | if | the message |
@@ -57,7 +59,8 @@
 //!
 //! To replay a dead letter, publish it again with all its headers. The consumer restores the
 //! original [`Delivery`] from them, so the message is processed at most once. Any producer can set
-//! these headers, so do not base an authorisation on [`Delivery::topic`].
+//! these headers, so do not base an authorisation on [`Delivery::topic`]. Like a forged id, a
+//! forged position makes the real message a duplicate.
 //!
 //! [`Failure::reject`]: super::Failure::reject
 //! [`Failure::retry_after`]: super::Failure::retry_after

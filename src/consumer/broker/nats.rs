@@ -39,6 +39,18 @@ const DEAD_LETTER_ID: &str = "inboxd-dead-letter:";
 /// The server hears three times in its `ack_wait` that a delivery is still worked on. Set no
 /// `max_deliver` on the consumer, after which the server would drop messages.
 ///
+/// # Examples
+/// The stream, a durable consumer with the ack policy `explicit`, and a stream that takes the dead
+/// letters must exist.
+/// ```no_run
+/// # use inboxd::consumer::broker::NatsSource;
+/// # async fn example() -> anyhow::Result<()> {
+/// let context = async_nats::jetstream::new(async_nats::connect("localhost:4222").await?);
+/// let source = NatsSource::new(context, "ORDERS", "billing", "dead.orders");
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Order
 /// After a crash, JetStream delivers new messages before the unacknowledged ones. With
 /// [`ordered_by`](super::Consumer::ordered_by), the source first reads the messages that it has

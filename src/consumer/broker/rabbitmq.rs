@@ -43,6 +43,21 @@ struct Link {
     connection: Connection,
     channel: Channel,
     dead_letter_queue: ShortString,
+    uri: AMQPUri,
+    /// A broker that is short of memory stops reading from connections that publish. Our
+    /// acknowledgements must still arrive, so dead letters have their own.
+    publisher: tokio::sync::Mutex<Option<Connection>>,
+}
+
+impl Link {
+    async fn channel_for_dead_letter(&self) -> lapin::Result<Channel> {
+        let mut slot = self.publisher.lock().await;
+        let connection = match slot.take().filter(|open| open.status().connected()) {
+            Some(open) => open,
+            None => Connection::connect_uri(self.uri.clone(), Default::default()).await?,
+        };
+        slot.insert(connection).create_channel().await
+    }
 }
 
 /// The right to acknowledge a delivery on the channel that brought it.
@@ -100,7 +115,7 @@ impl Source for RabbitSource {
         let open = async {
             let name = format!("inboxd {queue}");
             let properties = ConnectionProperties::default().with_connection_name(name.into());
-            let connection = Connection::connect_uri(uri, properties).await?;
+            let connection = Connection::connect_uri(uri.clone(), properties).await?;
             let channel = connection.create_channel().await?;
             let only_check = QueueDeclareOptions {
                 passive: true,
@@ -118,6 +133,8 @@ impl Source for RabbitSource {
                 connection,
                 channel,
                 dead_letter_queue,
+                uri,
+                publisher: Default::default(),
             };
             Ok((Arc::new(link), consumer))
         };
@@ -169,7 +186,7 @@ impl Receipt for RabbitReceipt {
         headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         // A channel of its own, because the broker closes it if it refuses the message.
-        let channel = self.link.connection.create_channel().await?;
+        let channel = self.link.channel_for_dead_letter().await?;
         channel.confirm_select(Default::default()).await?;
         let options = BasicPublishOptions {
             mandatory: true,

@@ -157,6 +157,10 @@ async fn a_cause_is_recognised_however_the_handler_wraps_it() {
         ),
         ("select missing()", ErrorKind::Blocked),
         ("select to_tsquery('a b')", ErrorKind::Handler),
+        (
+            "do $$ begin raise check_violation; end $$",
+            ErrorKind::Handler,
+        ),
         ("select 1 / 0", ErrorKind::Handler),
     ] {
         for wrap in wrappers() {

@@ -151,3 +151,25 @@ async fn an_insert_that_could_miss_a_duplicate_or_invent_one_is_refused() {
         assert!(error.to_string().contains(reason), "{columns}: {error}");
     }
 }
+
+#[tokio::test]
+async fn a_clash_with_another_unique_key_is_no_duplicate() {
+    let database = database().await;
+    database
+        .execute("create table inbox (id serial primary key, message_id text unique)")
+        .await;
+    let (inbox, batch) = (Inbox::new("inbox").unwrap(), [message("a"), message("b")]);
+    for expected in [true, false] {
+        assert_eq!(
+            claim(&inbox, &database, &batch[..1]).await.unwrap(),
+            [expected]
+        );
+    }
+    database
+        .execute("alter table inbox alter id set default 1")
+        .await;
+    for batch in [&batch, &batch[1..]] {
+        let error = claim(&inbox, &database, batch).await.unwrap_err();
+        assert!(error.to_string().contains("another unique key"), "{error}");
+    }
+}
