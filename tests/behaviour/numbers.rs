@@ -52,17 +52,19 @@ async fn only_committed_messages_and_real_duplicates_are_counted() {
         )
     };
 
+    // A check in the middle of a session's report would see a part of it.
+    service.signal("STOP");
     scenario.admin.dump(&[]).await;
     scenario.run().await;
     scenario.ok(&["status"]).await;
     send(&scenario, 100..140, "rollback").await;
+    service.signal("CONT");
     assert_eq!(
         counts().await,
         (0, 0),
         "a dump, our own tests and rollbacks"
     );
 
-    // A check in the middle of a session's report would see a part of it.
     service.signal("STOP");
     send(&scenario, 200..230, "commit").await;
     send(&scenario, 200..205, "commit").await;

@@ -27,6 +27,10 @@ async function open(options) {
 
 // The present view must be accessible and fit the window: light, dark and narrow.
 async function inspect(page, name) {
+  // A hidden page does not refresh itself under the checker.
+  await page.evaluate(() => {
+    Object.defineProperty(document, 'hidden', { value: true, configurable: true });
+  });
   await page.evaluate(readFileSync(axe, 'utf8'));
   for (const [colorScheme, width] of [['light', 360], ['dark', 1200], ['light', 1200]]) {
     const look = `${name}-${colorScheme}-${width}`;
@@ -39,6 +43,7 @@ async function inspect(page, name) {
     const folder = process.env.SCREENSHOTS;
     if (folder) await page.screenshot({ path: `${folder}/${look}.png`, fullPage: true });
   }
+  await page.evaluate(() => delete document.hidden);
 }
 
 // Presses a button with the keyboard alone, and waits for the answer.
