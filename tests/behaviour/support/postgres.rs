@@ -34,6 +34,18 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server with these settings in addition to the usual ones.
     pub(crate) fn start(settings: &[(&str, &str)]) -> Self {
+        let server = Self::configured(settings);
+        if server.start_command().output().unwrap().status.success() {
+            return server;
+        }
+        // Another process may have taken the port since it was found free.
+        eprintln!("a server has not started: {}", server.log());
+        let other = Self::configured(settings);
+        other.resume();
+        other
+    }
+
+    fn configured(settings: &[(&str, &str)]) -> Self {
         // A copy takes a fraction of the time of `initdb`.
         static TEMPLATE: OnceLock<Server> = OnceLock::new();
         let initdb = "-D data -U postgres -A trust -E UTF8 --locale=C --no-sync";
@@ -52,7 +64,6 @@ impl Server {
         for (name, value) in usual.iter().chain(settings) {
             server.configure(name, value);
         }
-        server.resume();
         server
     }
 
@@ -132,13 +143,17 @@ impl Server {
 
     /// Starts the server after [`Server::stop`] or [`Server::crash`].
     pub(crate) fn resume(&self) {
+        must_succeed(self.start_command());
+    }
+
+    fn start_command(&self) -> Command {
         let mut start = program(
             "pg_ctl",
             &["-D", "data", "-l", "log", "-w", "start"],
             &self.folder,
         );
         start.envs(self.clock.environment());
-        must_succeed(start);
+        start
     }
 
     /// Ends all sessions and stops the server.
