@@ -27,7 +27,7 @@ class Life:
     def create(self):
         server, table = self.server, self.table
         server.clock.set(days=0, hours=0)
-        server.start(**SETTINGS, shared_buffers=max(self.per_day // 10, 1000))
+        server.start(**SETTINGS, shared_buffers=max(self.per_day // 20, 4000))
         define_uuid_v7(server, self.per_day)
         table.create(server, self.options.retention)
         server.sql("create extension pg_stat_statements", f"""
@@ -57,17 +57,24 @@ class Life:
         server, options = self.server, self.options
         server.stop(signal.SIGINT)
         server.start(**SETTINGS, shared_buffers=buffers)
-        with server.session(self.table) as sql, server.session() as other:
+        with server.session(self.table) as sql:
             usual = {minutes: self.live(sql, options.days, minutes)
                      for minutes in options.checkpoints}
             start = self.minute / DAY_MINUTES
-            other("begin isolation level repeatable read", "select")
-            snapshot = self.live(sql, 1, options.checkpoints[-1])
-            other("commit")
-            snapshot.update(self.live(sql, 1, options.checkpoints[-1]))
+            snapshot = self.live_with_snapshot(sql) if options.snapshot else Counter()
         return {"per_day": self.per_day, "buffers": buffers, "usual": usual, "snapshot": snapshot,
                 "measured_from": start - options.days * len(usual), "snapshot_from": start,
                 "samples": self.samples}
+
+    def live_with_snapshot(self, sql):
+        """Lives one day while a snapshot is open, and one day after it."""
+        minutes = self.options.checkpoints[-1]
+        with self.server.session() as other:
+            other("begin isolation level repeatable read", "select")
+            used = self.live(sql, 1, minutes)
+            other("commit")
+        used.update(self.live(sql, 1, minutes))
+        return used
 
     def live(self, sql, days, checkpoint_minutes):
         """Sends each message in a transaction of its own. Returns what these days have used."""
@@ -86,6 +93,7 @@ class Life:
             self.server.clock.set(days=0, hours=(self.minute + 2) / 60)
             is_midnight = self.minute % DAY_MINUTES == 0
             if is_midnight and self.minute:
+                progress(f"day {self.minute // DAY_MINUTES}")
                 self.table.clean_at_night(self.server, self.options.retention)
             self.table.clean_by_day(sql, self.options.retention)
             if self.minute % 60 == 0:

@@ -70,13 +70,17 @@ def of_days(results, folder):
         "pages that vacuum reads": values(per_thousand("vacuum_read")),
         f"kB of WAL, {intervals[0]} min checkpoints": values(wal(intervals[0])),
         "pages that inserts read": values(per_thousand("read"))})
-    plots.lines(folder / "days.svg",
-                f"{last['per_day']:,} messages a day. A snapshot is open on the grey day",
-                {"dead rows, thousands": course("dead", 1e-3), "size, MB": course("bytes", 1e-6)},
-                shaded_day=last["snapshot_from"])
+    vacuum = [section("Vacuum and size, for 1,000 messages a day", vacuum_columns(False))]
+    if last["snapshot"]:
+        vacuum.append(section("The same, with a snapshot that is open for one of two days",
+                              vacuum_columns(True)))
+        plots.lines(
+            folder / "days.svg",
+            f"{last['per_day']:,} messages a day. A snapshot is open on the grey day",
+            {"dead rows, thousands": course("dead", 1e-3), "size, MB": course("bytes", 1e-6)},
+            shaded_day=last["snapshot_from"])
     return "\n".join([
-        section("Vacuum and size, for 1,000 messages a day", vacuum_columns(False)),
-        section("The same, with a snapshot that is open for one of two days", vacuum_columns(True)),
+        *vacuum,
         section("Bytes of WAL for each message, by the time between checkpoints",
                 {f"{minutes} minutes": wal(minutes) for minutes in intervals}),
         section("Reads and duplicates, for 1,000 messages",
@@ -93,9 +97,10 @@ def of_speed(results, folder):
             panels[title][name] = [rival["rate"] / base["rate"] for base, rival in runs]
             rows.append([name, cell(panels[title][name]),
                          *(cell([run[side][what] for run in runs])
-                           for what in ("rate", "p99_ms") for side in (1, 0))])
-        sections.append(markdown(title, ["share of the ordinary table's rate", "messages/s",
-                                         "ordinary", "p99, ms", "ordinary"], rows))
+                           for what in ("rate", "p99_ms", "cpu_us") for side in (1, 0))])
+        sections.append(markdown(title, [
+            "share of the ordinary table's rate", "messages/s", "ordinary", "p99, ms", "ordinary",
+            "CPU time, µs", "ordinary"], rows))
         labels = {"seconds": "the run that builds the filter, s",
                   "longest_ms": "longest message meanwhile, ms",
                   "control_ms": "longest message in as much time afterwards, ms",

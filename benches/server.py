@@ -8,7 +8,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import Counter
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
@@ -107,11 +106,11 @@ class Server:
             self.process.send_signal(how)
             self.process.wait()
 
-    def run(self, command, table=None, **options):
+    def run(self, command, table=None, settings="", **options):
         """Starts a client of this server, for which `inbox` is the given table."""
         search_path = f"{table.schema},public" if table else "public"
         environment = self.environment | {
-            "PGOPTIONS": f"-c search_path={search_path} -c client_min_messages=error"}
+            "PGOPTIONS": f"-c search_path={search_path} -c client_min_messages=error {settings}"}
         return subprocess.Popen(command, env=environment | options.pop("env", {}), **options)
 
     def sql(self, *statements, table=None):
@@ -148,15 +147,11 @@ class Server:
                       stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.log) as psql:
             yield sql
 
-    def used(self):
-        """What the server has used since it was started."""
+    def cpu_seconds(self):
+        """The CPU time of all the server's processes since its start."""
         ticks, server = 0, self.process.pid
         for pid in [server, *Path(f"/proc/{server}/task/{server}/children").read_text().split()]:
             with contextlib.suppress(OSError):  # it has just ended, and counts as the server's own
                 fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")")[1].split()
-                ticks += sum(map(int, fields[11:15]))
-        wal, pages = self.sql("""select pg_current_wal_lsn() - '0/0',
-                                     buffers_checkpoint + buffers_clean + buffers_backend
-                                 from pg_stat_bgwriter""").split("|")
-        return Counter(processor=ticks / os.sysconf("SC_CLK_TCK"), wal=int(wal),
-                       written=int(wal) + int(pages) * 8192)
+                ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime, cstime
+        return ticks / os.sysconf("SC_CLK_TCK")

@@ -37,10 +37,13 @@ class Load:
     pair: tuple = (tables.ORDINARY, tables.INBOXD)
     batch: int = 1
     is_replay: bool = False
+    settings: str = ""
 
 
 LOADS = {
     "work": Load("message with its work", WITH_WORK),
+    "unguarded": Load("with work, guard disabled", WITH_WORK,
+                      settings="-c session_replication_role=replica"),
     "partman": Load("with work, pg_partman", WITH_WORK, (tables.ORDINARY, tables.PARTMAN)),
     "v7": Load("with work, UUIDv7", WITH_WORK, (tables.ORDINARY_V7, tables.INBOXD_V7)),
     "new": Load("new UUID"),
@@ -104,12 +107,13 @@ class Comparison:
         elif table.key == tables.ASCENDING:  # the ids must stay within today
             messages = min(messages, self.per_day // 2 // options.runs)
         statements = max(messages // options.clients // load.batch, 1)
-        new = 0 if load.is_replay else statements * options.clients * load.batch
-        self.next_number[table] += new
+        sent = statements * options.clients * load.batch
+        self.next_number[table] += 0 if load.is_replay else sent
         self.warm(table)
+        before = self.server.cpu_seconds()
         with self.send(table, load, first, f"--transactions={statements}") as (_, result):
             pass
-        return result
+        return result | {"cpu_us": (self.server.cpu_seconds() - before) * 1e6 / sent}
 
     def warm(self, table):
         """Loads indexes and filter, as if the server had no other table."""
@@ -134,7 +138,7 @@ class Comparison:
             pgbench = self.server.run(
                 ["pgbench", "-n", "-Mprepared", f"-c{clients}", "-j2", "-Dsent=0", limit,
                  "-f", script, "--log", f"--log-prefix={logs}/log"],
-                table, stdout=subprocess.PIPE, stderr=self.server.log, text=True)
+                table, load.settings, stdout=subprocess.PIPE, stderr=self.server.log, text=True)
             try:
                 yield pgbench, result
                 output = pgbench.stdout.read()
