@@ -12,10 +12,23 @@ create or replace function {guard}() returns trigger
 language plpgsql security definer as $body$
 #variable_conflict use_variable
 declare
-  hash  bigint := {hash};
+  hash  bigint;
   known pg_catalog.bytea;  -- null without a filter that the snapshot sees, or for a full bucket
 begin
+  -- The move and the trial inserts below fire the guard again, with another search_path. This check
+  -- comes first, because each expression that runs with both paths is planned again every time.
+  if pg_catalog.pg_trigger_depth() operator(pg_catalog.>) 1 then
+    if pg_catalog.current_setting('inboxd.guarded', true)
+       operator(pg_catalog.=) ({hash})::pg_catalog.text
+    then
+      -- Duplicates are counted as the filter's scans minus the inserted rows, such as this one.
+      perform from {filter} as filter where bucket operator(pg_catalog.=) 0;
+      return new;
+    end if;
+  end if;
+
   -- 1. One transaction at a time for each key. A key with a null has no hash, and is always new.
+  hash := {hash};
   if pg_catalog.pg_advisory_xact_lock(hash) is null then
     return new;
   end if;
@@ -28,13 +41,6 @@ begin
   if position(substring(pg_catalog.int8send(hash) from 5) in known) operator(pg_catalog.=) 0
      and new.inbox_day operator(pg_catalog.=) {fast_day}
      and pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {fast_day_number}
-  then
-    return new;
-  end if;
-
-  -- The move and the trial inserts below fire the guard again.
-  if pg_catalog.pg_trigger_depth() operator(pg_catalog.>) 1 and
-     pg_catalog.current_setting('inboxd.guarded', true) operator(pg_catalog.=) hash::pg_catalog.text
   then
     return new;
   end if;
@@ -85,10 +91,17 @@ begin
     --    constant bounds keep a new message from locking the closed days. An adopted table may
     --    have a key twice, so only the latest row moves.
     for attempt in 1 .. 10 loop
-      select stored.inbox_day, stored.tableoid, stored.ctid into day, leaf, address
-      from {inbox} as stored
-      where {same_key} and stored.inbox_day between {filter_until} and latest_day
-      order by stored.inbox_day = new.inbox_day desc, stored.inbox_day desc limit 1;
+      if latest_day = {filter_until} then
+        -- The usual case of the query below. With a constant day, PostgreSQL keeps its plan.
+        select stored.inbox_day, stored.tableoid, stored.ctid into day, leaf, address
+        from {inbox} as stored
+        where {same_key} and stored.inbox_day = {filter_until};
+      else
+        select stored.inbox_day, stored.tableoid, stored.ctid into day, leaf, address
+        from {inbox} as stored
+        where {same_key} and stored.inbox_day between {filter_until} and latest_day
+        order by stored.inbox_day = new.inbox_day desc, stored.inbox_day desc limit 1;
+      end if;
 
       if day is null and may_be_closed then
         -- Most duplicates are yesterday's.
