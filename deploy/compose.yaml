@@ -24,9 +24,9 @@ services:
       retries: 30
     restart: unless-stopped
 
-  # Ends when the inbox is ready for inserts.
+  # Ends when the inbox is ready for inserts. It has no `image`, because Compose builds both
+  # services at once, and two builds of one name can fail with "already exists".
   init: &inboxd
-    image: inboxd
     build: { context: .., dockerfile: deploy/Dockerfile }
     command: [init]
     environment:

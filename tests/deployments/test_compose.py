@@ -35,6 +35,11 @@ class Compose(DeploymentTest):
                 self.path(name).write_text(text)
         run("promtool", "check", "config", self.path("/etc/prometheus/prometheus.yml"))
 
+    def test_no_two_services_build_an_image_of_the_same_name(self):
+        images = [service.get("image", name)
+                  for name, service in self.services.items() if "build" in service]
+        self.assertCountEqual(images, set(images))
+
     def test_the_first_start_ends_in_a_page_and_an_inbox_for_consumers(self):
         postgres, variables = Postgres(self), self.services["postgres"]["environment"]
         database = variables["POSTGRES_DB"]
