@@ -8,11 +8,16 @@ permissions:
 
 jobs:
   test:
-    runs-on: ubuntu-latest
-    container: rust:1.95-bookworm
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      # The tests kill servers, which leaves orphaned processes and shared memory behind.
+      options: --init --shm-size=1g
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      # The image has neither clippy nor rustfmt.
+      - run: rustup toolchain install
       # Debian 12 has Node.js 18, which is too old for Prisma.
       - uses: actions/setup-node@v4
         with: { node-version: 20 }
