@@ -7,7 +7,9 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Inserts fail, or messages can be lost or processed twice. See `inboxd status` or the page."
+          summary: >-
+            Inserts fail, or messages can be lost or processed twice.
+            See `inboxd status` or the page.
 
       # The partitions last for a week, so this comes five days after the cause.
       - alert: InboxdRunwayShort
@@ -15,7 +17,9 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "The partitions of {{ $labels.inbox }} end in {{ $value | humanizeDuration }}. Then its last day grows, or inserts of UUIDv7 ids fail."
+          summary: >-
+            The partitions of {{ $labels.inbox }} end in {{ $value | humanizeDuration }}.
+            Then its last day grows, or inserts of UUIDv7 ids fail.
 
       - alert: InboxdDown
         expr: absent(inboxd_build_info)

@@ -1,8 +1,11 @@
-# inboxd with PostgreSQL, Prometheus and Grafana, for one machine: all listen on 127.0.0.1. Needs Docker Compose 2.23.1.
+# inboxd with PostgreSQL, Prometheus and Grafana, for one machine. Needs Compose 2.23.1 or later.
 #   echo "PASSWORD=$(openssl rand -hex 24)" > deploy/.env
 #   docker compose --file deploy/compose.yaml up --build --detach
-# All of them take this password: the page at http://127.0.0.1:8087, Grafana at http://127.0.0.1:3000 (as admin), and
-# PostgreSQL at 127.0.0.1:5432 (as postgres, database app). Prometheus shows the alerts at http://127.0.0.1:9090/alerts.
+# All but Prometheus take this password:
+#   the page     http://127.0.0.1:8087, with any user name
+#   Grafana      http://127.0.0.1:3000, as admin
+#   PostgreSQL   127.0.0.1:5432, database app, as postgres
+#   Prometheus   http://127.0.0.1:9090/alerts
 name: inboxd
 
 services:
@@ -85,7 +88,8 @@ configs:
   datasource.yml:
     content: |
       apiVersion: 1
-      datasources: [{ name: Prometheus, type: prometheus, url: "http://prometheus:9090", isDefault: true }]
+      datasources:
+        - { name: Prometheus, type: prometheus, url: "http://prometheus:9090", isDefault: true }
 
   dashboards.yml:
     content: |

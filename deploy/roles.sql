@@ -6,7 +6,7 @@
 create role inboxd login;
 grant usage, create on schema public to inboxd;
 
--- Only the first `inboxd init` needs this, to create the schemas inboxd and inboxd_partitions.
+-- Lets inboxd create the schemas inboxd and inboxd_partitions if they are missing.
 do $$ begin execute format('grant create on database %I to inboxd', current_database()); end $$;
 
 -- Lets problems name the sessions that block maintenance. Managed servers may refuse it.

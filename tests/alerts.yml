@@ -28,13 +28,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, status: failing }
             exp_annotations:
-              summary: "Inserts fail, or messages can be lost or processed twice. See `inboxd status` or the page."
+              summary: >-
+                Inserts fail, or messages can be lost or processed twice.
+                See `inboxd status` or the page.
       - alertname: InboxdRunwayShort
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: warning, inbox: public.inbox }
             exp_annotations:
-              summary: "The partitions of public.inbox end in 1d 1h 0m 0s. Then its last day grows, or inserts of UUIDv7 ids fail."
+              summary: >-
+                The partitions of public.inbox end in 1d 1h 0m 0s.
+                Then its last day grows, or inserts of UUIDv7 ids fail.
       - { alertname: InboxdWarning, eval_time: 30m }
       - alertname: InboxdWarning
         eval_time: 61m

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: inboxd
-description: Keeps the daily partitions of PostgreSQL inbox tables, so that every message is processed once
+description: Keeps the daily partitions of PostgreSQL inbox tables, which deduplicate messages
 type: application
 version: 0.2.0
 appVersion: 0.2.0

@@ -1,7 +1,10 @@
-# kubectl create secret generic inboxd-orders \
-#   --from-literal=DATABASE_URL=postgres://inboxd:password@host/orders \
-#   --from-literal=INBOXD_ADMIN_TOKEN=$(openssl rand -hex 24)
-# helm install inboxd deploy/helm/inboxd
+# For the first use, with a registry that your cluster can pull from:
+#   docker build --file deploy/Dockerfile --tag registry.example.org/inboxd:first --push .
+#   kubectl create secret generic inboxd-orders \
+#     --from-literal=DATABASE_URL=postgres://inboxd:password@host/orders \
+#     --from-literal=INBOXD_ADMIN_TOKEN=$(openssl rand -hex 24)
+#   helm install inboxd deploy/helm/inboxd \
+#     --set image.repository=registry.example.org/inboxd,image.tag=first
 
 # Each database has a service of its own. Only `name` and `secret` are required.
 databases:
@@ -20,7 +23,7 @@ databases:
     host: ""
 
 image:
-  # The chart of a release names its image. For this folder, build deploy/Dockerfile and push it.
+  # The chart of a release names its image. For this folder, name your own as above.
   repository: inboxd
   # The chart's appVersion if empty.
   tag: ""
