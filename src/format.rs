@@ -15,12 +15,25 @@ pub(crate) fn time(instant: DateTime<Utc>) -> String {
     instant.format("%a %-d %b %H:%M UTC").to_string()
 }
 
+/// `2026-12-25 14:30:05 UTC`, which SQL also reads.
+pub(crate) fn timestamp(instant: DateTime<Utc>) -> String {
+    instant.format("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
+
 /// `3 days`, `5 hours` or `20 minutes`
 pub(crate) fn rounded(duration: TimeDelta) -> String {
     match (duration.num_seconds() + 30) / 60 {
         minutes if minutes >= 2 * 24 * 60 => count(minutes / 24 / 60, "day"),
         minutes if minutes >= 2 * 60 => count(minutes / 60, "hour"),
         minutes => count(minutes.max(1), "minute"),
+    }
+}
+
+/// As [`rounded`], or `40 seconds`.
+pub(crate) fn elapsed(duration: TimeDelta) -> String {
+    match duration.num_seconds() {
+        seconds @ ..120 => count(seconds.max(1), "second"),
+        _ => rounded(duration),
     }
 }
 
@@ -55,21 +68,6 @@ pub(crate) fn list(items: &[impl Display]) -> String {
 
 /// `(a, b)`
 pub(crate) fn tuple(items: &[impl Display]) -> String {
-    format!(
-        "({})",
-        Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
-    )
-}
-
-/// `2026-12-25 14:30:05 UTC`, which SQL also reads.
-pub(crate) fn timestamp(instant: DateTime<Utc>) -> String {
-    instant.format("%Y-%m-%d %H:%M:%S UTC").to_string()
-}
-
-/// As [`rounded`], or `40 seconds`.
-pub(crate) fn elapsed(duration: TimeDelta) -> String {
-    match duration.num_seconds() {
-        seconds @ ..120 => count(seconds.max(1), "second"),
-        _ => rounded(duration),
-    }
+    let items = Vec::from_iter(items.iter().map(ToString::to_string));
+    format!("({})", items.join(", "))
 }

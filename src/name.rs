@@ -39,16 +39,17 @@ impl QualifiedName {
     pub(crate) fn parse_inbox(text: &str) -> Result<Self, InvalidTable> {
         let parsed: Self = text.parse()?;
         let Self { schema, name } = &parsed;
-        Err(InvalidTable(if name.len() > MAX_TABLE_BYTES {
+        let reason = if name.len() > MAX_TABLE_BYTES {
             "it is longer than 47 bytes, which leaves no room for the names of its partitions"
         } else if schema.len() > MAX_NAME_BYTES {
             "the schema's name is longer than 63 bytes"
-        } else if schema.starts_with("pg_") || ["information_schema", "inboxd"].contains(&&**schema)
+        } else if schema.starts_with("pg_") || schema == "information_schema" || schema == "inboxd"
         {
             "this schema is reserved"
         } else {
             return Ok(parsed);
-        }))
+        };
+        Err(InvalidTable(reason))
     }
 
     /// `public.inbox_guard` for the suffix `guard`. A long name is cut before the suffix.
@@ -119,7 +120,7 @@ impl FromStr for QualifiedName {
             Some(rest) => (first, read_name(rest)?),
             None => ("public".to_owned(), (first, rest)),
         };
-        Err(InvalidTable(if rest.starts_with('.') {
+        let reason = if rest.starts_with('.') {
             "it has more than one dot; write schema.table"
         } else if !rest.is_empty() {
             "there is text behind a closing quote"
@@ -129,7 +130,8 @@ impl FromStr for QualifiedName {
             "it contains a NUL byte"
         } else {
             return Ok(Self { schema, name });
-        }))
+        };
+        Err(InvalidTable(reason))
     }
 }
 

@@ -2,6 +2,7 @@
 with source as (
   select * from pg_class where oid = {table}::regclass
 ),
+-- The table and its partitions at all levels.
 tree as (
   select oid, relkind <> 'p' as is_leaf from source
   union
@@ -86,9 +87,10 @@ called (oid) as (
     union all
     select indexrelid from pg_index where indrelid = source.oid
     union all
-    select oid from pg_trigger where tgrelid = source.oid and tgtype & 5 = 4
+    select oid from pg_trigger where tgrelid = source.oid and tgtype & 5 = 4  -- statement, insert
   )
 ),
+-- The objects that can stand in the way of an adoption.
 dependent (kind, name) as (
   select 'incoming_foreign_key', format('%I of %s', conname, conrelid::regclass)
   from tree join pg_constraint on confrelid = tree.oid and conparentid = 0
@@ -107,6 +109,7 @@ dependent (kind, name) as (
   from tree join pg_trigger on tgrelid = tree.oid
   where not tgisinternal and tgname !~ '^inboxd_' and tgtype & 17 > 0  -- 1: each row, 16: update
   union
+  -- A function without its own search_path, whose text names a user's object without the schema.
   select 'unqualified_function', oid::regprocedure::text
   from called join pg_proc using (oid)
   where probin is null and coalesce(proconfig::text, '') !~ 'search_path' and exists (
@@ -125,12 +128,14 @@ dependent (kind, name) as (
   from source join pg_constraint on conrelid = source.oid and contype = 'f' and conparentid = 0
   where not has_any_column_privilege(relowner, confrelid, 'references')
   union
+  -- An object that uses the sequence of an identity column.
   select 'user', pg_describe_object(use.classid, use.objid, use.objsubid)
   from source
   join pg_depend identity on identity.refobjid = source.oid and identity.deptype = 'i'
   join pg_sequence on seqrelid = identity.objid
   join pg_depend use on use.refobjid = seqrelid and use.deptype = 'n'
   union
+  -- An object that uses the table or its row type.
   select
     case when ev_class = source.oid then 'rule' when ev_class is null then 'user' else 'view' end,
     case

@@ -1,5 +1,5 @@
 -- names_in_use: another table that uses the names which an inbox needs in the partitions' schema.
--- What a dropped inbox has left behind is used again.
+-- The objects that a dropped inbox has left behind are used again.
 select format('%s.%I', relnamespace::regnamespace, relname)
 from pg_class
 where not relispartition and (relnamespace::regnamespace::text, relname::text)

@@ -33,7 +33,7 @@ select json_build_object(
     where other.oid = any (parent.named_roles) and not role.rolsuper
       and pg_has_role(role.oid, other.oid, 'usage')
   ),
-  -- Of each setting, the value that a new session of the role gets.
+  -- The value of each setting that a new session of the role gets.
   'settings', array(
     select distinct on (name) json_build_object(
       'name', name, 'value', value,

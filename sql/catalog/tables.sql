@@ -1,6 +1,9 @@
 -- tables: the facts about the named tables and about all marked inboxes, as one JSON value.
 -- src/inbox/facts.rs describes the fields. Nothing here may wait for a lock. version.sql must
 -- notice every change of the result.
+--
+-- It finds the tables (1) and their relations (2), and describes the relations (4) and the
+-- tables (5) with shared lookups (3). It includes locked.sql, sequences.sql and roles.sql.
 with marked as materialized (
   select objoid as oid, objsubid
   from pg_description
@@ -8,6 +11,7 @@ with marked as materialized (
     and classoid = 'pg_class'::regclass and strpos(description, 'Managed by inboxd') > 0
 ),
 locked as materialized ({locked}),
+-- The settings that new sessions get, for roles.sql. A null `setrole` stands for the whole server.
 setting as materialized (
   select setrole, setdatabase, split_part(pair, '=', 1) as name, split_part(pair, '=', 2) as value
   from pg_db_role_setting, unnest(setconfig) as pair
@@ -17,6 +21,8 @@ setting as materialized (
   where current_setting('session_replication_role') = 'replica'
     and name = 'session_replication_role' and source in ('configuration file', 'command line')
 ),
+
+-- 1. The tables to describe.
 parent as materialized (
   select
     pg_class.*, ours.*, partattrs[0] as range_column, policy_comment,
@@ -45,6 +51,7 @@ parent as materialized (
     join pg_namespace on nspname = name ->> 0
     join pg_class on relnamespace = pg_namespace.oid and relname = (name ->> 1)::name
     union
+    -- An inbox has the marker on a column or on a partition.
     select pg_class.oid
     from marked
     left join pg_inherits on inhrelid = marked.oid
@@ -55,7 +62,8 @@ parent as materialized (
 sequences as materialized (
   select parent.oid as of_table, used.* from parent, lateral ({sequences}) as used
 ),
--- The relations to describe, each with its parent and its purpose there.
+
+-- 2. The relations to describe, each with its parent and its purpose there.
 member (oid, parent, purpose) as (
   select inhrelid, parent.oid, 'partition' from parent join pg_inherits on inhparent = parent.oid
   union all
@@ -74,6 +82,8 @@ member (oid, parent, purpose) as (
   where {with_marked} and objsubid = 0 and not relispartition and relkind in ('r', 'p')
     and relname !~ '_filter_[0-9]+$'
 ),
+
+-- 3. Lookups by oid. The first has the privileges of roles other than the owner.
 granted as not materialized (
   select
     pg_class.oid,
@@ -129,6 +139,8 @@ own_constraints as (
     ))
   group by inhrelid
 ),
+
+-- 4. `Relation`: one list for each parent and purpose.
 relations as materialized (
   select parent, purpose, json_agg(facts) as list
   from member
@@ -147,6 +159,7 @@ relations as materialized (
         where objoid = member.oid and classoid = 'pg_class'::regclass and objsubid = 0
       ) as comment,
       array(select facts from granted where oid = member.oid and relacl is not null) as grants,
+      -- Its place in the parent.
       pg_get_expr(relpartbound, 0) as bound,
       format('%s:%s/%s', inhrelid, pg_inherits.xmin, (
         select xmin from pg_trigger where tgrelid = member.oid and tgname = 'inboxd_guard'
@@ -155,6 +168,7 @@ relations as materialized (
       relkind = 'p' as is_partitioned,
       relpersistence = 'u' as is_unlogged,
       relreplident as replica_identity,
+      -- Its indexes.
       (select count(*) from pg_index where indrelid = member.oid) as index_count,
       array(
         select json_build_object(
@@ -182,9 +196,11 @@ relations as materialized (
         where indrelid = member.oid and (indisunique or indisexclusion) and indisready
         order by indexrelid
       ) as unique_indexes,
+      -- Other objects that can refuse or change a row.
       array(select facts from triggers where oid = member.oid) as triggers,
       array(select rulename from rules where oid = member.oid and relhasrules) as rules,
       coalesce(own_constraints.list, '[]') as constraints,
+      -- Its own definition.
       array(
         select array[attname::text, atttypid::regtype::text] from pg_attribute
         where purpose <> 'partition' and attrelid = member.oid and attnum > 0 and not attisdropped
@@ -202,10 +218,13 @@ relations as materialized (
   ) as facts
   group by parent, purpose
 ),
+
+-- 5. `Table`: one row for each parent.
 facts as (
   select
     oid::bigint,
     format('%s.%I', relnamespace::regnamespace, relname) as name,
+    -- The owner and its privileges.
     json_build_object(
       'name', pg_get_userbyid(relowner),
       'is_available', pg_has_role(session_user, relowner, {set_role_privilege})
@@ -230,6 +249,7 @@ facts as (
       select json_build_object('name', datname, 'is_closed', not datallowconn or datconnlimit = 0)
       from pg_database where datname = current_database()
     ) as database,
+    -- The columns.
     (select attname from pg_attribute where attrelid = oid and attnum = range_column)
       as range_column,
     policy_comment,
@@ -250,8 +270,10 @@ facts as (
       where attrelid = parent.oid and attnum > 0 and not attisdropped
       order by attnum
     ) as columns,
+    -- The access of other roles.
     array(select facts from granted where oid = parent.oid) as grants,
     array({roles}) as roles,
+    -- The properties of the table.
     array(select oid::regclass from sequences where of_table = parent.oid and is_exhausted)
       as exhausted_sequences,
     (select spcname from pg_tablespace where oid = reltablespace) as tablespace,
@@ -259,6 +281,7 @@ facts as (
     relrowsecurity as has_row_security,
     relforcerowsecurity as forces_row_security,
     {citus} as citus,
+    -- Foreign keys, triggers and rules.
     array(
       select distinct case conrelid when parent.oid then confrelid else conrelid end::regclass
       from pg_depend
@@ -276,6 +299,7 @@ facts as (
         and attrelid = tgrelid and attnum = number
       order by position
     ) as key_trigger_columns,
+    -- `Objects`: our functions, the sequence and the filters.
     case when prefix is not null then json_build_object(
       'names', format('%s.%I', our_schema::regnamespace, prefix),
       'latest_day', (

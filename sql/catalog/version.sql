@@ -1,5 +1,5 @@
--- version: a text that changes whenever the result of tables.sql or of a test insert may. It costs
--- a small part of those. Each change of a catalog row gives that row another xmin.
+-- version: a text that changes whenever the result of tables.sql or of a test insert may. It is
+-- much cheaper than either. Each change of a catalog row gives that row another xmin.
 with marked as materialized (
   select objoid as oid, xmin from pg_description
   where objoid >= 16384 and strpos(description, 'Managed by inboxd') > 0

@@ -1,5 +1,5 @@
--- note_change: writes into our comment on a table that a day is truncated, or a filter changed.
--- The catalog alone cannot tell `truncate` from `vacuum full`.
+-- note_change: the function of the change trigger. It marks a truncated day or a changed filter as
+-- damaged, in our comment on it. The catalog alone cannot tell `truncate` from `vacuum full`.
 create or replace function {function}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
 declare

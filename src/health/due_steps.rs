@@ -135,7 +135,8 @@ impl<'a> DueSteps<'a> {
     }
 
     fn failed_configuration(&self) -> Option<Problem> {
-        if !self.has_failed(Phase::Configure) || self.inbox.unwatched_days().is_some() {
+        if !self.has_failed(Phase::Configure) || self.inbox.days_without_change_trigger().is_some()
+        {
             return None;
         }
         let problem = Problem::warning(

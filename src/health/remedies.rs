@@ -48,7 +48,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             failing(Kind::Guard).detail("Inserts can fail, and messages can be processed twice.")
         }
         Defect::Guard(_) => failing(Kind::Guard).detail("Inserts can fail."),
-        Defect::UnwatchedDays(_) => Problem::warning(Kind::Unwatched, defect)
+        Defect::MissingChangeTrigger(_) => Problem::warning(Kind::Unwatched, defect)
             .detail("The trigger inboxd_change is missing or was changed."),
         Defect::MissingKey { key, tables } => failing(Kind::MissingKey).detail(DOUBLED).remedy(
             run_sql(tables.iter().map(|table| add_key(table, key)))

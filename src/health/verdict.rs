@@ -91,7 +91,7 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
             // One repair serves all damage to the guard.
             Defect::Guard(damage) if inbox.damage().next() != Some(damage) => continue,
             Defect::Guard(_) => due.with_cause(Phase::RepairGuard, problem),
-            Defect::UnwatchedDays(_) => due.with_cause(Phase::Configure, problem),
+            Defect::MissingChangeTrigger(_) => due.with_cause(Phase::Configure, problem),
             _ => problem,
         });
     }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use humantime_serde::re::humantime::parse_duration;
 use serde::Deserialize;
 
-use super::{Defect, Identifier, PartitionBy, QualifiedName, StoredPolicy, Table};
+use super::{Defect, Identifier, QualifiedName, StoredPolicy, Table};
 
 /// The first insert of a session compiles the guard, which takes some milliseconds.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
@@ -25,7 +25,7 @@ pub(crate) struct RoleFacts {
     closed_sequences: Vec<QualifiedName>,
     is_under_row_security: bool,
     insert_policies: Vec<InsertPolicy>,
-    /// The roles of the policy whose privileges it has.
+    /// The roles in the inbox's stored policy whose privileges it has.
     groups: Vec<Identifier>,
     settings: Vec<SessionSetting>,
 }
@@ -49,7 +49,7 @@ pub(crate) struct SessionSetting {
     pub(crate) is_server_wide: bool,
 }
 
-/// What a role needs and does not have.
+/// A requirement for inserts that a role does not meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Lack {
     Existence,
@@ -85,21 +85,23 @@ pub(super) fn logins(table: &Table, stored: &StoredPolicy) -> BTreeMap<Identifie
 }
 
 pub(super) fn defects(table: &Table, stored: &StoredPolicy) -> Vec<Defect> {
-    // A new consumer role gets its privileges when the policy is stored.
-    let mut groups = table
-        .stored_policy()
-        .map_or(Vec::new(), |old| old.policy.consumer_roles);
+    let mut groups = table.stored_consumer_roles();
     groups.retain(|group| stored.policy.consumer_roles.contains(group));
 
-    let of_owner = table
-        .schemas_closed_to_owner
-        .iter()
-        .cloned()
-        .map(Lack::Usage);
-    let of_owner = of_owner.chain(table.owner_lacks_rights.then_some(Lack::OwnersPrivileges));
-    let mut lacks = Vec::from_iter(of_owner.map(|lack| (table.owner.name.clone(), lack)));
+    let mut lacks = Vec::new();
+    let mut add = |role: &Identifier, found: Vec<Lack>| {
+        lacks.extend(found.into_iter().map(|lack| (role.clone(), lack)));
+    };
+    add(&table.owner.name, lacks_of_owner(table));
     for group in &groups {
-        lacks.extend(lacks_of(table, group, stored.logins.get(group)));
+        let Some(facts) = find_role(table, group) else {
+            add(group, vec![Lack::Existence]);
+            continue;
+        };
+        add(group, lacks_of_group(table, facts));
+        if let Some(login) = stored.logins.get(group) {
+            add(login, lacks_of_login(table, login, group));
+        }
     }
     let mut defects = Vec::from_iter((!lacks.is_empty()).then_some(Defect::NoAccess(lacks)));
     if table.database.is_closed {
@@ -114,7 +116,7 @@ pub(super) fn defects(table: &Table, stored: &StoredPolicy) -> Vec<Defect> {
         let is_consumer = groups.is_empty() && role.name != table.owner.name
             || groups.iter().any(|group| role.is_in(group));
         for setting in &role.settings {
-            if setting.disables_triggers() && table.partition_by() == Some(PartitionBy::InboxDay) {
+            if setting.disables_triggers() && table.is_guarded() {
                 defects.push(Defect::TriggersOff(setting.clone()));
             } else if is_consumer && setting.fails_inserts(role, table) {
                 defects.push(Defect::HarmfulSetting(setting.clone()));
@@ -124,7 +126,7 @@ pub(super) fn defects(table: &Table, stored: &StoredPolicy) -> Vec<Defect> {
     defects
 }
 
-/// The owner may be a member only to administer the group.
+/// The group and its members, without the owner, who may be a member only to administer it.
 fn members<'a>(
     table: &'a Table,
     group: &Identifier,
@@ -134,59 +136,58 @@ fn members<'a>(
     })
 }
 
-fn lacks_of(
-    table: &Table,
-    group: &Identifier,
-    login: Option<&Identifier>,
-) -> Vec<(Identifier, Lack)> {
-    let find = |name: &Identifier| table.roles.iter().find(|role| role.name == *name);
-    let Some(facts) = find(group) else {
-        return vec![(group.clone(), Lack::Existence)];
+fn find_role<'a>(table: &'a Table, name: &Identifier) -> Option<&'a RoleFacts> {
+    table.roles.iter().find(|role| role.name == *name)
+}
+
+fn lacks_of_owner(table: &Table) -> Vec<Lack> {
+    let schemas = table.schemas_closed_to_owner.iter().cloned();
+    let privileges = table.owner_lacks_rights.then_some(Lack::OwnersPrivileges);
+    schemas.map(Lack::Usage).chain(privileges).collect()
+}
+
+fn lacks_of_group(table: &Table, group: &RoleFacts) -> Vec<Lack> {
+    let mut lacks = Vec::new();
+    if !group.may_use_schema {
+        lacks.push(Lack::Usage(Identifier(table.name.schema.clone())));
+    }
+    if !(group.may_insert && group.may_select) {
+        lacks.push(Lack::InsertAndSelect);
+    }
+    if !members(table, &group.name).any(RoleFacts::may_pass_row_security) {
+        lacks.push(Lack::InsertPolicy);
+    }
+    for policy in &group.insert_policies {
+        if group.is_under_row_security && !policy.is_permissive && !policy.may_pass {
+            lacks.push(Lack::ExemptionFrom(policy.name.clone()));
+        }
+    }
+    for sequence in &group.closed_sequences {
+        if members(table, &group.name).all(|role| role.closed_sequences.contains(sequence)) {
+            lacks.push(Lack::Sequence(sequence.clone()));
+        }
+    }
+    lacks
+}
+
+fn lacks_of_login(table: &Table, login: &Identifier, group: &Identifier) -> Vec<Lack> {
+    let Some(role) = find_role(table, login) else {
+        return vec![Lack::Existence];
     };
-    let schema = Identifier(table.name.schema.clone());
-    let passes = |role: &RoleFacts| {
-        let mut policies = role.insert_policies.iter();
-        !role.is_under_row_security || policies.any(|one| one.is_permissive && one.may_pass)
-    };
-    let mut needs = vec![
-        (facts.may_use_schema, group, Lack::Usage(schema)),
-        (
-            facts.may_insert && facts.may_select,
-            group,
-            Lack::InsertAndSelect,
-        ),
-        (members(table, group).any(passes), group, Lack::InsertPolicy),
+    let lacks = [
+        (!role.can_log_in).then_some(Lack::Login),
+        (!role.may_connect).then(|| Lack::Connect(table.database.name.clone())),
+        (!role.is_in(group)).then(|| Lack::Membership(group.clone())),
     ];
-    for policy in facts
-        .insert_policies
-        .iter()
-        .filter(|_| facts.is_under_row_security)
-    {
-        let is_met = policy.is_permissive || policy.may_pass;
-        needs.push((is_met, group, Lack::ExemptionFrom(policy.name.clone())));
-    }
-    for sequence in &facts.closed_sequences {
-        let is_met = members(table, group).any(|role| !role.closed_sequences.contains(sequence));
-        needs.push((is_met, group, Lack::Sequence(sequence.clone())));
-    }
-    match login.map(|name| (name, find(name))) {
-        Some((name, Some(role))) => needs.extend([
-            (role.can_log_in, name, Lack::Login),
-            (
-                role.may_connect,
-                name,
-                Lack::Connect(table.database.name.clone()),
-            ),
-            (role.is_in(group), name, Lack::Membership(group.clone())),
-        ]),
-        Some((name, None)) => needs.push((false, name, Lack::Existence)),
-        None => {}
-    }
-    let unmet = needs.into_iter().filter(|(is_met, ..)| !is_met);
-    unmet.map(|(_, role, lack)| (role.clone(), lack)).collect()
+    lacks.into_iter().flatten().collect()
 }
 
 impl RoleFacts {
+    fn may_pass_row_security(&self) -> bool {
+        let mut policies = self.insert_policies.iter();
+        !self.is_under_row_security || policies.any(|one| one.is_permissive && one.may_pass)
+    }
+
     fn is_in(&self, group: &Identifier) -> bool {
         self.name == *group || self.groups.contains(group)
     }

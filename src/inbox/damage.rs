@@ -3,14 +3,38 @@
 use sha2::{Digest, Sha256};
 
 use super::{
-    Function, GuardState, Key, Objects, OpenDays, PartitionMarker, QualifiedName, Relation, Table,
-    Trigger,
+    GuardState, Key, Objects, OpenDays, PartitionMarker, QualifiedName, Relation, Table, Trigger,
 };
 
 pub(crate) const KEEP_KEY: &str = include_str!("../../sql/templates/keep_key.sql");
 pub(crate) const NOTE_CHANGE: &str = include_str!("../../sql/templates/note_change.sql");
 
-/// What is wrong with a guard.
+/// The attributes with which a template creates its function.
+struct Attributes {
+    is_definer: bool,
+    volatility: char,
+    settings: &'static [&'static str],
+}
+
+const OF_KEEP_KEY: Attributes = Attributes {
+    is_definer: false,
+    volatility: 'v',
+    settings: &[],
+};
+const OF_DAY: Attributes = Attributes {
+    volatility: 's',
+    ..OF_KEEP_KEY
+};
+const OF_GUARD: Attributes = Attributes {
+    is_definer: true,
+    ..OF_KEEP_KEY
+};
+const OF_NOTE_CHANGE: Attributes = Attributes {
+    settings: &["search_path=pg_catalog, pg_temp"],
+    ..OF_GUARD
+};
+
+/// A defect of the guard.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Damage {
     #[error("the guard is missing or disabled")]
@@ -32,7 +56,7 @@ pub(crate) enum Damage {
 }
 
 impl Damage {
-    /// The other kinds only make inserts fail.
+    /// A rename and a revoked privilege only make inserts fail.
     pub(crate) fn can_double_messages(&self) -> bool {
         !matches!(self, Self::Renamed | Self::Privileges)
     }
@@ -60,15 +84,8 @@ pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
     let default = table.day_column().and_then(|day| day.default.as_deref());
     let default = default.and_then(|call| call.strip_suffix("()")?.parse().ok());
     let function = |name: QualifiedName, checksum: &str, attributes| {
-        let is_same = |found: &Function| {
-            found.checksum == checksum
-                && (found.is_definer, found.volatility) == attributes
-                && found.settings.is_empty()
-        };
-        (
-            objects.function(&name).is_some_and(is_same),
-            Damage::Function(name),
-        )
+        let is_intact = has_function(objects, &name, checksum, attributes);
+        (is_intact, Damage::Function(name))
     };
     let signature = GuardState::signature(table, key, &names.prefix.schema);
     let filter = state
@@ -80,13 +97,9 @@ pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
     let comparisons = [
         (has_triggers(table, objects, key), Damage::Triggers),
         (default == Some(names.day_function()), Damage::Default),
-        function(names.guard(), &state.checksum, (true, 'v')),
-        function(
-            names.day_function(),
-            &day_checksum(state.open),
-            (false, 's'),
-        ),
-        function(names.keep_key(), &body_checksum(KEEP_KEY), (false, 'v')),
+        function(names.guard(), &state.checksum, OF_GUARD),
+        function(names.day_function(), &day_checksum(state.open), OF_DAY),
+        function(names.keep_key(), &body_checksum(KEEP_KEY), OF_KEEP_KEY),
         (state.signature == signature, Damage::Renamed),
         (has_privileges(objects), Damage::Privileges),
         (has_sequence(objects, &state), Damage::Sequence),
@@ -95,6 +108,15 @@ pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
     ];
     let differences = comparisons.into_iter().filter(|(is_same, _)| !is_same);
     differences.map(|(_, damage)| damage).collect()
+}
+
+fn has_function(ours: &Objects, name: &QualifiedName, checksum: &str, wanted: Attributes) -> bool {
+    ours.function(name).is_some_and(|found| {
+        found.checksum == checksum
+            && found.is_definer == wanted.is_definer
+            && found.volatility == wanted.volatility
+            && found.settings == wanted.settings
+    })
 }
 
 fn has_triggers(table: &Table, objects: &Objects, key: &Key) -> bool {
@@ -135,7 +157,9 @@ fn has_filter(objects: &Objects, state: &GuardState) -> bool {
         let marker = found.comment.as_deref().and_then(PartitionMarker::parse);
         columns.eq([("bucket", "bigint"), ("fingerprints", "bytea")])
             && found.is_marked()
-            && found.triggers.contains(&Trigger::of_filter(&objects.names))
+            && found
+                .triggers
+                .contains(&Trigger::change_on_filter(&objects.names))
             && !found.may_hide_or_add_rows
             && marker.is_none_or(|marker| !marker.is_damaged)
     };
@@ -144,25 +168,18 @@ fn has_filter(objects: &Objects, state: &GuardState) -> bool {
         .is_some_and(is_intact)
 }
 
-/// Our days whose truncation would not be recorded. `None` if the function and all triggers for
-/// that are in place.
-pub(super) fn unwatched_days(table: &Table) -> Option<Vec<QualifiedName>> {
-    let objects = table.objects.as_ref();
-    let function = objects.and_then(|ours| ours.function(&ours.names.note_change()));
-    let has_function = function.is_some_and(|found| {
-        found.checksum == body_checksum(NOTE_CHANGE)
-            && (found.is_definer, found.volatility) == (true, 'v')
-            && found.settings == ["search_path=pg_catalog, pg_temp"]
+/// `None` if all our days have the change trigger, and its function is intact.
+pub(super) fn days_without_change_trigger(table: &Table) -> Option<Vec<QualifiedName>> {
+    let is_intact = table.objects.as_ref().is_some_and(|ours| {
+        let checksum = body_checksum(NOTE_CHANGE);
+        has_function(ours, &ours.names.note_change(), &checksum, OF_NOTE_CHANGE)
     });
-    let is_watched = |day: &Relation| {
-        objects.is_some_and(|ours| day.triggers.contains(&Trigger::of_day(&ours.names)))
-    };
     let ours = table.partitions.iter().filter(|day| day.is_marked());
     let days = Vec::from_iter(
-        ours.filter(|day| !is_watched(day))
+        ours.filter(|day| !table.has_change_trigger(day))
             .map(|day| day.name.clone()),
     );
-    (!has_function || !days.is_empty()).then_some(days)
+    (!is_intact || !days.is_empty()).then_some(days)
 }
 
 /// The checksum of the last function in a statement, whose last line is its dollar quote.
@@ -174,14 +191,10 @@ pub(crate) fn body_checksum(statement: &str) -> String {
 }
 
 /// The server stores this function parsed, and prints it in this form.
-fn day_checksum(
-    OpenDays {
-        first_open,
-        last_day,
-    }: OpenDays,
-) -> String {
+fn day_checksum(open: OpenDays) -> String {
     hex::encode(Sha256::digest(format!(
         "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
-         '{first_open}'::date), '{last_day}'::date)"
+         '{}'::date), '{}'::date)",
+        open.first_open, open.last_day
     )))
 }

@@ -22,16 +22,11 @@ impl Day {
     /// This day moved by a number of days. It stops at the ends of the calendar.
     pub(crate) fn plus(self, days: i64) -> Self {
         let distance = Days::new(days.unsigned_abs());
-        let moved = if days < 0 {
-            self.0.checked_sub_days(distance)
+        Self(if days < 0 {
+            self.0.checked_sub_days(distance).unwrap_or(NaiveDate::MIN)
         } else {
-            self.0.checked_add_days(distance)
-        };
-        Self(moved.unwrap_or(if days < 0 {
-            NaiveDate::MIN
-        } else {
-            NaiveDate::MAX
-        }))
+            self.0.checked_add_days(distance).unwrap_or(NaiveDate::MAX)
+        })
     }
 
     /// 00:00 UTC of this day, the inclusive lower bound of its partition.

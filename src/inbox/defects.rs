@@ -2,7 +2,7 @@
 //! `init`, `adopt`, the plan and the verdict all use it.
 
 use super::{
-    Bound, Damage, GuardState, Identifier, Key, Lack, OnTable, PartitionBy, QualifiedName,
+    Bound, Damage, Day, GuardState, Identifier, Key, Lack, OnTable, PartitionBy, QualifiedName,
     Relation, SessionSetting, StoredPolicy, Table, Trigger, UniqueIndex, access, damage,
 };
 
@@ -27,7 +27,7 @@ pub(crate) enum Defect {
     #[error(transparent)]
     Guard(Damage),
     #[error("a truncated day would not be noticed")]
-    UnwatchedDays(Vec<QualifiedName>),
+    MissingChangeTrigger(Vec<QualifiedName>),
     #[error("a partition has no unique index on the key")]
     MissingKey {
         key: Key,
@@ -104,88 +104,36 @@ pub(crate) fn fit(
 
 /// The defects of a table that fits.
 pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
-    let is_guarded = table.partition_by() == Some(PartitionBy::InboxDay);
-    let closed_before = GuardState::of(table).map(|state| state.closed_before.start());
-    let takes_rows = |day: &&Relation| {
-        let range = day.range().zip(closed_before);
-        range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before))
-    };
-    let days = || table.partitions.iter().filter(|day| !day.is_detach_pending);
-    let name = |day: &Relation| day.name.clone();
-
-    // An adopted table with partitions has no key. Without a guard, the key is the parent's.
-    let keyless =
-        days().filter(|day| !(key.is_unique_in(day) || day.is_partitioned && is_adopted(day)));
-    let keyless = non_empty(keyless.map(name)).map(|days| Defect::MissingKey {
-        key: key.clone(),
-        tables: if is_guarded {
-            days
-        } else {
-            vec![table.name.clone()]
-        },
-    });
-    let indexes = days().filter(takes_rows).flat_map(|day| {
-        let unusual = day.unique_indexes.iter().filter(|index| index.is_unusual);
-        key.other_indexes(day)
-            .skip(stored.other_keys)
-            .chain(unusual)
-            .cloned()
-    });
-    // A duplicate's row leaves a day, so a foreign key to that day matters too.
-    let constraints = days().filter(|day| !is_adopted(day)).flat_map(|day| {
-        let matters = move |found: &&OnTable| {
-            if found.table == day.name {
-                takes_rows(&day)
-            } else {
-                is_guarded
-            }
-        };
-        day.constraints.iter().filter(matters).cloned()
-    });
-    let rules = days()
-        .map(|day| (&day.name, &day.rules))
-        .chain([(&table.name, &table.rules)]);
-    let rules = rules.flat_map(|(table, names)| names.iter().map(|name| OnTable::new(table, name)));
+    let is_guarded = table.is_guarded();
     let before = |trigger: &Trigger| {
         trigger.is_before() && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
     };
     let after = |trigger: &Trigger| !trigger.is_before() && is_guarded && trigger.is_on_insert();
-
-    let is_unmarked = |day: &&Relation| {
-        let watcher = table
-            .objects
-            .as_ref()
-            .map(|ours| Trigger::of_day(&ours.names));
-        !day.is_marked() && watcher.is_some_and(|ours| day.triggers.contains(&ours))
-    };
+    let is_unmarked = |day: &Relation| !day.is_marked() && table.has_change_trigger(day);
+    let is_unlogged = |day: &Relation| day.is_unlogged && !is_adopted(day);
+    let closed_before = GuardState::of(table).map(|state| state.closed_before);
 
     let found = [
         other_owner(table),
-        keyless,
-        damage::unwatched_days(table)
-            .filter(|_| table.takes_triggers())
-            .map(Defect::UnwatchedDays),
-        non_empty(indexes).map(Defect::OtherUniqueIndexes),
+        missing_key(table, key),
+        damage::days_without_change_trigger(table)
+            .filter(|_| table.takes_change_trigger())
+            .map(Defect::MissingChangeTrigger),
+        other_unique_indexes(table, key, stored, closed_before),
         users_row_triggers(table, before).map(Defect::BeforeTriggers),
         users_row_triggers(table, after).map(Defect::AfterTriggers),
-        non_empty(days().filter(is_unmarked).map(name)).map(Defect::UnmarkedDays),
+        days_where(table, is_unmarked).map(Defect::UnmarkedDays),
         non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences),
-        non_empty(rules).map(Defect::Rules),
-        non_empty(constraints).map(Defect::DayConstraints),
-        non_empty(
-            days()
-                .filter(|day| day.is_unlogged && !is_adopted(day))
-                .map(name),
-        )
-        .map(Defect::UnloggedDays),
+        rules(table),
+        day_constraints(table, closed_before),
+        days_where(table, is_unlogged).map(Defect::UnloggedDays),
         (table.has_row_security && table.forces_row_security).then_some(Defect::ForcedRowSecurity),
         table
             .default_partition()
-            .map(name)
-            .map(Defect::DefaultPartition),
+            .map(|found| Defect::DefaultPartition(found.name.clone())),
     ];
     let mut defects = Vec::from_iter(found.into_iter().flatten());
-    // A new owner lacks privileges for the same reason.
+    // A change of owner also takes privileges away. That is not reported twice.
     if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
         defects.extend(access::defects(table, stored));
     }
@@ -193,6 +141,68 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
         defects.extend(damage::damage(table, key).into_iter().map(Defect::Guard));
     }
     defects
+}
+
+fn missing_key(table: &Table, key: &Key) -> Option<Defect> {
+    // An adopted table with partitions has no key.
+    let needs_key = |day: &Relation| !(day.is_partitioned && is_adopted(day));
+    let days = days_where(table, |day| needs_key(day) && !key.is_unique_in(day))?;
+    Some(Defect::MissingKey {
+        key: key.clone(),
+        // Without a guard, the key is the parent's.
+        tables: if table.is_guarded() {
+            days
+        } else {
+            vec![table.name.clone()]
+        },
+    })
+}
+
+fn other_unique_indexes(
+    table: &Table,
+    key: &Key,
+    stored: &StoredPolicy,
+    closed_before: Option<Day>,
+) -> Option<Defect> {
+    let open = table.attached().filter(|day| is_open(day, closed_before));
+    let indexes = open.flat_map(|day| {
+        let added = key.other_indexes(day).skip(stored.other_keys);
+        added.chain(day.unique_indexes.iter().filter(|index| index.is_unusual))
+    });
+    non_empty(indexes.cloned()).map(Defect::OtherUniqueIndexes)
+}
+
+fn rules(table: &Table) -> Option<Defect> {
+    let of_days = table.attached().map(|day| (&day.name, &day.rules));
+    let all = of_days.chain([(&table.name, &table.rules)]);
+    let rules = all.flat_map(|(table, names)| names.iter().map(|name| OnTable::new(table, name)));
+    non_empty(rules).map(Defect::Rules)
+}
+
+fn day_constraints(table: &Table, closed_before: Option<Day>) -> Option<Defect> {
+    let mut found = Vec::new();
+    for day in table.attached().filter(|day| !is_adopted(day)) {
+        let matters = |constraint: &&OnTable| {
+            if constraint.table == day.name {
+                is_open(day, closed_before)
+            } else {
+                // A duplicate's row leaves its day, so a foreign key to a closed day matters too.
+                table.is_guarded()
+            }
+        };
+        found.extend(day.constraints.iter().filter(matters).cloned());
+    }
+    non_empty(found).map(Defect::DayConstraints)
+}
+
+fn days_where(table: &Table, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
+    let days = table.attached().filter(|day| matches(day));
+    non_empty(days.map(|day| day.name.clone()))
+}
+
+fn is_open(day: &Relation, closed_before: Option<Day>) -> bool {
+    let range = day.range().zip(closed_before);
+    range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before.start()))
 }
 
 fn is_adopted(day: &Relation) -> bool {

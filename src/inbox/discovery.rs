@@ -19,7 +19,7 @@ pub(crate) struct Catalog {
     pub(crate) detached: Vec<Relation>,
 }
 
-/// What the control schema has about the inboxes.
+/// The rows of the control schema about the inboxes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Memory {
     /// A copy of each policy, as the last run saw it.
@@ -40,7 +40,7 @@ pub(crate) struct Misfit {
 /// 1. A table is an inbox if `init` or `adopt` has marked it, whatever the settings name.
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
 ///    must be trusted with the control schema.
-/// 3. A name that the settings or the control schema have, and that is no inbox, is a misfit.
+/// 3. A name that the settings or the control schema have, and that is not an inbox, is a misfit.
 ///    So is an ordinary table that has taken the name of a renamed inbox, and its consumers.
 pub(crate) fn discover(
     mut catalog: Catalog,
@@ -51,11 +51,13 @@ pub(crate) fn discover(
     let mut expected = replica.named_tables();
     let (mut inboxes, mut misfits) = (Vec::<Inbox>::new(), Vec::new());
     // A copy of an inbox has the same id, so the original comes first.
-    catalog.tables.sort_by_cached_key(|table| {
-        table
-            .stored_policy()
-            .map_or(2, |stored| u8::from(stored.table != table.name))
-    });
+    catalog
+        .tables
+        .sort_by_cached_key(|table| match table.stored_policy() {
+            Some(stored) if stored.table == table.name => 0,
+            Some(_) => 1,
+            None => 2,
+        });
     let ordinary = catalog
         .tables
         .iter()

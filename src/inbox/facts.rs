@@ -1,5 +1,4 @@
-//! What the catalog has about a table, as `sql/catalog/tables.sql` reads it. Nothing is judged
-//! here.
+//! The facts about a table, as `sql/catalog/tables.sql` reads them. `defects.rs` judges them.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +18,7 @@ pub(crate) struct Table {
     pub(crate) oid: u32,
     pub(crate) name: QualifiedName,
     pub(crate) owner: Owner,
-    /// In the schema of the guard, or else in that of the table.
+    /// Whether the owner may create objects in the guard's schema, or without one in the table's.
     pub(crate) owner_may_create: bool,
     /// Whether `select`, `insert` or `update` was revoked from the owner.
     pub(crate) owner_lacks_rights: bool,
@@ -67,7 +66,7 @@ pub(crate) struct DatabaseFacts {
     pub(crate) is_closed: bool,
 }
 
-/// `postgres/citus.rs` lists what follows from this.
+/// Whether Citus is in use for a table. `postgres/citus.rs` lists the consequences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Citus {
@@ -85,7 +84,7 @@ pub(crate) struct Column {
     pub(crate) base_type: QualifiedName,
     pub(crate) is_not_null: bool,
     pub(crate) is_generated: bool,
-    /// These two are SQL, as the server prints it.
+    /// The type and the default are SQL, as the server prints it.
     pub(crate) declared_type: String,
     pub(crate) default: Option<String>,
     pub(crate) is_enum: bool,
@@ -227,10 +226,19 @@ impl Column {
 }
 
 impl Table {
+    /// The partitions, without one whose detach has begun.
+    pub(crate) fn attached(&self) -> impl Iterator<Item = &Relation> {
+        self.partitions.iter().filter(|day| !day.is_detach_pending)
+    }
+
+    /// The relations that are named like the guard's sequence and filters.
+    pub(crate) fn guard_relations(&self) -> impl Iterator<Item = &Relation> {
+        self.objects.iter().flat_map(|ours| &ours.relations)
+    }
+
     /// The tables of the guard's filters, also those that it no longer uses.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
-        let relations = self.objects.iter().flat_map(|ours| &ours.relations);
-        relations.filter(|found| {
+        self.guard_relations().filter(|found| {
             found.is_marked() && found.owner == self.owner.name && found.limits.is_none()
         })
     }
@@ -244,13 +252,9 @@ impl Table {
         objects.function(&objects.names.guard())
     }
 
-    /// Citus could not distribute a UUIDv7 inbox whose days have triggers.
-    pub(crate) fn takes_triggers(&self) -> bool {
-        let is_guarded = self
-            .range_column
-            .as_ref()
-            .is_some_and(|name| name.0 == DAY_COLUMN);
-        is_guarded || self.citus == Citus::Absent
+    /// Whether it is partitioned by `inbox_day`, and so needs a guard.
+    pub(crate) fn is_guarded(&self) -> bool {
+        matches!(&self.range_column, Some(name) if name.0 == DAY_COLUMN)
     }
 
     /// `None` if the table is not partitioned as an inbox is.
@@ -271,11 +275,8 @@ impl Table {
 
     /// The days that have a partition with a unique index of its own.
     pub(crate) fn attached_days(&self) -> BTreeSet<Day> {
-        let plain = self
-            .partitions
-            .iter()
-            .filter(|day| !day.is_partitioned && !day.is_detach_pending);
-        plain
+        self.attached()
+            .filter(|day| !day.is_partitioned)
             .filter_map(Relation::range)
             .flat_map(Range::days)
             .collect()
@@ -283,6 +284,12 @@ impl Table {
 
     pub(crate) fn stored_policy(&self) -> Option<StoredPolicy> {
         marker::decode(self.policy_comment.as_ref()?).filter(StoredPolicy::is_valid)
+    }
+
+    /// The consumer roles that got their privileges when the policy was stored.
+    pub(crate) fn stored_consumer_roles(&self) -> Vec<Identifier> {
+        self.stored_policy()
+            .map_or(Vec::new(), |stored| stored.policy.consumer_roles)
     }
 
     /// Whether `init` or `adopt` has made it an inbox, under this name or another.
@@ -300,10 +307,9 @@ impl Table {
 
     /// The partitions, filters and sequence that inboxd has made or adopted.
     pub(crate) fn our_relations(&self) -> impl Iterator<Item = &Relation> {
-        let of_guard = self.objects.iter().flat_map(|ours| &ours.relations);
         self.partitions
             .iter()
-            .chain(of_guard)
+            .chain(self.guard_relations())
             .filter(|relation| relation.is_marked())
     }
 }

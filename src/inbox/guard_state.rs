@@ -97,17 +97,17 @@ impl GuardState {
     /// The default never avoids today's partition, because its messages would be new elsewhere.
     pub(crate) fn days_to_open(&self, attached: &BTreeSet<Day>, today: Day) -> OpenDays {
         let today = today.max(self.open.first_open);
-        let Some(last_day) = end_of_run(attached, today, 1) else {
+        let Some(last_day) = last_without_gap(attached, today, 1) else {
             return self.open;
         };
-        let first = end_of_run(attached, today, -1).unwrap_or(today);
+        let first = last_without_gap(attached, today, -1).unwrap_or(today);
         OpenDays {
             first_open: first.max(self.open.first_open),
             last_day,
         }
     }
 
-    /// Opening days, step 1.
+    /// Opening days, step 1: the guard accepts them, and trial inserts visit them.
     pub(crate) fn know(mut self, attached: &BTreeSet<Day>) -> Self {
         if !attached.is_subset(&self.known_days) {
             self.known_days.retain(|day| *day >= self.closed_before);
@@ -116,7 +116,7 @@ impl GuardState {
         self
     }
 
-    /// Opening days, step 2.
+    /// Opening days, step 2: the default can choose them.
     pub(crate) fn with_open(self, open: OpenDays) -> Self {
         Self { open, ..self }
     }
@@ -172,7 +172,7 @@ impl OpenDays {
 }
 
 /// The last day that is reached from `start` in this direction without a gap.
-fn end_of_run(days: &BTreeSet<Day>, start: Day, direction: i64) -> Option<Day> {
+fn last_without_gap(days: &BTreeSet<Day>, start: Day, direction: i64) -> Option<Day> {
     let walk = std::iter::successors(Some(start), |day| Some(day.plus(direction)));
     walk.take_while(|day| days.contains(day)).last()
 }
@@ -199,7 +199,7 @@ impl Filter {
         !table.partitions.iter().any(is_known)
     }
 
-    /// Whether a partition may have got rows behind the guard's back since this filter was built.
+    /// Whether a partition may have rows that bypassed the guard since this filter was built.
     pub(crate) fn misses(&self, partition: &Relation) -> bool {
         !self.attachments.contains(&partition.attachment)
             && !partition.is_detach_pending
@@ -227,7 +227,7 @@ mod tests {
                 state = state.know(&attached).with_open(open).avoid_before(today).refuse_avoided();
                 let OpenDays { first_open, last_day } = state.open;
                 prop_assert!(state.closed_before <= first_open && first_open <= last_day);
-                prop_assert!(end_of_run(&state.known_days, first_open, 1) >= Some(last_day));
+                prop_assert!(last_without_gap(&state.known_days, first_open, 1) >= Some(last_day));
             }
         }
     }

@@ -124,10 +124,10 @@ impl Inbox {
         })
     }
 
-    /// The days without our truncate trigger. `None` if it and its function are all in place.
-    pub(crate) fn unwatched_days(&self) -> Option<&[QualifiedName]> {
+    /// `None` if the change trigger is intact, and empty if only its function is damaged.
+    pub(crate) fn days_without_change_trigger(&self) -> Option<&[QualifiedName]> {
         self.defects.iter().find_map(|defect| match defect {
-            Defect::UnwatchedDays(days) => Some(&days[..]),
+            Defect::MissingChangeTrigger(days) => Some(&days[..]),
             _ => None,
         })
     }

@@ -44,7 +44,7 @@ impl ObjectNames {
         self.prefix.with_suffix("keep_key")
     }
 
-    /// The function that records a truncated day or a changed filter.
+    /// The function of the change trigger.
     pub(crate) fn note_change(&self) -> QualifiedName {
         self.prefix.with_suffix("note_change")
     }

@@ -31,7 +31,7 @@ pub(crate) struct Policy {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
-    /// Only a new inbox is changed by it. For the others it is checked against the catalog.
+    /// It applies to a new inbox. For an existing one, it is checked against the catalog.
     pub(crate) partition_by: Option<PartitionBy>,
     #[serde(with = "humantime_serde")]
     pub(crate) retention: Option<Duration>,
@@ -66,7 +66,7 @@ pub(crate) enum OnExpiry {
     Keep,
 }
 
-/// The duty of `inboxd serve`.
+/// Whether `inboxd serve` applies its plans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Maintenance {

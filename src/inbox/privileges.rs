@@ -25,7 +25,7 @@ impl Table {
     }
 
     /// Our functions that others could call with the owner's rights.
-    pub(crate) fn open_functions(&self) -> impl Iterator<Item = &Function> {
+    pub(crate) fn functions_with_wrong_privileges(&self) -> impl Iterator<Item = &Function> {
         let day = self.objects.as_ref().map(|ours| ours.names.day_function());
         self.functions().filter(move |found| {
             found.others_may_execute
@@ -35,7 +35,7 @@ impl Table {
     }
 
     /// Our relations whose privileges break the rule of this module.
-    pub(crate) fn wrong_privileges(&self) -> Vec<&Relation> {
+    pub(crate) fn relations_with_wrong_privileges(&self) -> Vec<&Relation> {
         let readers = self.readers();
         let is_wrong = |relation: &&Relation| {
             relation

@@ -59,7 +59,7 @@ impl StoredPolicy {
         self.policy.out_of_range().is_empty() && former.out_of_range().is_empty()
     }
 
-    /// Applies explicit settings, and notes a shorter retention for the verdict.
+    /// Applies explicit settings, and records a shorter retention for the verdict.
     pub(crate) fn change(&mut self, settings: &Settings, now: DateTime<Utc>) {
         let changed = self.policy.with(settings);
         if let (Some(old), Some(new)) = (self.policy.retention, changed.retention)

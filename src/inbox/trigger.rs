@@ -1,8 +1,9 @@
-//! A trigger as the catalog has it, and the triggers that inboxd makes.
+//! A trigger as the catalog has it, and the three that inboxd makes: `inboxd_guard` and
+//! `inboxd_key` on the inbox, and the change trigger `inboxd_change` on each day and filter.
 
 use serde::Deserialize;
 
-use super::{Identifier, ObjectNames, QualifiedName, Table};
+use super::{Citus, Identifier, ObjectNames, QualifiedName, Relation, Table};
 
 // The bits of `pg_trigger.tgtype`.
 const ROW: u8 = 1;
@@ -36,14 +37,14 @@ impl Trigger {
         ]
     }
 
-    pub(super) fn of_day(names: &ObjectNames) -> Self {
+    fn change_on_day(names: &ObjectNames) -> Self {
         Self::new("inboxd_change", names.note_change(), BEFORE | TRUNCATE)
     }
 
-    pub(super) fn of_filter(names: &ObjectNames) -> Self {
+    pub(super) fn change_on_filter(names: &ObjectNames) -> Self {
         Self {
             kind: BEFORE | INSERT | UPDATE | DELETE | TRUNCATE,
-            ..Self::of_day(names)
+            ..Self::change_on_day(names)
         }
     }
 
@@ -80,6 +81,16 @@ impl Trigger {
 }
 
 impl Table {
+    /// Citus could not distribute a UUIDv7 inbox whose days have triggers.
+    pub(crate) fn takes_change_trigger(&self) -> bool {
+        self.is_guarded() || self.citus == Citus::Absent
+    }
+
+    pub(super) fn has_change_trigger(&self, day: &Relation) -> bool {
+        let objects = self.objects.as_ref();
+        objects.is_some_and(|ours| day.triggers.contains(&Trigger::change_on_day(&ours.names)))
+    }
+
     /// The triggers of the guard that were renamed.
     pub(crate) fn stray_triggers(&self) -> impl Iterator<Item = &Trigger> {
         self.triggers.iter().filter(|trigger| {

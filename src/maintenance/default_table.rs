@@ -7,7 +7,7 @@ use crate::{
         Column, Day, Identifier, Inbox, Key, Owner, PartitionBy, QualifiedName, Settings,
         StoredPolicy, Table,
     },
-    postgres::{Role, Script, Sql, comments, ddl, guard, sql, truncation},
+    postgres::{Role, Script, Sql, change_trigger, comments, ddl, guard, sql},
 };
 
 /// The inbox as it will be.
@@ -57,7 +57,7 @@ pub(super) fn create(inbox: &Inbox, today: Day) -> Script {
     };
     let statements = [
         parent,
-        truncation::create_function(inbox),
+        change_trigger::create_function(inbox),
         ddl::create_day(inbox, today),
         comments::store_policy(inbox),
     ];

@@ -10,7 +10,7 @@ use crate::{
     inbox::{Bound, Expiry, Inbox, OnExpiry, Partition, PartitionBy, Policy, Stage},
 };
 
-/// The removal of what has expired, also if an earlier run got halfway.
+/// Removes the expired partitions, also if an earlier run got halfway.
 pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let step = |action, reason: &str| Step::new(inbox, Phase::Remove, action, reason);
     let mut steps = Vec::new();
@@ -50,10 +50,10 @@ fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Par
 
 /// The end of the latest UUIDv7 day that is removed, by an earlier run or by this one.
 pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
-    let is_by_id = inbox.partition_by == PartitionBy::MessageId;
-    let ends = removable(inbox, conditions)
-        .filter(|_| is_by_id)
-        .map(|day| day.range.to);
+    if inbox.partition_by != PartitionBy::MessageId {
+        return inbox.stored.removed_until;
+    }
+    let ends = removable(inbox, conditions).map(|day| day.range.to);
     ends.fold(inbox.stored.removed_until, Ord::max)
 }
 
@@ -94,11 +94,8 @@ pub(crate) fn removal_at(
         expiry(partition, inbox.policy(), now).map_or(Duration::ZERO, |expiry| expiry.lasted);
     inbox.all_policies().try_fold(now, |latest, policy| {
         let earliest = policy.expires_at(partition)? + policy.removal_delay;
-        Some(
-            latest
-                .max(earliest)
-                .max(now + policy.removal_delay.saturating_sub(lasted)),
-        )
+        let end_of_delay = now + policy.removal_delay.saturating_sub(lasted);
+        Some(latest.max(earliest).max(end_of_delay))
     })
 }
 

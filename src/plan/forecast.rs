@@ -1,4 +1,4 @@
-//! What runs will do in the days to come, if nothing else changes an inbox.
+//! The forecast: the steps of future runs, if nothing else changes an inbox.
 
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -15,11 +15,9 @@ pub(crate) fn forecast(
 ) -> Vec<(DateTime<Utc>, Step)> {
     let mut steps = Vec::new();
     for _ in 0..=u32::from(days) * 24 {
-        steps.extend(
-            simulate_run(&mut inbox, conditions)
-                .into_iter()
-                .map(|step| (conditions.now, step)),
-        );
+        for step in simulate_run(&mut inbox, conditions) {
+            steps.push((conditions.now, step));
+        }
         conditions.now += TimeDelta::hours(1);
     }
     steps
@@ -31,10 +29,11 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     for partition in &mut inbox.partitions {
         partition.expiry = expiry(partition, &inbox.stored.policy, conditions.now);
     }
-    steps
-        .iter()
-        .for_each(|step| simulate(inbox, &step.action, conditions.now));
-    // These facts only lead to repairs, which are done now.
+    for step in &steps {
+        simulate(inbox, &step.action, conditions.now);
+    }
+    // The catalog's facts would make each run plan the same repairs, so they are forgotten. Only
+    // the schema of our objects is kept, for the names of new days.
     inbox.table.partitions.clear();
     inbox.stored.policy.partition_schema.0 = inbox.object_names().prefix.schema;
     let has_objects = inbox.table.objects.take().is_some();

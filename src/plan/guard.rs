@@ -10,13 +10,18 @@ use crate::{
     inbox::{Day, Inbox},
 };
 
+/// The time after midnight at which the closing of a day can begin.
 const CLOSE_AFTER: TimeDelta = TimeDelta::minutes(1);
 
 /// Opens the days that are attached, or that the `earlier` steps attach.
 pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Option<Step> {
     let guard = inbox.guard.as_ref()?;
-    let added = earlier.iter().filter_map(Step::target).cloned();
-    let mut partitions: Vec<Target> = inbox.attached().map(Target::from).chain(added).collect();
+    let added = Vec::from_iter(earlier.iter().filter_map(Step::target).cloned());
+    let mut partitions: Vec<Target> = inbox
+        .attached()
+        .map(Target::from)
+        .chain(added.clone())
+        .collect();
     partitions.retain(|day| !day.range.ends_by(guard.closed_before.start()));
     let attached: BTreeSet<Day> = partitions.iter().flat_map(|day| day.range.days()).collect();
     let days = guard.days_to_open(&attached, Day::containing(now));
@@ -25,18 +30,10 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
         format::date(days.last_day.start())
     );
     // If a dropped day cannot be created again, this step lowers the last day.
-    let adds_day = earlier
-        .iter()
-        .filter_map(Step::target)
-        .any(|day| partitions.contains(day));
-    (adds_day || days != guard.open || !attached.is_subset(&guard.known_days)).then(|| {
-        Step::new(
-            inbox,
-            Phase::Open,
-            Action::Open { days, partitions },
-            reason,
-        )
-    })
+    let adds_day = added.iter().any(|day| partitions.contains(day));
+    let is_due = adds_day || days != guard.open || !attached.is_subset(&guard.known_days);
+    let action = Action::Open { days, partitions };
+    is_due.then(|| Step::new(inbox, Phase::Open, action, reason))
 }
 
 /// A guard that is exact but slow or out of step searches everywhere, until it has a new filter.

@@ -1,7 +1,7 @@
 //! The steps that follow a change by a person: new settings, a grant, a detach, any damage.
 
 use super::{Action, Conditions, Phase, Step, expire::reason_to_attach};
-use crate::inbox::{Defect, Inbox, Stage};
+use crate::inbox::{Defect, Inbox, Policy, Stage};
 
 pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
     let reason = match inbox.table.stored_policy() {
@@ -24,7 +24,7 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
 }
 
 /// `retention changes from "30days" to "7days"`
-fn changes<T: serde::Serialize>(old: &T, new: &T) -> String {
+fn changes(old: &Policy, new: &Policy) -> String {
     let (old, new) = (serde_json::json!(old), serde_json::json!(new));
     let changed = new
         .as_object()
@@ -45,13 +45,15 @@ pub(super) fn guard(inbox: &Inbox) -> Option<Step> {
     ))
 }
 
-/// Gives our days their triggers and their keys again.
+/// Gives our days their change triggers and their keys again.
 pub(super) fn days(inbox: &Inbox) -> Vec<Step> {
     let mut steps = Vec::new();
     for defect in &inbox.defects {
         let step = |phase, action| Step::new(inbox, phase, action, defect.to_string());
         match defect {
-            Defect::UnwatchedDays(_) => steps.push(step(Phase::Configure, Action::WatchDays)),
+            Defect::MissingChangeTrigger(_) => {
+                steps.push(step(Phase::Configure, Action::WatchDays))
+            }
             Defect::MissingKey { tables, .. } => {
                 let ours = inbox
                     .attached()
@@ -68,7 +70,8 @@ pub(super) fn days(inbox: &Inbox) -> Vec<Step> {
 
 pub(super) fn follow_privileges(inbox: &Inbox) -> Option<Step> {
     let table = &inbox.table;
-    let is_wrong = !table.wrong_privileges().is_empty() || table.open_functions().next().is_some();
+    let is_wrong = !table.relations_with_wrong_privileges().is_empty()
+        || table.functions_with_wrong_privileges().next().is_some();
     let reason = "its objects are read by its readers, and written by its owner alone";
     is_wrong.then(|| Step::new(inbox, Phase::Configure, Action::SetPrivileges, reason))
 }

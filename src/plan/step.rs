@@ -21,7 +21,7 @@ pub(crate) enum Action {
     StorePolicy,
     /// Install the guard again. It searches everywhere until it has a new filter.
     RepairGuard,
-    /// Create the triggers that record a truncated day.
+    /// Repair the change trigger, which records a truncated day.
     WatchDays,
     /// Build the unique index of a day again.
     RestoreKey(Target),
@@ -134,12 +134,8 @@ impl fmt::Display for Step {
             Action::Keep(_) => "keep",
             Action::Filter { .. } => "close and filter",
         };
-        write!(
-            f,
-            "{verb} {}",
-            self.target()
-                .map_or(&self.inbox, |target| &target.partition)
-        )
+        let table = self.target().map_or(&self.inbox, |day| &day.partition);
+        write!(f, "{verb} {table}")
     }
 }
 

@@ -1,7 +1,7 @@
 //! Names the transactions that are in the way of a step, or of inserts.
 //!
 //! A transaction is named only if it has lasted for much of the wait. Busy consumers always have
-//! short ones open, and those are innocent.
+//! short ones open, and those are not the cause.
 
 use std::{fmt, time::Duration};
 
@@ -16,12 +16,12 @@ use crate::{
 };
 
 /// A lock that lasts this long is a failure. It is also the longest that we watch a transaction.
-const LONG: Duration = Duration::from_secs(1);
+const LONG_LOCK: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_NAMED: usize = 3;
 
-/// What a statement has waited for.
+/// The transactions that a statement has waited for.
 #[derive(Clone, Copy)]
 pub(crate) enum Awaited {
     /// Any transaction that uses the inbox.
@@ -46,7 +46,7 @@ pub(crate) struct Blocker {
     tables: Vec<u32>,
 }
 
-/// Adds the blocking transactions to the error of a statement that has `waited` in vain.
+/// Adds the blocking transactions to the error of a statement that has `waited` and timed out.
 pub(crate) async fn explain(
     session: &mut Session,
     inbox: &Table,
@@ -75,7 +75,7 @@ pub(crate) async fn explain(
     );
     let mut blockers = read(session, &matches).await.unwrap_or_default();
     if blockers.iter().any(|blocker| blocker.since.is_none()) {
-        let lasting = lasting(session, &matches, blockers, LONG.min(waited / 2));
+        let lasting = lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2));
         blockers = lasting.await.unwrap_or_default();
     }
     let named = blockers.iter().take(MAX_NAMED).map(ToString::to_string);
@@ -97,7 +97,7 @@ pub(crate) async fn of_inserts(
     );
     let mut blockers = read(session, &matches).await?;
     blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.locks(inbox)));
-    lasting(session, &matches, blockers, LONG).await
+    lasting(session, &matches, blockers, LONG_LOCK).await
 }
 
 /// Those of the blockers that are still there after this time.
@@ -125,12 +125,7 @@ async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>, DbEr
 impl Blocker {
     /// Whether its locks include the inbox, an attached day or a part of the guard.
     pub(crate) fn locks(&self, inbox: &Table) -> bool {
-        let of_guard = inbox.objects.iter().flat_map(|ours| &ours.relations);
-        let used = inbox
-            .partitions
-            .iter()
-            .filter(|day| !day.is_detach_pending)
-            .chain(of_guard);
+        let used = inbox.attached().chain(inbox.guard_relations());
         let mut oids = used.map(|relation| relation.oid).chain([inbox.oid]);
         oids.any(|oid| self.tables.contains(&oid))
     }

@@ -12,10 +12,7 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     let (table, policy) = (&inbox.table, inbox.policy());
     let comment = inbox.stored.to_comment(table.policy_comment.as_deref());
     let mut statements = vec![replace_policy_comment(table, &comment)];
-    let granted = table
-        .stored_policy()
-        .map(|old| old.policy.consumer_roles)
-        .unwrap_or_default();
+    let granted = table.stored_consumer_roles();
     let new_roles = policy
         .consumer_roles
         .iter()

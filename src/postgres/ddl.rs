@@ -6,16 +6,16 @@
 use std::time::Duration;
 
 use super::{
-    Part, Role, Script, Sql, ToSql, citus, comments, keep_while, key,
+    Part, Role, Script, Sql, ToSql, change_trigger, citus, comments, keep_while, key,
     lock::PAUSE_LOCK,
     privileges,
     script::{LOCK_TIMEOUT, SCAN_TIMEOUT, SHORT_LOCK_TIMEOUT},
-    sql, sql_file, store, truncation,
+    sql, sql_file, store,
 };
 use crate::{
     inbox::{
-        Bound, Day, Inbox, PartitionBy, PartitionMarker, QualifiedName, Range, ReplicaIdentity,
-        Stage, Table, first_uuid, marker,
+        Bound, Day, DetachedBy, Inbox, PartitionBy, PartitionMarker, QualifiedName, Range,
+        ReplicaIdentity, Stage, Table, first_uuid, marker,
     },
     plan::{Action, Target},
 };
@@ -26,12 +26,12 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
     let statements = match action {
         Action::StorePolicy => comments::store_policy(inbox),
         Action::SetPrivileges => privileges::correct(table),
-        Action::WatchDays => return Some(as_owner(table, watch_days(inbox))),
+        Action::WatchDays => return Some(script_of(table, change_trigger::repair(inbox))),
         Action::Create(target) => [create(target, inbox), attach(target, inbox)].concat(),
         Action::Attach(target) => {
             [lock_if_unused(&target.partition), attach(target, inbox)].concat()
         }
-        Action::Detach(target) => return Some(as_owner(table, detach(target, inbox))),
+        Action::Detach(target) => return Some(script_of(table, detach(target, inbox))),
         Action::Finalize(Target { partition, .. }) => {
             let finalize = sql!(
                 "alter table {inbox} detach partition {partition} finalize",
@@ -41,16 +41,16 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
             [lock_if_unused(partition), vec![finalize]].concat()
         }
         Action::Drop(Target { partition, .. }) => [
-            check_removal(partition, inbox, false),
+            check_removal(partition, inbox, Stage::Detached(DetachedBy::Run)),
             drop_table(partition),
             vec![store::partitions::delete(inbox, partition)],
         ]
         .concat(),
         Action::Keep(Target { partition, .. }) => [
-            check_removal(partition, inbox, false),
+            check_removal(partition, inbox, Stage::Detached(DetachedBy::Run)),
             lock_if_unused(partition),
             vec![
-                truncation::stop_watching(partition),
+                change_trigger::drop_from(partition),
                 comments::unmark(partition),
             ],
         ]
@@ -61,11 +61,11 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
         | Action::Reset { .. }
         | Action::Filter { .. } => return None,
     };
-    Some(as_owner(table, vec![Part::Transaction(statements)]))
+    Some(script_of(table, vec![Part::Transaction(statements)]))
 }
 
-/// `keep_while` and the attach of a detached day read all its rows.
-fn as_owner(table: &Table, parts: Vec<Part>) -> Script {
+/// The timeout is long, because `keep_while` and the attach of a detached day read all its rows.
+fn script_of(table: &Table, parts: Vec<Part>) -> Script {
     Script {
         lock_timeout: lock_timeout(table),
         statement_timeout: SCAN_TIMEOUT,
@@ -138,20 +138,8 @@ fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
             marker = marker.to_comment()
         ),
     ]);
-    statements.extend(truncation::watch_day(inbox, partition));
-    let newest = table.partitions.iter().max_by_key(|day| day.range());
-    let others = newest
-        .into_iter()
-        .flat_map(|day| inbox.key.other_indexes(day))
-        .take(inbox.stored.other_keys);
-    let indexes: Vec<String> = others.map(|index| index.name.quoted()).collect();
-    if !indexes.is_empty() {
-        statements.push(sql!(
-            sql_file!("templates/copy_unique_indexes"),
-            indexes,
-            partition = partition.quoted()
-        ));
-    }
+    statements.extend(change_trigger::create_on_day(inbox, partition));
+    statements.extend(copy_other_keys(partition, inbox));
     if matches!(table.replica_identity, ReplicaIdentity::Full) {
         statements.push(sql!(
             "alter table {partition} replica identity full",
@@ -160,6 +148,16 @@ fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
     }
     statements.extend(privileges::restrict(table, vec![partition]));
     statements
+}
+
+/// Gives a new day the further unique keys of an adopted table, as the newest day has them.
+fn copy_other_keys(partition: &QualifiedName, inbox: &Inbox) -> Option<Sql> {
+    let days = inbox.table.partitions.iter();
+    let others = inbox.key.other_indexes(days.max_by_key(|day| day.range())?);
+    let adopted = others.take(inbox.stored.other_keys);
+    let indexes = Vec::from_iter(adopted.map(|index| index.name.quoted()));
+    let template = sql_file!("templates/copy_unique_indexes");
+    (!indexes.is_empty()).then(|| sql!(template, indexes, partition = partition.quoted()))
 }
 
 /// A check constraint that matches the bounds spares the attach a scan under its locks.
@@ -187,18 +185,12 @@ pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {
     let column = &inbox.table.range_column;
     let [from, to] = [range.from, range.to].map(|bound| literal(bound, inbox.partition_by));
     let mut within = vec![sql!("{column} is not null", column)];
-    within.extend(
-        range
-            .from
-            .instant()
-            .map(|_| sql!("{column} >= {from}", column, from)),
-    );
-    within.extend(
-        range
-            .to
-            .instant()
-            .map(|_| sql!("{column} < {to}", column, to)),
-    );
+    if let Bound::At(_) = range.from {
+        within.push(sql!("{column} >= {from}", column, from));
+    }
+    if let Bound::At(_) = range.to {
+        within.push(sql!("{column} < {to}", column, to));
+    }
     Sql::join(within, " and ")
 }
 
@@ -221,20 +213,9 @@ fn literal(bound: Bound, partition_by: PartitionBy) -> Sql {
     }
 }
 
-/// Creates the function and the triggers that record truncations. Each day is locked on its own.
-fn watch_days(inbox: &Inbox) -> Vec<Part> {
-    let mut parts = vec![Part::Transaction(truncation::create_function(inbox))];
-    for day in inbox.unwatched_days().unwrap_or_default() {
-        let mut statements = lock_briefly(day, "share row exclusive");
-        statements.extend(truncation::watch_day(inbox, day));
-        parts.push(Part::Transaction(statements));
-    }
-    parts
-}
-
 fn detach(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Part> {
     let mut checks = vec![yield_to_dump(partition, inbox.name())];
-    checks.extend(check_removal(partition, inbox, true));
+    checks.extend(check_removal(partition, inbox, Stage::Attached));
     checks.push(store::partitions::begin_removal(inbox, partition));
     let checks = Part::Transaction(checks);
     let detach = sql!(
@@ -262,7 +243,7 @@ fn needs_plain_detach(table: &Table) -> bool {
             .any(|day| day.has_check_with_foreign_code)
 }
 
-fn check_removal(partition: &QualifiedName, inbox: &Inbox, is_attached: bool) -> Vec<Sql> {
+fn check_removal(partition: &QualifiedName, inbox: &Inbox, expected: Stage) -> Vec<Sql> {
     let check = sql!(
         sql_file!("templates/check_removal"),
         partition,
@@ -270,7 +251,7 @@ fn check_removal(partition: &QualifiedName, inbox: &Inbox, is_attached: bool) ->
         inbox_name = inbox.name().quoted(),
         policy = marker::encode(&inbox.stored),
         pause_lock = PAUSE_LOCK,
-        is_attached,
+        is_attached = expected == Stage::Attached,
     );
     keep_while::check(inbox, partition)
         .into_iter()
@@ -295,7 +276,7 @@ fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
     ]
 }
 
-/// Locks a table that inserts use, with its partitions. They wait for 80 ms in all, and for the
+/// Locks a table that inserts use, with its partitions. Inserts wait up to 80 ms, and then for the
 /// rest of the transaction. The first lock makes autovacuum give way, and blocks no insert.
 pub(super) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql> {
     vec![

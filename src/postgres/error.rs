@@ -1,4 +1,4 @@
-//! A database error as a person can act on it. This is the only place that matches SQLSTATEs.
+//! A database error with its kind, detail and hint. The service matches SQLSTATEs only here.
 
 use std::{fmt, time::Duration};
 

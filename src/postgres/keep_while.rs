@@ -7,14 +7,14 @@ use crate::inbox::{Inbox, ObjectNames, QualifiedName, StoredPolicy};
 
 /// Fails if the condition does not fit the table. It reads no row.
 pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
-    // In the function, each day has another name.
+    // The alias rejects a condition that names the table. It would fail for the days.
     let query = format!(
         "select from {} as day where ({condition}\n) limit 0",
         table.quoted()
     );
     sql!(
-        "do $body$ declare found_row record; begin for found_row in execute {query} loop end \
-         loop; end $body$",
+        "do $body$ declare found_row record; \
+         begin for found_row in execute {query} loop end loop; end $body$",
         query
     )
 }
@@ -24,7 +24,7 @@ pub(super) fn compile(inbox: &Inbox, condition: &str) -> Vec<Sql> {
     vec![
         validate(inbox.name(), condition),
         sql!(sql_file!("templates/keep_while"), function, condition),
-        privileges::close_function(&function, "regclass"),
+        privileges::revoke_all_on_function(&function, "regclass"),
     ]
 }
 

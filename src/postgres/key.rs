@@ -15,30 +15,25 @@ pub(super) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
 ///
 /// Every name has its schema, because the guard's fast path runs with the caller's `search_path`.
 pub(super) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
-    key.columns
-        .iter()
-        .zip(values)
-        .fold(seed.to_sql(), |seed, (column, value)| {
-            let template = match (
-                column.base_type.schema.as_str(),
-                column.base_type.name.as_str(),
-            ) {
-                // The hash of an enum changes with a dump and restore.
-                _ if column.is_enum => "case when {value} is not null then {seed} end",
-                ("pg_catalog", "uuid") => "pg_catalog.uuid_hash_extended({value}, {seed})",
-                ("pg_catalog", "text" | "varchar") => {
-                    "pg_catalog.hashtextextended({value}, {seed})"
-                }
-                ("pg_catalog", "int2" | "int4" | "int8") => {
-                    "pg_catalog.hashint8extended({value}, {seed})"
-                }
-                _ => {
-                    "case when {value} is not null \
-                  then pg_catalog.hash_record_extended(row({value}), {seed}) end"
-                }
-            };
-            sql!(template, value, seed)
-        })
+    let mut hash = seed.to_sql();
+    for (column, value) in key.columns.iter().zip(values) {
+        let base = &column.base_type;
+        let template = match (base.schema.as_str(), base.name.as_str()) {
+            // The hash of an enum changes with a dump and restore.
+            _ if column.is_enum => "case when {value} is not null then {seed} end",
+            ("pg_catalog", "uuid") => "pg_catalog.uuid_hash_extended({value}, {seed})",
+            ("pg_catalog", "text" | "varchar") => "pg_catalog.hashtextextended({value}, {seed})",
+            ("pg_catalog", "int2" | "int4" | "int8") => {
+                "pg_catalog.hashint8extended({value}, {seed})"
+            }
+            _ => {
+                "case when {value} is not null \
+                 then pg_catalog.hash_record_extended(row({value}), {seed}) end"
+            }
+        };
+        hash = sql!(template, value, seed = hash);
+    }
+    hash
 }
 
 /// Whether the row `stored` has a key with these values.

@@ -19,7 +19,8 @@ pub(super) const REPLICA_LOCKS: i32 = 0x696e_6278;
 /// The first key of the lock under which a guard's sequence is raised.
 pub(super) const SEQUENCE_LOCKS: i32 = REPLICA_LOCKS + 1;
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const MAX_WAIT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until no other run works on this database. Returns `false` if `stop` comes first.
 ///
@@ -29,7 +30,7 @@ pub(crate) async fn acquire_run_lock(
     session: &mut Session,
     stop: &CancellationToken,
 ) -> Result<bool, DbError> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + MAX_WAIT;
     let try_lock = sql!(
         "select pg_try_advisory_lock({RUN_LOCK})
          from set_config('idle_session_timeout', '1min', false)",
@@ -45,7 +46,7 @@ pub(crate) async fn acquire_run_lock(
                 "Look for the session with application_name = 'inboxd' in pg_stat_activity",
             ));
         }
-        sleep(Duration::from_millis(200)).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(false)
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod blockers;
 pub(crate) mod catalog;
+pub(crate) mod change_trigger;
 pub(crate) mod citus;
 pub(crate) mod comments;
 mod connection_string;
@@ -24,7 +25,6 @@ mod session;
 pub(crate) mod statistics;
 pub(crate) mod store;
 mod template;
-pub(crate) mod truncation;
 
 pub(crate) use self::{
     connection_string::ConnectionString,

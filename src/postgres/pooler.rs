@@ -1,13 +1,13 @@
 //! Accepts a pooler such as pgbouncer in session mode, and refuses one in transaction mode.
 //!
-//! There our settings and locks would stay behind on connections that applications use next.
+//! In transaction mode, our settings and locks would stay on connections that others use next.
 
 use std::time::Duration;
 
 use sqlx::{ConnectOptions, PgConnection, Row, postgres::PgConnectOptions};
 use tokio::time::timeout;
 
-use super::{DbError, ErrorKind};
+use super::DbError;
 
 /// A pool in session mode may have no second backend to give.
 const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,15 +29,15 @@ pub(super) async fn require_own_backend(
     let other = timeout(SECOND_CLIENT_TIMEOUT, second_client).await;
     let is_shared = matches!(other, Ok(Ok((pid, _))) if pid == first);
     if is_shared || backend(connection).await?.0 != first {
-        let error = DbError::new(
-            ErrorKind::Refused,
+        return Err(DbError::refused(
             "a pooler in transaction mode is not supported",
-        );
-        return Err(error.with_hint("Connect directly, or through a pooler in session mode"));
+            "Connect directly, or through a pooler in session mode",
+        ));
     }
     Ok(())
 }
 
+/// The backend's pid, and whether the connection is direct.
 async fn backend(connection: &mut PgConnection) -> sqlx::Result<(i32, bool)> {
     let row = sqlx::raw_sql(BACKEND).fetch_one(connection).await?;
     Ok((row.try_get(0)?, row.try_get(1)?))

@@ -7,15 +7,15 @@ use crate::inbox::{Identifier, QualifiedName, Table};
 
 /// Corrects the privileges on all our objects for an inbox.
 pub(super) fn correct(inbox: &Table) -> Vec<Sql> {
-    let (wrong, owner) = (inbox.wrong_privileges(), &inbox.owner.name);
+    let (wrong, owner) = (inbox.relations_with_wrong_privileges(), &inbox.owner.name);
     let revoked = wrong.iter().filter(|found| found.owner_lacks_rights);
     let grants =
         revoked.map(|found| sql!("grant all on {name} to {owner}", name = found.name, owner));
     let mut statements = Vec::from_iter(grants);
     statements.extend(
         inbox
-            .open_functions()
-            .map(|found| close_function(&found.name, "")),
+            .functions_with_wrong_privileges()
+            .map(|found| revoke_all_on_function(&found.name, "")),
     );
     statements.extend(restrict(
         inbox,
@@ -26,7 +26,7 @@ pub(super) fn correct(inbox: &Table) -> Vec<Sql> {
 
 /// Leaves these relations of an inbox to its owner, and lets its readers read them.
 pub(super) fn restrict(inbox: &Table, relations: Vec<&QualifiedName>) -> Vec<Sql> {
-    let mut statements = vec![close_relations(&relations)];
+    let mut statements = vec![revoke_all_on_relations(&relations)];
     let readers = inbox.readers();
     if !readers.is_empty() && !relations.is_empty() {
         let schemas = relations
@@ -49,13 +49,13 @@ pub(super) fn restrict(inbox: &Table, relations: Vec<&QualifiedName>) -> Vec<Sql
     statements
 }
 
-pub(crate) fn close_relations(relations: &[&QualifiedName]) -> Sql {
+pub(crate) fn revoke_all_on_relations(relations: &[&QualifiedName]) -> Sql {
     let names = Vec::from_iter(relations.iter().map(|name| name.quoted()));
     revoke_all(Some(sql!("array[{names}]", names)), None, None)
 }
 
-/// Closes the control tables that this transaction has created. Older ones keep their grants.
-pub(super) fn close_new_control_tables() -> Sql {
+/// Only for the tables that this transaction has created. Older ones keep their grants.
+pub(super) fn revoke_all_on_new_control_tables() -> Sql {
     let new = sql!(
         "array(select oid from pg_class
           where relnamespace = 'inboxd'::regnamespace and xmin = pg_current_xact_id()::xid)"
@@ -64,7 +64,7 @@ pub(super) fn close_new_control_tables() -> Sql {
 }
 
 /// A role that may execute a `security definer` function could run it on a table of its own.
-pub(super) fn close_function(function: &QualifiedName, arguments: &str) -> Sql {
+pub(super) fn revoke_all_on_function(function: &QualifiedName, arguments: &str) -> Sql {
     revoke_all(
         None,
         Some(format!("{}({arguments})", function.quoted())),
@@ -72,7 +72,7 @@ pub(super) fn close_function(function: &QualifiedName, arguments: &str) -> Sql {
     )
 }
 
-pub(super) fn close_schema(schema: &Identifier) -> Sql {
+pub(super) fn revoke_all_on_schema(schema: &Identifier) -> Sql {
     revoke_all(None, None, Some(&schema.0))
 }
 

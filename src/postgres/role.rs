@@ -1,4 +1,4 @@
-//! One owner: whoever is connected, a statement runs as the owner of the tables that it uses.
+//! A statement runs as the owner of the tables that it uses, whichever role has connected.
 //!
 //! So new objects belong to that owner, and the owner's triggers, defaults and checks do not run
 //! with the rights of the connected role. SECURITY.md has the limits of this protection.

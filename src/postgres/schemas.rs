@@ -5,6 +5,8 @@ use serde::Deserialize;
 use super::{DbError, Role, Script, Session, privileges, sql, sql_file};
 use crate::inbox::{Identifier, Inbox};
 
+const CHOOSE_ANOTHER: &str = "Choose another one with --partition-schema";
+
 #[derive(Deserialize)]
 struct Rights {
     database: Identifier,
@@ -30,39 +32,20 @@ pub(crate) async fn create(
         owner = owner.0,
         schema = schema.0,
     );
-    let role = match session.fetch_one(&Role::Login, query).await? {
-        Rights {
-            owner_may_use: Some(true),
-            ..
-        } => return Ok(None),
-        Rights {
-            owner_may_use: Some(false),
-            ..
-        } => {
+    let rights: Rights = session.fetch_one(&Role::Login, query).await?;
+    let role = match rights.owner_may_use {
+        Some(true) => return Ok(None),
+        Some(false) => {
             let message = format!("{owner} may not create objects in the schema {schema}");
-            return Err(DbError::refused(
-                message,
-                "Choose another one with --partition-schema",
-            ));
+            return Err(DbError::refused(message, CHOOSE_ANOTHER));
         }
-        Rights {
-            owner_may_create: true,
-            ..
-        } => Role::Owner(owner.clone()),
-        Rights {
-            login_may_create: true,
-            ..
-        } => Role::Login,
-        Rights { database, .. } => {
-            let grant = sql!(
-                "grant create on database {database} to {owner}",
-                database,
-                owner
-            );
-            return Err(DbError::refused(
-                format!("{owner} may not create the schema {schema}"),
-                format!("Run `{grant}`"),
-            ));
+        None if rights.owner_may_create => Role::Owner(owner.clone()),
+        None if rights.login_may_create => Role::Login,
+        None => {
+            let name = rights.database;
+            let grant = sql!("grant create on database {name} to {owner}", name, owner);
+            let message = format!("{owner} may not create the schema {schema}");
+            return Err(DbError::refused(message, format!("Run `{grant}`")));
         }
     };
     let create = sql!(
@@ -72,7 +55,7 @@ pub(crate) async fn create(
     );
     Ok(Some(Script::transaction(
         role,
-        vec![create, privileges::close_schema(schema)],
+        vec![create, privileges::revoke_all_on_schema(schema)],
     )))
 }
 
@@ -81,12 +64,8 @@ pub(crate) async fn create_for(
     session: &mut Session,
     inbox: &Inbox,
 ) -> Result<Option<Script>, DbError> {
-    create(
-        session,
-        &Identifier(inbox.object_names().prefix.schema),
-        &inbox.table.owner.name,
-    )
-    .await
+    let schema = Identifier(inbox.object_names().prefix.schema);
+    create(session, &schema, &inbox.table.owner.name).await
 }
 
 /// Fails if another table uses the names that a new inbox needs.
@@ -101,17 +80,12 @@ pub(crate) async fn require_free_names(
         inbox = inbox.name().name,
         inbox_schema = inbox.name().schema
     );
-    match session
-        .fetch_value::<Option<String>>(&Role::Login, query)
-        .await?
-    {
-        None => Ok(()),
-        Some(other) => Err(DbError::refused(
-            format!(
-                "{other} already uses the names that {} needs in the schema {schema}",
-                inbox.name()
-            ),
-            "Choose another one with --partition-schema",
-        )),
-    }
+    let other: Option<String> = session.fetch_value(&Role::Login, query).await?;
+    let Some(other) = other else {
+        return Ok(());
+    };
+    let name = inbox.name();
+    let message =
+        format!("{other} already uses the names that {name} needs in the schema {schema}");
+    Err(DbError::refused(message, CHOOSE_ANOTHER))
 }

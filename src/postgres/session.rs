@@ -1,4 +1,4 @@
-//! A database session: the only place that sends statements.
+//! A database session. It sends all statements, except the checks of `deadline.rs` and `pooler.rs`.
 //!
 //! A transaction is sent as one message, so a lost answer or a cancelled task never leaves one
 //! open. Every wait has a deadline.
@@ -57,13 +57,12 @@ impl Session {
             result => result?,
         };
         pooler::require_own_backend(&mut connection, &options).await?;
-        let backend = Backend::default();
         let mut session = Self {
             connection: Some(connection),
             options,
             heartbeat,
             prepared: Vec::new(),
-            backend,
+            backend: Backend::default(),
         };
         session.apply_settings().await?;
         session.backend = session
@@ -99,7 +98,7 @@ impl Session {
         for part in &script.parts {
             match part {
                 Part::Transaction(statements) => {
-                    drop(self.transact(script, statements, false).await?)
+                    self.transact(script, statements, false).await?;
                 }
                 Part::Standalone(statement) => {
                     self.send(script.settings("session"), STATEMENT_TIMEOUT)

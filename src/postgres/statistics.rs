@@ -25,7 +25,7 @@ pub(crate) struct Statistics {
     /// Follows committed inserts and deletes. Vacuum and analyze replace it by their own count.
     pub(crate) live: i64,
     pub(crate) dead: i64,
-    /// These two include what was rolled back.
+    /// `inserted` and `deleted` include rows that were rolled back.
     pub(crate) inserted: i64,
     pub(crate) deleted: i64,
     pub(crate) vacuums: i64,
@@ -66,19 +66,10 @@ pub(crate) async fn update(
             tables.push((day.oid, last.map_or(READ_ALWAYS, Statistics::changes)));
             to_measure.extend(is_measured.then_some(day.oid));
         }
-        tables.extend(
-            inbox
-                .table
-                .filters()
-                .map(|filter| (filter.oid, READ_ALWAYS)),
-        );
-        to_measure.extend(
-            inbox
-                .table
-                .filters()
-                .filter(|_| measure_all)
-                .map(|filter| filter.oid),
-        );
+        for filter in inbox.table.filters() {
+            tables.push((filter.oid, READ_ALWAYS));
+            to_measure.extend(measure_all.then_some(filter.oid));
+        }
     }
     let (tables, changes) = tables.into_iter().unzip();
     let query = sql!(

@@ -101,10 +101,8 @@ impl ToSql for str {
             .replace('\\', r"\\")
             .replace('\0', r"\000")
             .replace('\'', "''");
-        Sql(format!(
-            "{}'{escaped}'",
-            if escaped.contains('\\') { "E" } else { "" }
-        ))
+        let prefix = if escaped.contains('\\') { "E" } else { "" };
+        Sql(format!("{prefix}'{escaped}'"))
     }
 }
 

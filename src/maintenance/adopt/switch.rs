@@ -17,7 +17,7 @@ use crate::{
     },
     plan::Target,
     postgres::{
-        Part, Sql, comments, ddl, guard, privileges, sql, sql_file, store::inboxes, truncation,
+        Part, Sql, change_trigger, comments, ddl, guard, privileges, sql, sql_file, store::inboxes,
     },
 };
 
@@ -163,8 +163,8 @@ impl Switch<'_> {
             comments::store_policy(inbox),
         ]
         .concat();
-        before.extend(truncation::create_function(inbox));
-        locked.extend(truncation::watch_day(inbox, &old));
+        before.extend(change_trigger::create_function(inbox));
+        locked.extend(change_trigger::create_on_day(inbox, &old));
         if self.is_guarded() {
             before.extend(guard::create(inbox, first_open));
             locked.push(sql!(
@@ -212,7 +212,7 @@ impl Switch<'_> {
                     .unwrap_or_default(),
             ),
             replica_identity(table, self.table.replica_identity),
-            privileges::close_relations(&[table]),
+            privileges::revoke_all_on_relations(&[table]),
             move_sequences(&in_transit, table),
             rename(&in_transit, old),
             if self.is_guarded() {

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     inbox::{Bound, GuardState, Relation, ReplicaIdentity, Table},
     postgres::{
-        DbError, Part, Session, Sql, keep_while, privileges, sql, store::inboxes, truncation,
+        DbError, Part, Session, Sql, change_trigger, keep_while, privileges, sql, store::inboxes,
     },
 };
 
@@ -89,12 +89,12 @@ fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql>
     // The old table's indexes have the same names.
     locked.extend(statements(&definitions.drop_indexes));
     locked.extend([
-        truncation::stop_watching(&old.name),
+        change_trigger::drop_from(&old.name),
         rename(&old.name, &in_transit),
         move_sequences(table, &in_transit),
         sql!("drop table {table}", table),
         rename(&in_transit, table),
-        privileges::close_relations(&[table]),
+        privileges::revoke_all_on_relations(&[table]),
     ]);
     if matches!(old.replica_identity, ReplicaIdentity::Full) {
         locked.push(replica_identity(table, facts.replica_identity));

@@ -1,4 +1,5 @@
-//! Closes past days. Each of the three changes waits for the writers that may not know the last.
+//! Closes past days in three steps: the default avoids them, the guard refuses them, and the filter
+//! gets their messages. Between the steps, it waits for writers that may use the older guard.
 
 use super::Guard;
 use crate::{

@@ -7,8 +7,8 @@ use crate::{
     clock,
     inbox::{Bound, Filter, MARKER},
     postgres::{
-        DbError, ErrorKind, Script, Session, Sql, ToSql, catalog, ddl, key, privileges,
-        script::SCAN_TIMEOUT, sql, sql_file, truncation,
+        DbError, ErrorKind, Script, Session, Sql, ToSql, catalog, change_trigger, ddl, key,
+        privileges, script::SCAN_TIMEOUT, sql, sql_file,
     },
 };
 
@@ -29,11 +29,7 @@ impl Guard {
         oldest: Bound,
     ) -> Result<(), DbError> {
         let base = self.filter_to_copy(session).await?;
-        let attached = self
-            .table
-            .partitions
-            .iter()
-            .filter(|day| !day.is_detach_pending);
+        let attached = self.table.attached();
         let filter = Filter {
             attachments: attached.map(|day| day.attachment.clone()).collect(),
             number: self.free_filter_number(),
@@ -49,7 +45,7 @@ impl Guard {
         };
         let mut statements = self.create_filter(&filter, base.as_ref());
         let table = self.names.filter(filter.number);
-        statements.push(truncation::watch_filter(&self.names, &table));
+        statements.push(change_trigger::create_on_filter(&self.names, &table));
         // Retention counts from this time, so a clock that is behind must not decide it.
         let now = catalog::server_state(session).await?.now.max(clock::now());
         statements.extend(self.save(self.state.clone().use_filter(filter, now, oldest)));
@@ -69,10 +65,7 @@ impl Guard {
             .map(|filter| &filter.name)
             .filter(|name| Some(*name) != current.as_ref())
         {
-            match session
-                .execute(&Script::transaction(self.role(), ddl::drop_table(old)))
-                .await
-            {
+            match self.execute(session, ddl::drop_table(old)).await {
                 Err(error) if error.kind != ErrorKind::Busy => return Err(error),
                 _ => {}
             }
@@ -122,10 +115,9 @@ impl Guard {
     }
 
     fn free_filter_number(&self) -> u32 {
-        let relations = self.table.objects.iter().flat_map(|ours| &ours.relations);
         let is_free = |number: &u32| {
-            relations
-                .clone()
+            self.table
+                .guard_relations()
                 .all(|found| found.name != self.names.filter(*number))
         };
         let last = self.state.filter.as_ref().map_or(0, |filter| filter.number);

@@ -51,9 +51,8 @@ pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
         GuardState::new(fastrand::i64(0..), day.copied().unwrap_or(today))
     });
     let mut guard = Guard::new(inbox, state.search_everywhere().know(&attached));
-    let (table, has) = (inbox.name(), |damage| {
-        inbox.damage().any(|found| *found == damage)
-    });
+    let table = inbox.name();
+    let has = |damage| inbox.damage().any(|found| *found == damage);
 
     let stray = inbox.table.stray_triggers();
     let mut locked = Vec::from_iter(
@@ -90,8 +89,8 @@ impl Guard {
         let mut statements = [self.create_sequence(), self.save(self.state.clone())].concat();
         statements.extend([
             sql!(KEEP_KEY, function = keep_key),
-            privileges::close_function(&guard, ""),
-            privileges::close_function(&keep_key, ""),
+            privileges::revoke_all_on_function(&guard, ""),
+            privileges::revoke_all_on_function(&keep_key, ""),
             sql!("grant execute on function {day}() to public", day),
         ]);
         let revoked = self
@@ -113,9 +112,8 @@ impl Guard {
         let sequence = self.names.sequence();
         let facts = self
             .table
-            .objects
-            .as_ref()
-            .and_then(|ours| ours.relation(&sequence));
+            .guard_relations()
+            .find(|found| found.name == sequence);
         // PostgreSQL 14 has no unlogged sequences, and no `set logged` for them.
         let template = if facts.is_some_and(|facts| facts.is_unlogged) {
             "alter sequence {sequence} set logged"

@@ -42,8 +42,8 @@ impl Guard {
     async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self, DbError> {
         let table = catalog::table(session, inbox).await?;
         match (&table.objects, Key::of(&table), GuardState::of(&table)) {
-            (Some(facts), Some(key), Some(state)) => Ok(Self {
-                names: facts.names.clone(),
+            (Some(objects), Some(key), Some(state)) => Ok(Self {
+                names: objects.names.clone(),
                 table,
                 key,
                 state,
@@ -59,6 +59,12 @@ impl Guard {
         Role::owner(&self.table.owner)
     }
 
+    /// Executes statements in one transaction, as the owner.
+    async fn execute(&self, session: &mut Session, statements: Vec<Sql>) -> Result<(), DbError> {
+        let script = Script::transaction(self.role(), statements);
+        session.execute(&script).await
+    }
+
     /// Applies a transition, unless it changes nothing.
     async fn change(
         &mut self,
@@ -69,9 +75,8 @@ impl Guard {
         if state == self.state {
             return Ok(());
         }
-        session
-            .execute(&Script::transaction(self.role(), self.save(state)))
-            .await
+        let statements = self.save(state);
+        self.execute(session, statements).await
     }
 
     /// The statements that install a state. Open transactions may go on with the older functions.

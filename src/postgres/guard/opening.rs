@@ -1,7 +1,7 @@
 //! Opens new days for inserts, by raising the last day in the default of `inbox_day`.
 //!
-//! Every session must know a day before any inserts into it. A session can miss one of several
-//! attaches in a row, so we wait for those that use the inbox, and then invalidate it once more.
+//! Every session must know a day before the first insert into it. A session can miss one of several
+//! attaches in a row. So we wait for those that use the inbox, and then invalidate their caches.
 
 use super::Guard;
 use crate::{
@@ -24,9 +24,8 @@ pub(crate) async fn open(
     guard.change(session, |state| state.know(&attached)).await?;
     guard.wait_for_active_sessions(session).await?;
     let days = guard.state.days_to_open(&attached, today);
-    session
-        .execute(&Script::transaction(guard.role(), guard.open(days)))
-        .await?;
+    let statements = guard.open(days);
+    guard.execute(session, statements).await?;
     if days.last_day < planned.last_day {
         return Err(DbError::new(
             ErrorKind::Refused,
@@ -61,13 +60,8 @@ pub(crate) fn open_by_hand(inbox: &Inbox, days: OpenDays, partitions: &[Target])
         users = sql!(sql_file!("catalog/writers"), inbox = oid)
     );
     let open = [vec![check(&guard.state), wait], guard.open(days)];
-    Some(Script::new(
-        guard.role(),
-        vec![
-            Part::Transaction(know.concat()),
-            Part::Transaction(open.concat()),
-        ],
-    ))
+    let parts = [know.concat(), open.concat()].map(Part::Transaction);
+    Some(Script::new(guard.role(), parts.into()))
 }
 
 impl Guard {
@@ -76,11 +70,7 @@ impl Guard {
             "alter table only {inbox} alter inbox_day set statistics -1",
             inbox = self.table.name
         );
-        [
-            vec![invalidate],
-            self.save(self.state.clone().with_open(days)),
-            vec![self.raise_latest_day()],
-        ]
-        .concat()
+        let save = self.save(self.state.clone().with_open(days));
+        [vec![invalidate], save, vec![self.raise_latest_day()]].concat()
     }
 }

@@ -3,7 +3,7 @@
 use super::Guard;
 use crate::{
     inbox::{Day, OpenDays, QualifiedName},
-    postgres::{DbError, Script, Session, sql},
+    postgres::{DbError, Session, sql},
 };
 
 /// `reopen` is today, if a clock that was ahead has closed it.
@@ -37,10 +37,6 @@ pub(crate) async fn reset(
         sequence = guard.names.sequence().quoted(),
         day = state.closed_before.number()
     );
-    session
-        .execute(&Script::transaction(
-            guard.role(),
-            [guard.save(state), vec![lower]].concat(),
-        ))
-        .await
+    let statements = [guard.save(state), vec![lower]].concat();
+    guard.execute(session, statements).await
 }

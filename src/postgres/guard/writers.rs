@@ -6,10 +6,12 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::Guard;
-use crate::postgres::{DbError, ErrorKind, Role, Script, Session, sql, sql_file};
+use crate::postgres::{DbError, ErrorKind, Role, Session, sql, sql_file};
 
 /// The next run goes on waiting for the same transactions, and not for newer ones.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A row of `sql/catalog/writers.sql`.
 #[derive(Deserialize)]
@@ -45,9 +47,7 @@ impl Guard {
     ) -> Result<BTreeSet<String>, DbError> {
         if self.state.old_transactions.is_none() {
             self.state.old_transactions = Some(self.transactions(session, |_| true).await?);
-            session
-                .execute(&Script::transaction(self.role(), vec![self.comment()]))
-                .await?;
+            self.execute(session, vec![self.comment()]).await?;
         }
         Ok(self.state.old_transactions.clone().unwrap_or_default())
     }
@@ -58,7 +58,7 @@ impl Guard {
         ids: BTreeSet<String>,
         matters: fn(&Lock) -> bool,
     ) -> Result<(), DbError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + MAX_WAIT;
         while !ids.is_empty() && !ids.is_disjoint(&self.transactions(session, matters).await?) {
             if Instant::now() > deadline {
                 let message = "a transaction that uses the inbox is still open";
@@ -66,7 +66,7 @@ impl Guard {
                     DbError::new(ErrorKind::Busy, message).with_hint("The next run tries again")
                 );
             }
-            sleep(Duration::from_millis(20)).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -76,16 +76,9 @@ impl Guard {
         session: &mut Session,
         matters: fn(&Lock) -> bool,
     ) -> Result<BTreeSet<String>, DbError> {
-        let locks: Vec<Lock> = session
-            .fetch_all(
-                &Role::Login,
-                sql!(sql_file!("catalog/writers"), inbox = self.table.oid),
-            )
-            .await?;
-        Ok(locks
-            .into_iter()
-            .filter(matters)
-            .map(|lock| lock.id)
-            .collect())
+        let query = sql!(sql_file!("catalog/writers"), inbox = self.table.oid);
+        let mut locks: Vec<Lock> = session.fetch_all(&Role::Login, query).await?;
+        locks.retain(matters);
+        Ok(locks.into_iter().map(|lock| lock.id).collect())
     }
 }

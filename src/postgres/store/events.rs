@@ -126,7 +126,7 @@ impl NewEvent {
         }
     }
 
-    /// A `from` clause may follow.
+    /// The statement that stores it. A `from` clause can be appended to make it conditional.
     pub(crate) fn insert(&self) -> Sql {
         sql!(
             "insert into inboxd.events

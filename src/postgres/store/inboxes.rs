@@ -34,7 +34,7 @@ impl Store<'_> {
 
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>, DbError> {
         let mut rows: Vec<Row> = self.read(sql!("select policy from inboxd.inboxes")).await?;
-        // This name would reach a statement.
+        // A name from a control table must not reach a statement.
         for Row { policy: stored } in &mut rows {
             stored.policy.partition_schema = Policy::default().partition_schema;
         }

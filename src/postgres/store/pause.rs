@@ -18,12 +18,8 @@ pub(crate) struct Pause {
 impl Store<'_> {
     /// `None` if there is no pause, or if it is over.
     pub(crate) async fn pause(&mut self) -> Result<Option<Pause>, DbError> {
-        Ok(self
-            .read(sql!(
-                "select until, reason from inboxd.pause where until > now()"
-            ))
-            .await?
-            .pop())
+        let query = sql!("select until, reason from inboxd.pause where until > now()");
+        Ok(self.read(query).await?.pop())
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct RunRecord {
     /// `None` while it works, and if its process was killed.
     pub(crate) finished_at: Option<DateTime<Utc>>,
     pub(crate) steps: Vec<StepRecord>,
-    /// What ended it early.
+    /// The error that ended it early.
     pub(crate) error: Option<DbError>,
 }
 
@@ -46,12 +46,8 @@ impl StepRecord {
 
 impl Store<'_> {
     pub(crate) async fn begin_run(&mut self) -> Result<i64, DbError> {
-        self.session
-            .fetch_value(
-                &self.role,
-                sql!("insert into inboxd.runs default values returning id"),
-            )
-            .await
+        let insert = sql!("insert into inboxd.runs default values returning id");
+        self.session.fetch_value(&self.role, insert).await
     }
 
     pub(crate) async fn finish_run(

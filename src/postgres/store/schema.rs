@@ -2,6 +2,8 @@
 //!
 //! Its version is in its comment and not in a table, so a dump without data has the right one.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use sqlx::migrate::Migrator;
 
@@ -26,6 +28,9 @@ const TABLES: [&str; 7] = [
     "runs",
 ];
 
+/// Only the control schema of inboxd 0.2 has this table.
+const TABLE_OF_0_2: &str = "audit";
+
 #[derive(Deserialize)]
 struct ControlSchema {
     owner: Owner,
@@ -37,7 +42,7 @@ impl ControlSchema {
     async fn read(session: &mut Session) -> Result<Option<Self>, DbError> {
         let query = sql!(
             sql_file!("catalog/control_schema"),
-            tables = [&TABLES[..], &["audit"]].concat(),
+            tables = [&TABLES[..], &[TABLE_OF_0_2]].concat(),
             set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
         );
         let schema: Option<Self> = session.fetch_one(&Role::Login, query).await?;
@@ -51,6 +56,10 @@ impl ControlSchema {
             ));
         }
         Ok(schema)
+    }
+
+    fn is_of_0_2(&self) -> bool {
+        self.version.is_none() && self.tables.iter().any(|name| name == TABLE_OF_0_2)
     }
 
     fn is_complete(&self) -> bool {
@@ -75,11 +84,7 @@ impl<'a> Store<'a> {
                     role: Role::owner_or_login(&schema.owner),
                 });
             }
-            Some(ControlSchema {
-                version: None,
-                tables,
-                ..
-            }) if tables.iter().any(|name| name == "audit") => {
+            Some(schema) if schema.is_of_0_2() => {
                 let error = DbError::new(
                     ErrorKind::NotInitialized,
                     "this database was set up by inboxd 0.2",
@@ -117,30 +122,21 @@ impl<'a> Store<'a> {
         let Some(owner) = self.owner() else {
             return Ok(());
         };
-        let mut grants = std::collections::BTreeSet::new();
+        let mut grants = BTreeSet::new();
         for inbox in inboxes {
-            grants.insert((
-                &inbox.owner.name,
-                "select, insert, update, delete",
-                "delete",
-            ));
-            grants.extend(
-                inbox
-                    .backup_roles()
-                    .into_iter()
-                    .map(|role| (role, "select", "select")),
-            );
+            grants.insert((&inbox.owner.name, "select, insert, update, delete"));
+            for role in inbox.backup_roles() {
+                grants.insert((role, "select"));
+            }
         }
         let mut statements = Vec::new();
-        for (role, privileges, last_privilege) in
-            grants.into_iter().filter(|grant| *grant.0 != owner)
-        {
+        for (role, privileges) in grants.into_iter().filter(|(role, _)| **role != owner) {
             statements.push(sql!(
                 sql_file!("templates/share_control_schema"),
                 role,
                 role_name = role.0,
                 privileges = sql!(privileges),
-                last_privilege,
+                last_privilege = privileges.rsplit(' ').next(),
             ));
         }
         self.write(statements).await
@@ -159,7 +155,7 @@ async fn migrate(session: &mut Session, owner: &Owner) -> Result<(), DbError> {
         .collect();
     let comment = format!("{MARKER}: version {}", latest_version());
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
-    statements.push(privileges::close_new_control_tables());
+    statements.push(privileges::revoke_all_on_new_control_tables());
     let result = session
         .execute(&Script::transaction(Role::owner(owner), statements))
         .await;
