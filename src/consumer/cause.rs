@@ -34,8 +34,19 @@ pub(super) fn in_claim(error: &sqlx::Error) -> ErrorKind {
         | sqlx::Error::Protocol(_)
         | sqlx::Error::PoolTimedOut
         | sqlx::Error::WorkerCrashed => ErrorKind::Unavailable,
+        _ if is_refused_by_table(error) => ErrorKind::Unusable,
         _ => server_error(error).map_or(ErrorKind::Database, of_server),
     }
+}
+
+/// Whether a policy has refused the row, or a sequence has outgrown its column. In the inbox, these
+/// usually hit every message, so they must not lead to dead letters.
+pub(super) fn is_refused_by_table(error: &AnyError) -> bool {
+    // `int84` and `int82` narrow a bigint. A message's values are texts, and never need that.
+    matches!(
+        server_error(error).map(|error| (error.code(), error.routine())),
+        Some(("42501", Some("ExecWithCheckOptions")) | ("22003", Some("int84" | "int82")))
+    )
 }
 
 /// The kind of a handler's error. An outage outranks a rejection, because a handler that rejects

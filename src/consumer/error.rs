@@ -47,8 +47,8 @@ pub enum ErrorKind {
     CommitUnknown,
     /// The database cannot be reached, does not accept writes, or is overloaded.
     Unavailable,
-    /// The inbox cannot take any message until somebody corrects it: a table or a privilege is
-    /// missing.
+    /// The inbox cannot take messages until somebody corrects it: a table or a privilege is
+    /// missing, a row-security policy refuses the row, or a sequence has outgrown its column.
     Unusable,
     /// The server refused the message for another reason, such as a constraint of your own.
     Database,

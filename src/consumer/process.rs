@@ -7,7 +7,7 @@ use sqlx::PgPool;
 
 use super::{
     BoxError, Claim, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message,
-    backoff::Backoff, metrics, transaction::Lease,
+    backoff::Backoff, cause, metrics, transaction::Lease,
 };
 
 /// How often a transaction runs that collides with others.
@@ -187,6 +187,8 @@ impl Inbox {
 fn is_worth_splitting(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::NoPartition => true,
+        // A policy may refuse only some of the messages.
+        ErrorKind::Unusable => cause::is_refused_by_table(error),
         ErrorKind::InProgress | ErrorKind::CommitUnknown | ErrorKind::Postponed => false,
         _ => error.disposition() != Disposition::Pause,
     }

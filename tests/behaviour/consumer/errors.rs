@@ -3,6 +3,7 @@
 use inboxd::consumer::Failure;
 
 use super::*;
+use crate::support::scenario::Scenario;
 
 #[tokio::test]
 async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_say() {
@@ -231,4 +232,35 @@ async fn an_expired_or_poisonous_message_fails_alone_in_its_batch() {
         ]
     );
     assert_eq!(database.value::<i64>("select count(*) from inbox").await, 3);
+}
+
+/// The kind of each message's error, or `None` if it was processed.
+async fn errors_of_batch(database: &Database, ids: &[&str]) -> Vec<Option<ErrorKind>> {
+    let inbox = Inbox::new("inbox").unwrap();
+    let batch: Vec<_> = ids.iter().copied().map(message).collect();
+    let results = inbox.process_batch(&database.pool, &batch, async |_, _| anyhow::Ok(()));
+    let kind = |result: Result<_, Error>| result.err().map(|error| error.kind());
+    results.await.into_iter().map(kind).collect()
+}
+
+#[tokio::test]
+async fn an_overflow_in_the_inbox_rejects_a_message_only_for_its_own_value() {
+    let database = database().await;
+    let table = "create sequence numbers start 3000000000;
+        create table inbox (message_id int unique, number int default nextval('numbers'))";
+    database.execute(table).await;
+    for (id, kind) in [("1", ErrorKind::Unusable), ("3000000000", ErrorKind::Rejected)] {
+        assert_eq!(errors_of_batch(&database, &[id]).await, [Some(kind)]);
+    }
+}
+
+#[tokio::test]
+async fn a_message_that_a_policy_of_the_inbox_refuses_waits_alone() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id text unique);
+        alter table inbox enable row level security, force row level security;
+        create policy some_ids on inbox using (message_id <> 'b')";
+    scenario.app.execute(table).await;
+    let errors = errors_of_batch(&scenario.app, &["a", "b", "c"]).await;
+    assert_eq!(errors, [None, Some(ErrorKind::Unusable), None]);
 }
