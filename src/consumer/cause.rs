@@ -49,6 +49,10 @@ pub(super) fn is_refused_by_table(error: &AnyError) -> bool {
     )
 }
 
+pub(super) fn is_null_in_required_column(error: &AnyError) -> bool {
+    server_error(error).is_some_and(|error| error.code() == "23502")
+}
+
 /// The kind of a handler's error. An outage outranks a rejection, because a handler that rejects
 /// on every error would lose valid messages.
 pub(super) fn in_handler(error: &AnyError) -> ErrorKind {

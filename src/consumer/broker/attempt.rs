@@ -18,7 +18,7 @@ use super::{
     run::ANSWER_TIMEOUT,
 };
 use crate::consumer::{
-    BoxError, Claim, Error, ErrorKind, HandlerTransaction, backoff::Backoff, metrics,
+    BoxError, Claim, Error, ErrorKind, HandlerTransaction, backoff::Backoff, cause, metrics,
     transaction::Lease,
 };
 
@@ -80,7 +80,7 @@ impl Consumer {
             span.record("error.type", kind.label());
             span.record("otel.status_code", "error");
         }
-        if kind == ErrorKind::Misconfigured {
+        if self.is_fatal(&failed.error) {
             return Ending::Fatal(failed.error);
         }
         spans[failed.culprit.unwrap_or(0)].in_scope(|| self.plan_retry(batch, failed));
@@ -88,6 +88,13 @@ impl Consumer {
             sleep(RECONNECT_PAUSE).await;
         }
         Ending::Again
+    }
+
+    /// Whether no message can succeed with these settings. If columns come from the message, a null
+    /// in one of them may be this message's alone.
+    fn is_fatal(&self, error: &Error) -> bool {
+        let may_be_alone = self.set_columns.is_some() && cause::is_null_in_required_column(error);
+        error.kind() == ErrorKind::Misconfigured && !may_be_alone
     }
 
     pub(super) async fn begin(&self) -> Result<Lease, Error> {

@@ -74,7 +74,7 @@ impl Consumer {
     }
 
     /// Sets further columns of the inbox: the rest of a composite key, and required columns. An
-    /// error rejects the message.
+    /// error rejects the message. If a required column stays null, it waits as in an outage.
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
