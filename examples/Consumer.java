@@ -9,14 +9,16 @@ import java.util.UUID;
  * <pre>java -cp postgresql.jar Consumer.java 0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10</pre>
  */
 public class Consumer {
-    static final String CLAIM = "insert into inbox (message_id, topic) values (?, ?) on conflict do nothing";
+    static final String CLAIM =
+            "insert into inbox (message_id, topic) values (?, ?) on conflict do nothing";
 
     interface Work {
         void run(Connection connection) throws SQLException;
     }
 
-    /** Does the work of a message once, however often it is delivered. If it throws nothing, acknowledge the message. */
-    static boolean process(Connection connection, UUID messageId, String topic, Work work) throws SQLException {
+    /** Does the work of a message once. Acknowledge the message unless this throws. */
+    static boolean process(Connection connection, UUID messageId, String topic, Work work)
+            throws SQLException {
         connection.setAutoCommit(false);
         try (var claim = connection.prepareStatement(CLAIM)) {
             claim.setObject(1, messageId);
@@ -36,7 +38,8 @@ public class Consumer {
     public static void main(String[] messageIds) throws SQLException {
         try (var connection = DriverManager.getConnection(System.getenv("JDBC_DATABASE_URL"))) {
             for (String messageId : messageIds) {
-                boolean isNew = process(connection, UUID.fromString(messageId), "orders", transaction -> {
+                UUID id = UUID.fromString(messageId);
+                boolean isNew = process(connection, id, "orders", transaction -> {
                     // Your statements, in the same transaction.
                 });
                 System.out.println(isNew ? "processed" : "duplicate");

@@ -14,10 +14,13 @@ import (
 	_ "github.com/lib/pq"
 )
 
-const claim = `insert into inbox (message_id, topic) values ($1, $2) on conflict do nothing returning message_id`
+const claim = `insert into inbox (message_id, topic) values ($1, $2)
+	on conflict do nothing returning message_id`
 
-// process does the work of a message once, however often it is delivered. If it returns no error, acknowledge the message.
-func process(ctx context.Context, db *sql.DB, messageID, topic string, work func(*sql.Tx) error) (isNew bool, err error) {
+// process does the work of a message once. Acknowledge the message if it returns no error.
+func process(
+	ctx context.Context, db *sql.DB, messageID, topic string, work func(*sql.Tx) error,
+) (isNew bool, err error) {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return false, err
@@ -44,8 +47,9 @@ func main() {
 	}
 	defer db.Close()
 
+	ctx := context.Background()
 	for _, messageID := range os.Args[1:] {
-		isNew, err := process(context.Background(), db, messageID, "orders", func(tx *sql.Tx) error {
+		isNew, err := process(ctx, db, messageID, "orders", func(tx *sql.Tx) error {
 			// Your statements, in the same transaction.
 			return nil
 		})

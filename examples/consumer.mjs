@@ -5,7 +5,7 @@ import pg from "pg";
 
 const CLAIM = "insert into inbox (message_id, topic) values ($1, $2) on conflict do nothing";
 
-/** Does the work of a message once, however often it is delivered. If it throws nothing, acknowledge the message. */
+/** Does the work of a message once. Acknowledge the message unless this throws. */
 async function processMessage(pool, messageId, topic, work) {
   const client = await pool.connect();
   try {

@@ -13,7 +13,7 @@ CLAIM = "insert into inbox (message_id, topic) values (%s, %s) on conflict do no
 
 
 def process(connection, message_id, topic, work):
-    """Does the work of a message once, however often it is delivered. If it raises nothing, acknowledge the message."""
+    """Does the work of a message once. Acknowledge the message unless this raises."""
     with connection.transaction():
         is_new = connection.execute(CLAIM, (message_id, topic)).rowcount == 1
         if is_new:
@@ -23,10 +23,14 @@ def process(connection, message_id, topic, work):
     return is_new
 
 
+def handle_order(connection):
+    """Your statements, in the same transaction."""
+
+
 def main():
     with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as connection:
         for message_id in sys.argv[1:]:
-            is_new = process(connection, message_id, "orders", work=lambda connection: None)  # your statements
+            is_new = process(connection, message_id, "orders", handle_order)
             print("processed" if is_new else "duplicate")
 
 
