@@ -112,7 +112,7 @@ fn of_server(error: &PgDatabaseError) -> ErrorKind {
         "IX002" | "2200H" | "XX001" | "XX002" => ErrorKind::Unusable,
         // A standby, and sessions that the server ends after a timeout.
         "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
-        // A migration has changed the result of a prepared statement. A new connection cures it.
+        // A migration has changed the result of a prepared statement. A new connection fixes it.
         "0A000" if error.routine() == Some("RevalidateCachedQuery") => ErrorKind::Unavailable,
         // These two are about values: a policy refuses the row, or a `tsquery` is malformed.
         "42501" if error.routine() == Some("ExecWithCheckOptions") => ErrorKind::Database,

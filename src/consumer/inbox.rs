@@ -5,14 +5,14 @@
 //! repetition would find the row of the first attempt and report a duplicate.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use chrono::TimeDelta;
 use sqlx::{PgConnection, Postgres, Transaction};
 
-use super::{Disposition, Error, ErrorKind, Message, table::Table};
+use super::{Disposition, Error, ErrorKind, Message, lock, table::Table};
 use crate::{
     clock,
     name::{InvalidTable, QualifiedName},
@@ -55,6 +55,7 @@ pub struct Inbox {
     pub(super) label: Arc<str>,
     pub(super) id_column: String,
     pub(super) lock_timeout: Duration,
+    /// Whether statements stay prepared.
     pub(super) persistent: bool,
     retention: Option<TimeDelta>,
     table: Arc<Mutex<Option<Arc<Table>>>>,
@@ -151,7 +152,7 @@ impl Inbox {
         Ok(self.claim_on(transaction, messages).await?[0])
     }
 
-    /// Records several messages with one statement, and answers in their order.
+    /// Records several messages with one statement, and returns their claims in the same order.
     ///
     /// It takes a statement for each message if the role lacks the privilege `select`, if row
     /// security applies, or if the key has other types than UUIDs, texts, integers and enums.
@@ -175,31 +176,30 @@ impl Inbox {
         if messages.len() > Self::MAX_BATCH {
             return Err(Error::new(ErrorKind::TooManyMessages));
         }
-        let cached = self.cached_table().clone();
+        let cached = lock(&self.table).clone();
         let table = match cached {
             Some(table) => table,
             None => self.read_table(connection).await?,
         };
-        table
-            .insert(self, connection, messages)
-            .await
-            .map_err(|error| {
-                // A migration may have changed the table.
-                if matches!(
-                    error.kind(),
-                    ErrorKind::Unusable | ErrorKind::Misconfigured | ErrorKind::Rejected
-                ) {
-                    *self.cached_table() = None;
-                }
-                let error = self.explain(error, messages);
-                match error.disposition() {
-                    // The other messages may be valid.
-                    Disposition::Reject if messages.len() > 1 => {
-                        error.with_kind(ErrorKind::Database)
-                    }
-                    _ => error,
-                }
-            })
+        let error = match table.insert(self, connection, messages).await {
+            Ok(claims) => return Ok(claims),
+            Err(error) => error,
+        };
+        // A migration may have changed the table.
+        if let ErrorKind::Unusable | ErrorKind::Misconfigured | ErrorKind::Rejected = error.kind() {
+            *lock(&self.table) = None;
+        }
+        let error = match error.kind() {
+            ErrorKind::NoPartition if self.is_any_outside_retention(messages) => {
+                error.with_kind(ErrorKind::OutsideRetention)
+            }
+            _ => error,
+        };
+        match error.disposition() {
+            // The other messages may be valid.
+            Disposition::Reject if messages.len() > 1 => Err(error.with_kind(ErrorKind::Database)),
+            _ => Err(error),
+        }
     }
 
     pub(super) async fn read_table(
@@ -207,34 +207,18 @@ impl Inbox {
         connection: &mut PgConnection,
     ) -> Result<Arc<Table>, Error> {
         let table = Arc::new(Table::read(self, connection).await?);
-        *self.cached_table() = Some(Arc::clone(&table));
+        *lock(&self.table) = Some(Arc::clone(&table));
         Ok(table)
     }
 
-    fn cached_table(&self) -> MutexGuard<'_, Option<Arc<Table>>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Tells a missing partition from a message that belongs to a day which the inbox no longer or
-    /// not yet has.
-    fn explain(&self, error: Error, messages: &[Message]) -> Error {
-        let Some(retention) = self
-            .retention
-            .filter(|_| error.kind() == ErrorKind::NoPartition)
-        else {
-            return error;
+    /// Whether a message belongs to a day that the inbox no longer has, or does not have yet.
+    fn is_any_outside_retention(&self, messages: &[Message]) -> bool {
+        let Some(retention) = self.retention else {
+            return false;
         };
         let now = clock::now();
         let kept = now - retention..now + TimeDelta::days(1);
-        let is_kept = |message: &Message| {
-            message
-                .id
-                .created_at()
-                .is_some_and(|time| kept.contains(&time))
-        };
-        match messages.iter().all(is_kept) {
-            true => error,
-            false => error.with_kind(ErrorKind::OutsideRetention),
-        }
+        let mut times = messages.iter().map(|message| message.id.created_at());
+        times.any(|time| time.is_none_or(|time| !kept.contains(&time)))
     }
 }

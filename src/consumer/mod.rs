@@ -26,6 +26,8 @@ mod process;
 mod table;
 mod transaction;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use disposition::Disposition;
 pub use error::{BoxError, Error, ErrorKind};
 pub use failure::Failure;
@@ -37,3 +39,8 @@ pub use process::Outcome;
 pub use transaction::{HandlerTransaction, commit};
 
 pub use crate::name::InvalidTable;
+
+/// No code of a user runs under these locks, so a panic cannot leave their values half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -10,7 +10,7 @@ use super::{
     backoff::Backoff, cause, metrics, transaction::Lease,
 };
 
-/// How often a transaction runs that collides with others.
+/// The attempts at a transaction that conflicts with others.
 const MAX_ATTEMPTS: u32 = 5;
 
 const AFTER_CONFLICT: Backoff = Backoff {
@@ -168,9 +168,9 @@ impl Inbox {
                 metrics::committed(self, &claims, start);
                 Ok((claims, outcome))
             };
-            let (error, _) = match work.await {
+            let error = match work.await {
                 Ok(done) => return Ok(done),
-                Err(error) => lease.fail(error).await,
+                Err(error) => lease.abort(error).await.error,
             };
             if error.kind() != ErrorKind::Conflict || attempt == MAX_ATTEMPTS {
                 return Err(error);

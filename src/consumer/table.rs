@@ -16,6 +16,7 @@ const INTEGERS: [&str; 3] = ["smallint", "integer", "bigint"];
 #[derive(Debug, Default)]
 pub(super) struct Table {
     columns: BTreeMap<String, Column>,
+    /// The columns of each unique key, by a text that identifies the key.
     keys: BTreeMap<String, Vec<String>>,
 }
 
@@ -24,7 +25,7 @@ struct Column {
     name: String,
     /// As SQL, and without a length, to which a cast would cut the value.
     type_name: String,
-    /// Whether `returning` gives back the very text that [`Column::text`] has sent.
+    /// Whether `returning` gives back the same text that [`Column::text`] has sent.
     is_returned_as_sent: bool,
     may_insert: bool,
     may_select: bool,
@@ -116,7 +117,7 @@ impl Table {
         })
     }
 
-    /// Inserts messages, and answers in their order.
+    /// Inserts messages, and returns their claims in the same order.
     pub(super) async fn insert(
         &self,
         inbox: &Inbox,
@@ -129,7 +130,7 @@ impl Table {
         let mut claims = Vec::with_capacity(messages.len());
         for group in groups {
             let insert = self.plan(inbox, group[0].columns.keys().map(String::as_str).collect())?;
-            let key = &insert.columns[..insert.key_length];
+            let key = insert.key();
             if group.len() > 1 && key.iter().all(|column| column.is_returned_as_sent) {
                 claims.extend(insert.many(connection, group).await?);
             } else {
@@ -151,15 +152,16 @@ impl Table {
 }
 
 impl Insert<'_> {
+    fn key(&self) -> &[&Column] {
+        &self.columns[..self.key_length]
+    }
+
     async fn one(&self, connection: &mut PgConnection, message: &Message) -> Result<Claim, Error> {
         let statement = format!(
             "insert into {} ({}) values ({}) on conflict do nothing",
             self.inbox.name.quoted(),
-            list(&self.columns, |_, column| quote(&column.name)),
-            list(&self.columns, |n, column| format!(
-                "${n}::{}",
-                column.type_name
-            )),
+            names(&self.columns),
+            casts("$", &self.columns),
         );
         let mut query = sqlx::query(AssertSqlSafe(statement)).persistent(self.inbox.persistent);
         for value in self.values(message)? {
@@ -177,12 +179,12 @@ impl Insert<'_> {
         connection: &mut PgConnection,
         message: &Message,
     ) -> Result<(), Error> {
-        let key = &self.columns[..self.key_length];
+        let key = self.key();
         let statement = format!(
             "select from {} where ({}) = ({}) limit 1",
             self.inbox.name.quoted(),
-            list(key, |_, column| quote(&column.name)),
-            list(key, |n, column| format!("${n}::{}", column.type_name)),
+            names(key),
+            casts("$", key),
         );
         let mut query = sqlx::query(AssertSqlSafe(statement)).persistent(self.inbox.persistent);
         for value in self.values(message)?.into_iter().take(self.key_length) {
@@ -229,16 +231,13 @@ impl Insert<'_> {
     /// Inserts in the order of keys, so that two batches never deadlock here. Only `returning`
     /// shows which rows are new: Citus counts duplicates as inserted.
     fn batch_statement(&self) -> String {
-        let key = &self.columns[..self.key_length];
+        let key = self.key();
         format!(
             "insert into {} ({}) select {} from unnest({}) as batch ({}) order by {} \
              on conflict do nothing returning array[{}]",
             self.inbox.name.quoted(),
-            list(&self.columns, |_, column| quote(&column.name)),
-            list(&self.columns, |n, column| format!(
-                "c{n}::{}",
-                column.type_name
-            )),
+            names(&self.columns),
+            casts("c", &self.columns),
             list(&self.columns, |n, _| format!("${n}::text[]")),
             list(&self.columns, |n, _| format!("c{n}")),
             list(key, |n, _| n.to_string()),
@@ -272,12 +271,12 @@ impl Column {
             let reason = format!("the value for the column {:?} is not UTF-8", self.name);
             Error::caused_by(ErrorKind::Rejected, reason)
         })?;
-        let usual = match &*self.type_name {
+        let canonical = match &*self.type_name {
             "uuid" => Uuid::try_parse(text).ok().map(|id| id.to_string()),
             name if INTEGERS.contains(&name) => text.parse().ok().map(|n: i64| n.to_string()),
             _ => None,
         };
-        Ok(usual.unwrap_or_else(|| text.to_owned()))
+        Ok(canonical.unwrap_or_else(|| text.to_owned()))
     }
 }
 
@@ -285,6 +284,17 @@ impl Column {
 fn list(columns: &[&Column], item: impl Fn(usize, &Column) -> String) -> String {
     let items = (1..).zip(columns).map(|(n, column)| item(n, column));
     items.collect::<Vec<_>>().join(", ")
+}
+
+fn names(columns: &[&Column]) -> String {
+    list(columns, |_, column| quote(&column.name))
+}
+
+/// Numbered values with the types of the columns, such as `$1::uuid, $2::text`.
+fn casts(prefix: &str, columns: &[&Column]) -> String {
+    list(columns, |n, column| {
+        format!("{prefix}{n}::{}", column.type_name)
+    })
 }
 
 fn misconfigured(reason: String) -> Error {

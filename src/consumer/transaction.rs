@@ -55,11 +55,18 @@ pub(super) struct Lease {
     pub(super) since: Instant,
 }
 
+/// The end of a transaction that has failed.
+pub(super) struct Aborted {
+    pub(super) error: Error,
+    /// Whether the connection is lost.
+    pub(super) is_lost: bool,
+}
+
 impl Lease {
     pub(super) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Self, Error> {
         // Zero would mean no limit.
         let milliseconds = inbox.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
-        // Whatever refuses a connection, it is not the message.
+        // A refused connection is never the fault of the message.
         let refused = |error: sqlx::Error| match cause::in_claim(&error) {
             ErrorKind::Misconfigured | ErrorKind::Unusable => Error::from(error),
             _ => Error::caused_by(ErrorKind::Unavailable, error),
@@ -93,11 +100,14 @@ impl Lease {
         Ok(())
     }
 
-    /// Rolls back after an error. Also returns whether the connection is lost, which is then the
-    /// cause, whatever the handler has made of it.
-    pub(super) async fn fail(mut self, error: Error) -> (Error, bool) {
+    /// Rolls back after an error. If the connection is lost, that is the cause, whichever error the
+    /// handler has returned.
+    pub(super) async fn abort(mut self, mut error: Error) -> Aborted {
         let Ok(HandlerTransaction(mut connection)) = self.lend() else {
-            return (error, false);
+            return Aborted {
+                error,
+                is_lost: false,
+            };
         };
         let is_lost = !roll_back(&mut connection).await;
         self.is_in_use = false;
@@ -105,11 +115,11 @@ impl Lease {
             // The next connection may lead to a new primary.
             ErrorKind::Unavailable => connection.close_on_drop(),
             ErrorKind::Handler | ErrorKind::Rejected | ErrorKind::Database if is_lost => {
-                return (error.with_kind(ErrorKind::Unavailable), true);
+                error = error.with_kind(ErrorKind::Unavailable);
             }
             _ => {}
         }
-        (error, is_lost)
+        Aborted { error, is_lost }
     }
 }
 

@@ -13,21 +13,19 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, field::Empty};
 
-use super::{
-    Consumer, Delivery, Receipt, Source, dead_letter, health::Activity, queue::Held, retry::Failed,
-    run::ANSWER_TIMEOUT,
-};
+use super::{ANSWER_TIMEOUT, Consumer, Delivery, Receipt, Source, queue::Held, retry::Failed};
 use crate::consumer::{
-    BoxError, Claim, Error, ErrorKind, HandlerTransaction, backoff::Backoff, cause, metrics,
-    transaction::Lease,
+    BoxError, Claim, Error, ErrorKind, HandlerTransaction, cause, metrics,
+    transaction::{Aborted, Lease},
 };
 
-/// Keeps a thousand waiting messages from flooding a sick database with new connections.
+/// Keeps a thousand waiting messages from flooding a failing database with new connections.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) enum Ending {
     /// The batch can be acknowledged. The connection can serve the next one.
     Settled(Option<Lease>),
+    /// The batch returns to the queue.
     Again,
     Fatal(Error),
 }
@@ -36,6 +34,7 @@ pub(super) enum Ending {
 #[derive(Default)]
 struct Progress {
     is_claimed: bool,
+    /// The message of the batch whose handler is running.
     handling: Option<usize>,
 }
 
@@ -138,19 +137,15 @@ impl Consumer {
             metrics::committed(&self.inbox, &claims, start);
             Ok(())
         };
-        let (error, is_lost) =
-            match timeout(self.timeout, AssertUnwindSafe(work).catch_unwind()).await {
-                Ok(Ok(Ok(()))) => return Ok(lease),
-                Ok(Ok(Err(error))) => lease.fail(error).await,
-                Ok(Err(panic)) => lease.fail(Error::from_handler(panic_error(panic))).await,
-                // If the connection is silent, the rollback shows that the handler is not at fault.
-                Err(_) if progress.handling.is_some() => {
-                    lease
-                        .fail(Error::from_handler("it took too long".into()))
-                        .await
-                }
-                Err(_) => return Err(no_answer().into()),
-            };
+        let error = match timeout(self.timeout, AssertUnwindSafe(work).catch_unwind()).await {
+            Ok(Ok(Ok(()))) => return Ok(lease),
+            Ok(Ok(Err(error))) => error,
+            Ok(Err(panic)) => Error::from_handler(panic_error(panic)),
+            // If the connection is silent, the rollback shows that the handler is not at fault.
+            Err(_) if progress.handling.is_some() => Error::from_handler("it took too long".into()),
+            Err(_) => return Err(no_answer().into()),
+        };
+        let Aborted { error, is_lost } = lease.abort(error).await;
         let is_disconnect = is_lost && progress.is_claimed && self.database_answers().await;
         Err(Failed {
             error,
@@ -162,28 +157,6 @@ impl Consumer {
     async fn database_answers(&self) -> bool {
         let answer = timeout(ANSWER_TIMEOUT, self.pool.execute("select")).await;
         matches!(answer, Ok(Ok(_)))
-    }
-
-    async fn dead_letter<R: Receipt>(&self, held: &mut Held<R>, reason: Error) -> Ending {
-        if held.receipt.is_revoked() {
-            return Ending::Again;
-        }
-        let Delivery { id, topic, .. } = &held.delivery;
-        let headers = dead_letter::headers(&held.delivery, &reason.to_string());
-        let stored = timeout(
-            ANSWER_TIMEOUT,
-            held.receipt.dead_letter(&held.delivery, &headers),
-        );
-        if let Err(error) = stored.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            let problem = format!("the dead letter of message {id:?} was not stored: {error}");
-            self.health.pause(Activity::Processing, problem);
-            held.history.retries += 1;
-            held.delay(Backoff::DEFAULT.after(held.history.retries));
-            return Ending::Again;
-        }
-        tracing::error!(id, topic, %reason, "a message was dead-lettered");
-        metrics::dead_lettered(&self.inbox, reason.kind());
-        Ending::Settled(None)
     }
 
     fn span(&self, system: &str, delivery: &Delivery) -> Span {

@@ -1,7 +1,12 @@
-//! The headers of a dead letter. They keep everything that an id or a key can be made of, so that
-//! every consumer recognises a replay, whichever `IdSource` it has.
+//! Dead letters. Their headers keep everything that an id or a key can be made of, so that every
+//! consumer recognises a replay, whichever `IdSource` it has.
 
-use super::Delivery;
+use tokio::time::timeout;
+
+use super::{
+    ANSWER_TIMEOUT, Consumer, Delivery, Receipt, attempt::Ending, health::Activity, queue::Held,
+};
+use crate::consumer::{Error, backoff::Backoff, metrics};
 
 /// The header of a dead letter that contains the reason.
 pub const REASON_HEADER: &str = "inboxd-reason";
@@ -13,7 +18,36 @@ const TIMESTAMP: &str = "inboxd-timestamp";
 /// A reason may quote a whole payload, and brokers limit the size of headers.
 const MAX_HEADER_BYTES: usize = 1_000;
 
-pub(super) fn headers(delivery: &Delivery, reason: &str) -> Vec<(&'static str, String)> {
+impl Consumer {
+    /// Stores a dead letter. If the broker does not confirm it, the message waits for a retry.
+    pub(super) async fn dead_letter<R: Receipt>(
+        &self,
+        held: &mut Held<R>,
+        reason: Error,
+    ) -> Ending {
+        if held.receipt.is_revoked() {
+            return Ending::Again;
+        }
+        let Delivery { id, topic, .. } = &held.delivery;
+        let headers = headers(&held.delivery, &reason.to_string());
+        let stored = timeout(
+            ANSWER_TIMEOUT,
+            held.receipt.dead_letter(&held.delivery, &headers),
+        );
+        if let Err(error) = stored.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            let problem = format!("the dead letter of message {id:?} was not stored: {error}");
+            self.health.pause(Activity::Processing, problem);
+            held.history.retries += 1;
+            held.delay(Backoff::DEFAULT.after(held.history.retries));
+            return Ending::Again;
+        }
+        tracing::error!(id, topic, %reason, "a message was dead-lettered");
+        metrics::dead_lettered(&self.inbox, reason.kind());
+        Ending::Settled(None)
+    }
+}
+
+fn headers(delivery: &Delivery, reason: &str) -> Vec<(&'static str, String)> {
     let reason = &reason[..reason.floor_char_boundary(MAX_HEADER_BYTES)];
     let id = &delivery.id;
     let id_fits = (1..=MAX_HEADER_BYTES).contains(&id.len()) && !id.contains(char::is_control);

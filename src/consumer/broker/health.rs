@@ -24,7 +24,13 @@ use super::lock;
 /// # }
 /// ```
 #[derive(Debug, Clone)]
-pub struct Health(Arc<Mutex<[Status; 2]>>);
+pub struct Health(Arc<Mutex<Activities>>);
+
+#[derive(Debug)]
+struct Activities {
+    receiving: Status,
+    processing: Status,
+}
 
 /// The status of a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,14 +53,19 @@ pub(super) enum Activity {
 
 impl Health {
     pub(super) fn new() -> Self {
-        Self(Arc::new(Mutex::new([Status::Starting, Status::Working])))
+        Self(Arc::new(Mutex::new(Activities {
+            receiving: Status::Starting,
+            processing: Status::Working,
+        })))
     }
 
     /// The status now.
     #[must_use]
     pub fn status(&self) -> Status {
-        match &*lock(&self.0) {
-            [status, Status::Working] | [_, status] => status.clone(),
+        let activities = lock(&self.0);
+        match &activities.processing {
+            Status::Working => activities.receiving.clone(),
+            status => status.clone(),
         }
     }
 
@@ -77,7 +88,13 @@ impl Health {
         self.set(Activity::Processing, Status::Stopped);
     }
 
+    /// Returns the previous status.
     fn set(&self, activity: Activity, status: Status) -> Status {
-        std::mem::replace(&mut lock(&self.0)[activity as usize], status)
+        let mut activities = lock(&self.0);
+        let current = match activity {
+            Activity::Receiving => &mut activities.receiving,
+            Activity::Processing => &mut activities.processing,
+        };
+        std::mem::replace(current, status)
     }
 }

@@ -38,7 +38,7 @@ impl IdSource {
 
     /// The place of the message in the log of Kafka or JetStream.
     ///
-    /// It recognizes what the broker delivers again, but not what the producer sent twice. In
+    /// It recognises what the broker delivers again, but not what the producer sent twice. In
     /// Kafka, the messages of a topic that was deleted and created again have the ids of the old
     /// ones, and are skipped.
     #[must_use]

@@ -53,9 +53,14 @@ pub struct KafkaSource {
     config: ClientConfig,
     topics: Vec<String>,
     dead_letter_topic: String,
-    open: Option<(Member, Arc<DeadLetters>)>,
-    /// Later, a broker that has just started may not know a topic yet.
+    open: Option<Open>,
+    /// Once set, a missing topic is transient: a broker that has just started may not know it yet.
     has_found_topics: bool,
+}
+
+struct Open {
+    member: Member,
+    dead_letters: Arc<DeadLetters>,
 }
 
 struct DeadLetters {
@@ -103,7 +108,7 @@ impl KafkaSource {
         }
     }
 
-    fn join(&self, prefetch: usize) -> Result<(Member, Arc<DeadLetters>), BoxError> {
+    fn join(&self, prefetch: usize) -> Result<Open, BoxError> {
         let topic = self.dead_letter_topic.clone();
         if self.topics.contains(&topic) {
             return Err(format!("dead letters need another topic than {topic:?}").into());
@@ -126,7 +131,10 @@ impl KafkaSource {
         config.set("message.max.bytes", "100000000");
         let producer = config.create().map_err(refused)?;
         let member = Member::join(&self.config, &self.topics, prefetch)?;
-        Ok((member, Arc::new(DeadLetters { producer, topic })))
+        Ok(Open {
+            member,
+            dead_letters: Arc::new(DeadLetters { producer, topic }),
+        })
     }
 }
 
@@ -171,10 +179,10 @@ impl Source for KafkaSource {
         let is_useful =
             |member: &Member| !member.messages.is_closed() || !member.problems.is_empty();
         let open = match self.open.take() {
-            Some(open) if is_useful(&open.0) => open,
+            Some(open) if is_useful(&open.member) => open,
             _ => self.join(demand.prefetch).map_err(SourceError::Permanent)?,
         };
-        let (member, _) = self.open.insert(open);
+        let member = &mut self.open.insert(open).member;
         let (client, mut topics) = (member.client.clone(), self.topics.clone());
         topics.push(self.dead_letter_topic.clone());
         let mut found = tokio::task::spawn_blocking(move || find_topics(&client, &topics)).await?;
@@ -193,22 +201,22 @@ impl Source for KafkaSource {
     }
 
     async fn next(&mut self) -> Result<Option<(Delivery, KafkaReceipt)>, SourceError> {
-        let (member, dead_letters) = self.open.as_mut().ok_or("not connected")?;
+        let open = self.open.as_mut().ok_or("not connected")?;
         let (message, offsets) = tokio::select! {
             biased;
-            Some(problem) = member.problems.recv() => return Err(problem),
-            next = member.messages.recv() => next.ok_or("the Kafka client has failed")?,
+            Some(problem) = open.member.problems.recv() => return Err(problem),
+            next = open.member.messages.recv() => next.ok_or("the Kafka client has failed")?,
         };
         let receipt = KafkaReceipt {
             message,
             offsets,
-            dead_letters: Arc::clone(dead_letters),
+            dead_letters: Arc::clone(&open.dead_letters),
         };
         Ok(Some((delivery(&receipt.message), receipt)))
     }
 
     async fn close(self) {
-        if let Some((member, _)) = self.open {
+        if let Some(Open { member, .. }) = self.open {
             drop((member.messages, member.problems));
             let _ = member.ended.await;
         }

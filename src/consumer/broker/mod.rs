@@ -83,7 +83,7 @@ mod retry;
 mod run;
 mod source;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 pub use consumer::Consumer;
 pub use dead_letter::REASON_HEADER;
@@ -99,9 +99,7 @@ pub use nats::NatsSource;
 pub use rabbitmq::RabbitSource;
 pub use source::{Demand, Receipt, Source, SourceError};
 
-use super::BoxError;
+use super::{BoxError, lock};
 
-/// No code of a user runs under these locks, so a panic cannot leave their values half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// The longest wait for the answer to a short request.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -36,7 +36,7 @@ const DEAD_LETTER_ID: &str = "inboxd-dead-letter:";
 
 /// A pull consumer of a JetStream stream.
 ///
-/// The server hears three times in its `ack_wait` that a delivery is still worked on. Set no
+/// The source reports each delivery that it holds as in progress, three times in `ack_wait`. Set no
 /// `max_deliver` on the consumer, after which the server would drop messages.
 ///
 /// # Examples

@@ -107,14 +107,10 @@ impl<R: Receipt> Queue<R> {
     fn batch_deadline(&self, batch_wait: Duration) -> Option<Instant> {
         let first = self.lanes.get(self.ready.front()?)?.front()?;
         let is_complete = self.waiting >= first.max_batch || first.max_batch < self.batch_size;
-        Some(
-            first.due
-                + if is_complete {
-                    Duration::ZERO
-                } else {
-                    batch_wait
-                },
-        )
+        match is_complete {
+            true => Some(first.due),
+            false => Some(first.due + batch_wait),
+        }
     }
 
     /// The next batch, if it is full or has waited long enough. Its lanes stay taken until

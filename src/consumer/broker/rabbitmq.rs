@@ -6,7 +6,7 @@ use chrono::DateTime;
 use futures_util::StreamExt;
 use lapin::{
     BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, ErrorKind,
-    message::Delivery as Inner,
+    message::Delivery as AmqpMessage,
     options::{BasicPublishOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable, ShortString},
     uri::AMQPUri,
@@ -62,7 +62,7 @@ impl Link {
 
 /// The right to acknowledge a delivery on the channel that brought it.
 pub struct RabbitReceipt {
-    inner: Box<Inner>,
+    message: Box<AmqpMessage>,
     link: Arc<Link>,
 }
 
@@ -144,9 +144,12 @@ impl Source for RabbitSource {
 
     async fn next(&mut self) -> Result<Option<(Delivery, RabbitReceipt)>, SourceError> {
         let (link, consumer) = self.open.as_mut().ok_or("not connected")?;
-        let mut inner = Box::new(consumer.next().await.ok_or("the queue was closed")??);
+        let mut message = Box::new(consumer.next().await.ok_or("the queue was closed")??);
         let link = Arc::clone(link);
-        Ok(Some((delivery(&mut inner), RabbitReceipt { inner, link })))
+        Ok(Some((
+            delivery(&mut message),
+            RabbitReceipt { message, link },
+        )))
     }
 
     async fn close(mut self) {
@@ -176,7 +179,7 @@ fn classify(error: lapin::Error) -> SourceError {
 
 impl Receipt for RabbitReceipt {
     async fn ack(self) -> Result<(), BoxError> {
-        let (channel, tag) = (&self.link.channel, self.inner.delivery_tag);
+        let (channel, tag) = (&self.link.channel, self.message.delivery_tag);
         Ok(channel.basic_ack(tag, Default::default()).await?)
     }
 
@@ -192,7 +195,7 @@ impl Receipt for RabbitReceipt {
             mandatory: true,
             ..Default::default()
         };
-        let properties = dead_letter_properties(&self.inner.properties, headers);
+        let properties = dead_letter_properties(&self.message.properties, headers);
         let (queue, payload) = (&self.link.dead_letter_queue, &delivery.payload);
         let publish = channel.basic_publish("".into(), queue.clone(), options, payload, properties);
         let confirmation = publish.await?.await?;
@@ -209,8 +212,8 @@ impl Receipt for RabbitReceipt {
     }
 }
 
-fn delivery(inner: &mut Inner) -> Delivery {
-    let properties = &inner.properties;
+fn delivery(message: &mut AmqpMessage) -> Delivery {
+    let properties = &message.properties;
     let mut headers = Vec::new();
     for (name, value) in [
         ("content-type", properties.content_type()),
@@ -226,8 +229,8 @@ fn delivery(inner: &mut Inner) -> Delivery {
         flatten(name.to_string(), value, &mut headers);
     }
     // A fanout exchange needs no routing key.
-    let topic = match inner.routing_key.as_str() {
-        "" => inner.exchange.as_str(),
+    let topic = match message.routing_key.as_str() {
+        "" => message.exchange.as_str(),
         routing_key => routing_key,
     };
     let time = |seconds: u64| DateTime::from_timestamp(seconds.try_into().ok()?, 0);
@@ -235,7 +238,7 @@ fn delivery(inner: &mut Inner) -> Delivery {
         headers,
         timestamp: properties.timestamp().and_then(time),
         id_property: properties.message_id().as_ref().map(ToString::to_string),
-        ..Delivery::new(topic, std::mem::take(&mut inner.data))
+        ..Delivery::new(topic, std::mem::take(&mut message.data))
     }
 }
 

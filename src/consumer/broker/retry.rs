@@ -11,10 +11,11 @@ const FREE_DISCONNECTS: u32 = 8;
 /// The earlier attempts at a message.
 #[derive(Default)]
 pub(super) struct History {
-    /// For any reason. They lengthen the pause.
+    /// The retries for any reason. They lengthen the pause.
     pub(super) retries: u32,
-    /// Those that count against the message.
+    /// The failures that count against the message.
     failures: u32,
+    /// The connections that were lost in a row.
     disconnects: u32,
 }
 
@@ -43,7 +44,7 @@ impl Consumer {
     /// 1. A batch counts against no message, because one may have failed for another's work. Its
     ///    culprit runs alone, and those before it together. Without a culprit, it is halved.
     /// 2. A rejected message is dead-lettered.
-    /// 3. A postponed message waits as long as the handler has asked.
+    /// 3. A postponed message waits as long as the handler has requested.
     /// 4. A failure of the message uses up an attempt. After the last it is dead-lettered.
     /// 5. In every other case it waits for the back-off.
     pub(super) fn plan_retry<R>(&self, batch: &mut [Held<R>], failed: Failed) {

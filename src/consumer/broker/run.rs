@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::{
-    StreamExt, TryFutureExt,
+    Stream, StreamExt, TryFutureExt,
     future::{OptionFuture, join_all},
     stream::{self, FuturesUnordered},
 };
@@ -16,16 +16,13 @@ use tokio::time::{interval, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Consumer, Delivery, Demand, Receipt, Source, SourceError,
+    ANSWER_TIMEOUT, Consumer, Delivery, Demand, Receipt, Source, SourceError,
     attempt::{Ending, no_answer, panic_error},
     dead_letter,
     health::Activity,
     queue::{Held, Queue},
 };
 use crate::consumer::{BoxError, Error, ErrorKind, HandlerTransaction, Message, backoff::Backoff};
-
-/// The longest wait for the answer to a short request.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -122,18 +119,11 @@ impl Consumer {
         stopping: &CancellationToken,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<(), Error> {
-        // A stream keeps its pending call, so `select!` never cancels the source.
-        let mut deliveries = pin!(stream::unfold(
-            (source, false),
-            |(source, is_connected)| async move {
-                let next = self.receive(source, is_connected).await.transpose()?;
-                Some((next, (source, true)))
-            }
-        ));
+        let mut deliveries = pin!(self.deliveries(source));
         let mut queue = Queue::<S::Receipt>::new(self.batch_size);
         let (mut attempts, mut acks) = (FuturesUnordered::new(), FuturesUnordered::new());
         let (mut stop, mut sweep) = (pin!(stopping.cancelled()), interval(SWEEP_INTERVAL));
-        let (mut is_stopping, mut has_ended, mut spare) = (false, false, None);
+        let (mut is_stopping, mut has_ended, mut spare_lease) = (false, false, None);
         loop {
             let has_room = !has_ended && queue.len() < self.prefetch;
             let batch_wait = if has_room {
@@ -149,7 +139,7 @@ impl Consumer {
             while attempts.len() < slots
                 && let Some(mut batch) = queue.take(batch_wait)
             {
-                let (lease, handler) = (spare.take(), handler.clone());
+                let (lease, handler) = (spare_lease.take(), handler.clone());
                 attempts.push(async move {
                     let ending = self
                         .attempt::<S, F>(&mut batch, lease, stopping, handler)
@@ -158,7 +148,7 @@ impl Consumer {
                 });
             }
             // No transaction stays open while there is no work.
-            spare = None;
+            spare_lease = None;
             let is_done = is_stopping || has_ended && queue.len() == 0;
             if is_done && attempts.is_empty() && acks.is_empty() {
                 return Ok(());
@@ -170,7 +160,7 @@ impl Consumer {
                 Some((batch, ending)) = attempts.next() => match ending {
                     Ending::Settled(lease) => {
                         self.health.resume(Activity::Processing);
-                        spare = lease.filter(|lease| lease.since.elapsed() < LEASE_TIME);
+                        spare_lease = lease.filter(|lease| lease.since.elapsed() < LEASE_TIME);
                         queue.release(&batch);
                         acks.push(acknowledge(batch));
                     }
@@ -187,6 +177,17 @@ impl Consumer {
                 () = &mut stop, if !is_stopping => is_stopping = true,
             }
         }
+    }
+
+    /// A stream keeps its pending call, so `select!` never cancels the source.
+    fn deliveries<S: Source>(
+        &self,
+        source: &mut S,
+    ) -> impl Stream<Item = Result<(Delivery, S::Receipt), Error>> {
+        stream::unfold((source, false), move |(source, is_connected)| async move {
+            let next = self.receive(source, is_connected).await.transpose()?;
+            Some((next, (source, true)))
+        })
     }
 
     /// The next delivery, however long the broker is away.

@@ -37,7 +37,7 @@ pub struct Demand {
 pub enum SourceError {
     /// The consumer connects again after a pause.
     Transient(BoxError),
-    /// Waiting cannot cure it. [`Consumer::run`](super::Consumer::run) returns it.
+    /// Waiting cannot help. [`Consumer::run`](super::Consumer::run) returns it.
     Permanent(BoxError),
 }
 

@@ -216,18 +216,24 @@ async fn a_panic_in_a_function_of_the_user_rejects_only_its_message() {
 #[tokio::test]
 async fn a_message_that_leaves_a_required_column_null_waits_and_the_others_go_on() {
     let database = prepared().await;
-    database.execute("alter table inbox add tenant text not null").await;
-    let consumer = consumer(&database.pool).with_attempts(1).with_columns(|message, delivery| {
-        Ok(match key(delivery) {
-            Some(tenant) => message.with("tenant", tenant),
-            None => message,
-        })
-    });
+    database
+        .execute("alter table inbox add tenant text not null")
+        .await;
+    let consumer = consumer(&database.pool)
+        .with_attempts(1)
+        .with_columns(|message, delivery| {
+            Ok(match key(delivery) {
+                Some(tenant) => message.with("tenant", tenant),
+                None => message,
+            })
+        });
     let health = consumer.health();
     let repair = async {
         worked(&database, 2).await;
         paused(&health, "23502").await;
-        database.execute("alter table inbox alter tenant set default ''").await;
+        database
+            .execute("alter table inbox alter tenant set default ''")
+            .await;
     };
     let messages = [vec![message(9, "no key")], numbered(0..2, 1)].concat();
     tokio::join!(consume(consumer, messages, work), repair);

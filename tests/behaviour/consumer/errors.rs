@@ -249,7 +249,10 @@ async fn an_overflow_in_the_inbox_rejects_a_message_only_for_its_own_value() {
     let table = "create sequence numbers start 3000000000;
         create table inbox (message_id int unique, number int default nextval('numbers'))";
     database.execute(table).await;
-    for (id, kind) in [("1", ErrorKind::Unusable), ("3000000000", ErrorKind::Rejected)] {
+    for (id, kind) in [
+        ("1", ErrorKind::Unusable),
+        ("3000000000", ErrorKind::Rejected),
+    ] {
         assert_eq!(errors_of_batch(&database, &[id]).await, [Some(kind)]);
     }
 }

@@ -17,10 +17,7 @@ use rdkafka::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::offsets::{Offsets, Partitions};
-use crate::consumer::{
-    BoxError,
-    broker::{SourceError, lock},
-};
+use crate::consumer::{BoxError, broker::SourceError, lock};
 
 /// The most messages that wait for the consumer, beside those that librdkafka has fetched.
 const BUFFER: usize = 1_000;
@@ -181,12 +178,12 @@ fn consume(
             group.store_offsets(consumer);
             stored_at = Instant::now();
         }
-        let patience = if is_paused {
+        let max_wait = if is_paused {
             Duration::ZERO
         } else {
             PAUSE_AFTER
         };
-        let is_full = !hand_over(&mut unsent, messages, patience)
+        let is_full = !hand_over(&mut unsent, messages, max_wait)
             || is_paused && messages.capacity() < messages.max_capacity() / 2;
         if is_full || is_paused {
             set_paused(consumer, is_full);
@@ -207,12 +204,12 @@ fn receive(consumer: &BaseConsumer<Group>, message: OwnedMessage) -> Fetched {
 
 /// Returns whether all messages have found a place in time. The member must poll to stay in its
 /// group, so it cannot wait for long.
-fn hand_over<T>(unsent: &mut VecDeque<T>, messages: &mpsc::Sender<T>, patience: Duration) -> bool {
+fn hand_over<T>(unsent: &mut VecDeque<T>, messages: &mpsc::Sender<T>, max_wait: Duration) -> bool {
     let start = Instant::now();
     while let Some(message) = unsent.pop_front() {
         if let Err(error) = messages.try_send(message) {
             unsent.push_front(error.into_inner());
-            if start.elapsed() >= patience || messages.is_closed() {
+            if start.elapsed() >= max_wait || messages.is_closed() {
                 return false;
             }
             thread::sleep(Duration::from_millis(5));
@@ -234,16 +231,16 @@ fn set_paused(consumer: &BaseConsumer<Group>, is_paused: bool) {
     }
 }
 
-/// Tells the group that the log of a partition was cut, by an unclean election or because the topic
-/// was created again. librdkafka itself commits only forward, and after a restart the group would
-/// skip what is new before its old offset.
+/// Moves the group's offset back after a log was truncated, by an unclean election or because the
+/// topic was created again. librdkafka commits only forward, so after a restart the group would
+/// skip the new messages before its old offset.
 fn commit_back(consumer: &BaseConsumer<Group>, message: &OwnedMessage, offset: i64) {
     let (topic, partition) = (message.topic(), message.partition());
     tracing::warn!(
         topic,
         partition,
         offset,
-        "the log was cut; the group continues from here"
+        "the log was truncated; the group continues from here"
     );
     let mut list = TopicPartitionList::new();
     let added = list.add_partition_offset(topic, partition, Offset::Offset(offset));

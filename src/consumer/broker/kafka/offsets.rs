@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use crate::consumer::broker::lock;
+use crate::consumer::lock;
 
 /// A topic and the number of one of its partitions.
 type Partition = (String, i32);
@@ -14,29 +14,30 @@ type Partition = (String, i32);
 #[derive(Default)]
 pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Offsets>>>);
 
-/// What is known of a partition from its assignment until it is revoked.
-pub(super) struct Offsets(Mutex<Range>);
+/// The offsets of a partition, from its assignment until it is revoked.
+pub(super) struct Offsets(Mutex<Segment>);
 
-pub(super) struct Range {
-    /// What was received before the log was cut at `start`.
+/// The offsets since the assignment, or since the latest truncation of the log.
+pub(super) struct Segment {
+    /// The offsets from before the log was truncated at `start`.
     earlier: Option<Arc<Offsets>>,
     start: i64,
     /// Received, and not settled yet.
     pub(super) unsettled: BTreeSet<i64>,
-    /// Behind the last message that was received.
+    /// The offset after the last message that was received.
     end: i64,
-    /// What librdkafka was handed last.
+    /// The offset that was last handed to librdkafka.
     stored: i64,
     pub(super) is_revoked: bool,
 }
 
 impl Offsets {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Range> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Segment> {
         lock(&self.0)
     }
 }
 
-impl Range {
+impl Segment {
     fn revoke(&mut self) {
         self.is_revoked = true;
         if let Some(earlier) = &self.earlier {
@@ -44,7 +45,7 @@ impl Range {
         }
     }
 
-    /// The offset before which every message is settled that is still in the log.
+    /// The first unsettled offset that is still in the log, or else the end.
     pub(super) fn position(&self) -> i64 {
         let earlier = self
             .earlier
@@ -65,7 +66,7 @@ impl Partitions {
             .as_ref()
             .is_some_and(|offsets| offset < offsets.lock().end);
         if earlier.is_none() || was_truncated {
-            let mut range = Range {
+            let mut segment = Segment {
                 earlier,
                 start: offset,
                 unsettled: BTreeSet::new(),
@@ -73,24 +74,23 @@ impl Partitions {
                 stored: offset,
                 is_revoked: false,
             };
-            range.stored = range.position();
-            partitions.insert(partition.clone(), Arc::new(Offsets(Mutex::new(range))));
+            segment.stored = segment.position();
+            partitions.insert(partition.clone(), Arc::new(Offsets(Mutex::new(segment))));
         }
         let offsets = Arc::clone(&partitions[&partition]);
-        let mut range = offsets.lock();
-        range.unsettled.insert(offset);
-        range.end = offset + 1;
-        drop(range);
+        let mut segment = offsets.lock();
+        segment.unsettled.insert(offset);
+        segment.end = offset + 1;
+        drop(segment);
         (offsets, was_truncated)
     }
 
-    /// The partitions of which more is settled without a gap than before, with the offset that
-    /// follows.
+    /// The partitions whose position has changed since the last call, with that position.
     pub(super) fn settled(&self) -> Vec<(Partition, i64)> {
         let advance = |(partition, offsets): (&Partition, &Arc<Offsets>)| {
-            let mut range = offsets.lock();
-            let position = range.position();
-            let before = std::mem::replace(&mut range.stored, position);
+            let mut segment = offsets.lock();
+            let position = segment.position();
+            let before = std::mem::replace(&mut segment.stored, position);
             (position != before).then(|| (partition.clone(), position))
         };
         lock(&self.0).iter().filter_map(advance).collect()

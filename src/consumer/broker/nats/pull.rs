@@ -24,7 +24,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::Fetched;
-use crate::consumer::{BoxError, broker::lock};
+use crate::consumer::{BoxError, lock};
 
 /// How long a request for messages waits at the server. A shutdown waits for its end.
 const PULL_EXPIRES: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ pub(super) struct Outstanding {
 struct Task {
     context: jetstream::Context,
     consumer: PullConsumer,
-    inbox: Subject,
+    reply_subject: Subject,
     subscriber: Subscriber,
     outstanding: Arc<Outstanding>,
     messages: mpsc::UnboundedSender<Result<Fetched, BoxError>>,
@@ -68,8 +68,8 @@ impl Puller {
         prefetch: usize,
     ) -> Result<Self, BoxError> {
         let client = context.client();
-        let inbox = Subject::from(client.new_inbox());
-        let subscriber = client.subscribe(inbox.clone()).await?;
+        let reply_subject = Subject::from(client.new_inbox());
+        let subscriber = client.subscribe(reply_subject.clone()).await?;
         let outstanding = Arc::new(Outstanding {
             client,
             replies: Mutex::default(),
@@ -81,7 +81,7 @@ impl Puller {
         let task = Task {
             context,
             consumer,
-            inbox,
+            reply_subject,
             subscriber,
             outstanding: Arc::clone(&outstanding),
             messages: sender,
@@ -187,7 +187,7 @@ impl Task {
             ..BatchConfig::default()
         };
         self.consumer
-            .request_batch(request, self.inbox.clone())
+            .request_batch(request, self.reply_subject.clone())
             .await?;
         for _ in 0..batch {
             let answer = timeout(PULL_TIMEOUT, self.subscriber.next()).await;
