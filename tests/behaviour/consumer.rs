@@ -2,12 +2,13 @@
 //! and `Ok` is returned only after that.
 
 mod errors;
+mod storm;
 mod tables;
 
 use std::{
     collections::HashMap,
     sync::atomic::{AtomicU32, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use inboxd::consumer::{
@@ -15,6 +16,7 @@ use inboxd::consumer::{
     Outcome, commit,
 };
 use sqlx::{Connection, PgPool, Row, postgres::PgPoolOptions};
+use tokio_util::sync::CancellationToken;
 
 use crate::support::{Database, Pgbouncer, Proxy, Server, database, eventually, inboxd};
 
@@ -101,7 +103,7 @@ async fn a_message_in_progress_is_neither_new_nor_a_duplicate_and_holds_up_no_ot
     }
     assert_eq!(other.unwrap(), Outcome::Processed(()));
 
-    drop(owner);
+    owner.rollback().await.unwrap();
     assert_eq!(
         process(&inbox, &pool, &slow).await.unwrap(),
         Outcome::Processed(())
@@ -199,9 +201,14 @@ async fn transactions_that_collide_run_again() {
         .await;
     let runs = AtomicU32::new(0);
     let both_began = tokio::sync::Barrier::new(2);
+    let one_has_ended = CancellationToken::new();
     let move_stock = async |name, items: [i32; 2]| {
         let message = message(name);
         let outcome = inbox.process(&database.pool, &message, async |mut transaction| {
+            // A quick retry could overtake the other transaction, and collide with it again.
+            if runs.load(Ordering::Relaxed) >= 2 {
+                one_has_ended.cancelled().await;
+            }
             for (nth, item) in items.into_iter().enumerate() {
                 let update = sqlx::query("update stock set item = item where item = $1").bind(item);
                 update.execute(&mut *transaction).await?;
@@ -211,7 +218,9 @@ async fn transactions_that_collide_run_again() {
             }
             Ok::<_, BoxError>(())
         });
-        outcome.await.unwrap()
+        let outcome = outcome.await.unwrap();
+ one_has_ended.cancel();
+ outcome
     };
     let outcomes = tokio::join!(move_stock("a", [1, 2]), move_stock("b", [2, 1]));
     assert_eq!(outcomes, (Outcome::Processed(()), Outcome::Processed(())));
@@ -224,8 +233,7 @@ async fn a_lost_answer_to_commit_is_an_unknown_outcome_that_the_next_delivery_se
     let direct = server.database().await;
     let inbox = create_tables(&direct).await;
     let proxy = Proxy::start(server.port).await;
-    let name: String = direct.value("select current_database()::text").await;
-    let cut = Database::on_port(proxy.port, &name);
+    let cut = Database::on_port(proxy.port, direct.name());
     let message = message("order-1");
     let processing = inbox.process(&cut.pool, &message, async |transaction| {
         work(transaction, &message.id).await?;
@@ -268,82 +276,6 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
     let unequal = "select count(*) from inbox full join work using (message_id)
         where inbox.topic is null or work.message_id is null and inbox.topic = 'orders'";
     assert_eq!(database.value::<i64>(unequal).await, 0);
-}
-
-/// Every message is delivered until it was acknowledged twice, by 8 consumers, while handlers fail
-/// and panic, calls are dropped and sessions are killed.
-#[tokio::test(flavor = "multi_thread")]
-async fn every_message_is_processed_once_whatever_fails() {
-    const MESSAGES: u32 = 150;
-    let database = database().await;
-    let inbox = create_tables(&database)
-        .await
-        .with_lock_timeout(Duration::from_millis(200));
-    let pool = pool(&database, 8).await;
-    let killer = tokio::spawn({
-        let database = database.clone();
-        async move {
-            let kill = "select count(pg_terminate_backend(pid)) from (
-                select pid from pg_stat_activity
-                where datname = current_database() and query not like '%pg_terminate%'
-                order by random() limit 2) victims";
-            loop {
-                let _: i64 = database.value(kill).await;
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    });
-    let consume = |consumer: u32| {
-        let (inbox, pool) = (inbox.clone(), pool.clone());
-        tokio::spawn(async move {
-            let mut open: HashMap<u32, u32> = (0..MESSAGES).map(|number| (number, 2)).collect();
-            let start = Instant::now();
-            while !open.is_empty() {
-                assert!(
-                    start.elapsed() < Duration::from_secs(60),
-                    "{} messages are left",
-                    open.len()
-                );
-                for number in open.keys().copied().collect::<Vec<_>>() {
-                    let message = message(&number.to_string());
-                    let handling = inbox.process(&pool, &message, async |transaction| {
-                        work(transaction, &message.id).await?;
-                        match rand::random_range(0..20) {
-                            0 => Err(BoxError::from("a failure")),
-                            1 => panic!("a panic of a handler"),
-                            _ => Ok(()),
-                        }
-                    });
-                    let handling = std::panic::AssertUnwindSafe(handling);
-                    let limit = Duration::from_millis(rand::random_range(1..100));
-                    let result = tokio::time::timeout(
-                        limit,
-                        futures_util::FutureExt::catch_unwind(handling),
-                    )
-                    .await;
-                    if let Ok(Ok(Ok(_))) = result {
-                        let left = open.get_mut(&number).unwrap();
-                        *left -= 1;
-                        if *left == 0 {
-                            open.remove(&number);
-                        }
-                    }
-                }
-            }
-            consumer
-        })
-    };
-    for consumer in (0..8).map(consume).collect::<Vec<_>>() {
-        consumer.await.unwrap();
-    }
-    killer.abort();
-    let once =
-        "select count(*) from (select from work group by message_id having count(*) = 1) once";
-    assert_eq!(database.value::<i64>(once).await, i64::from(MESSAGES));
-    assert_eq!(
-        database.value::<i64>("select count(*) from work").await,
-        i64::from(MESSAGES)
-    );
 }
 
 #[tokio::test]

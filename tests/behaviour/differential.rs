@@ -307,37 +307,20 @@ async fn generated_tables_answer_as_ordinary_ones() {
     twins.compare("read committed", TYPES).await.unwrap();
     let tables =
         Vec::from_iter((0..KEY_TYPES.len()).map(|number| GeneratedTable::new(number, &mut random)));
+    let mut successes = 0;
     for round in 0..14 {
         for table in &tables {
-            match round {
-                0 => drop(
-                    twins
-                        .compare("read committed", &table.create)
-                        .await
-                        .unwrap(),
-                ),
-                1 => drop(
-                    twins
-                        .scenario
-                        .ok(&[
-                            "adopt",
-                            "--yes",
-                            "--retention=50d",
-                            "--ahead=2",
-                            "--inbox",
-                            &table.name,
-                        ])
-                        .await,
-                ),
-                _ => {}
+            if round == 0 {
+                twins.compare("read committed", &table.create).await.unwrap();
+            } else if round == 1 {
+                let inbox = format!("--inbox={}", table.name);
+                let adopt = ["adopt", "--yes", "--retention=50d", "--ahead=2", &inbox];
+                twins.scenario.ok(&adopt).await;
             }
             for _ in 0..12 {
-                let isolation = ["read committed", "repeatable read", "serializable"]
-                    .choose(&mut random)
-                    .unwrap();
-                let _any = twins
-                    .compare(isolation, &table.statement(&mut random))
-                    .await;
+                let isolation = ["read committed", "repeatable read", "serializable"].choose(&mut random).unwrap();
+                let statement = table.statement(&mut random);
+                successes += usize::from(twins.compare(isolation, &statement).await.is_ok());
             }
         }
         twins
@@ -347,4 +330,6 @@ async fn generated_tables_answer_as_ordinary_ones() {
             assert_eq!(twins.scenario.run().await.failures(), [""; 0]);
         }
     }
+    // Both databases would also agree if every statement were malformed.
+    assert!(successes > 500, "{successes}");
 }

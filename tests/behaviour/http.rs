@@ -184,7 +184,10 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
             .then_some(())
     })
     .await;
-    let runs = json(call(&service, "GET", "/v1/runs", None, 200).await).await;
+    let runs = eventually("the run has stored its steps", async || {
+        let runs = json(call(&service, "GET", "/v1/runs", None, 200).await).await;
+        (runs["items"][0]["state"] == "finished").then_some(runs)
+    }).await;
     assert_eq!(runs["items"][0]["steps"][0]["outcome"], "done", "{runs}");
 }
 

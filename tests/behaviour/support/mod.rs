@@ -17,6 +17,9 @@ mod proxy;
 pub(crate) mod scenario;
 mod tests;
 
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 pub(crate) use clock::Clock;
@@ -41,9 +44,10 @@ pub(crate) async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> 
 }
 
 /// A TCP port on which nothing listens, outside the range that the system gives to outgoing
-/// connections.
+/// connections. No port is returned twice, because its first user may not listen yet.
 pub(crate) fn free_port() -> u16 {
-    let free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let free = |port: &u16| TAKEN.lock().unwrap().insert(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let mut candidates = std::iter::repeat_with(|| rand::random_range(20_000..30_000)).take(100);
     candidates.find(free).expect("a free port")
 }
