@@ -220,8 +220,8 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
     for (statement, answer) in [
         (insert(2).as_str(), Ok(1)),
         (
-            "update inbox set done_at = now() where (id, number) in ((5, 1), (20, 4)) and \
-             done_at is null",
+            "update inbox set done_at = now()
+             where (id, number) in ((5, 1), (20, 4)) and done_at is null",
             Ok(2),
         ),
         ("insert into inbox (topic) values ('bad')", Err("23514")),
@@ -384,8 +384,7 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
         ])
         .await;
     let forge = "do $$ begin execute format('comment on column inbox.inbox_day is %L',
-                     replace(col_description('inbox'::regclass,
-                     4), 'done_at is null', 'false')); end $$";
+        replace(col_description('inbox'::regclass, 4), 'done_at is null', 'false')); end $$";
     scenario.app.execute(forge).await;
     scenario.live_days(4).await;
     assert!(

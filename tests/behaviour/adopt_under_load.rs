@@ -19,22 +19,22 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::support::consumer::{Style, create_work, process};
-use super::support::{Database, Server, eventually, inboxd};
+use crate::support::consumer::{Style, create_work, process};
+use crate::support::{Database, Server, eventually, inboxd};
 
 /// Its times are optional, and some are missing.
 const ORDINARY: &str = "
     create table inbox (message_id text not null, topic varchar(255) not null,
-    processed_at timestamptz default now());
+        processed_at timestamptz default now());
     insert into inbox select gen_random_uuid(), 'old',
-    case when number % 50 > 0 then now() - random() * interval '3 days' end
+        case when number % 50 > 0 then now() - random() * interval '3 days' end
     from generate_series(1, {rows}) number;
     alter table inbox add primary key (message_id)";
 
 /// The names are those that inboxd would choose, too.
 const LOCAL_DAYS: &str = "
     create table inbox (message_id uuid not null, topic varchar(255) not null,
-    processed_at timestamptz not null default now())
+        processed_at timestamptz not null default now())
         partition by range (processed_at);
     set local timezone = 'Asia/Seoul';
     do $$ begin
@@ -44,14 +44,14 @@ const LOCAL_DAYS: &str = "
                 current_date + day + 1);
         end loop;
     end $$;
-    insert into inbox select gen_random_uuid(), 'old',
-    now() - random() * interval '3 days' from generate_series(1, {rows});
+    insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days'
+    from generate_series(1, {rows});
     alter table inbox add primary key (message_id, processed_at)";
 
 /// Its key begins with the time, and a part of its rows is in the default partition.
 const PG_PARTMAN: &str = "
     create table inbox (message_id uuid not null, topic text not null,
-    processed_at timestamptz not null default now())
+        processed_at timestamptz not null default now())
         partition by range (processed_at);
     create table inbox_default partition of inbox default;
     do $$ begin
@@ -61,8 +61,8 @@ const PG_PARTMAN: &str = "
                 current_date + day + 1);
         end loop;
     end $$;
-    insert into inbox select gen_random_uuid(), 'old',
-    now() - random() * interval '3 days' from generate_series(1, {rows});
+    insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days'
+    from generate_series(1, {rows});
     alter table inbox add primary key (processed_at, message_id)";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,7 +129,7 @@ async fn adopt_under_load(table: &str, recognises: bool) {
         let at = at - world.start;
         world.note(&format!(
             "{created} new messages; the longest insert took {longest:.2?}, \
-         {at:.2?} after the start"
+             {at:.2?} after the start"
         ));
         let messages = "select count(*) || ' of ' || count(distinct message_id) from inbox";
         let count = rows + created;
@@ -318,7 +318,7 @@ async fn consume(
     let mut connection = options.connect().await.unwrap();
     let mut longest = (Duration::ZERO, Instant::now());
     while !shared.stop.is_cancelled() {
-        let style = *[Style::Skip, Style::Catch, Style::Batch]
+        let style = *Style::ALL
             .choose(&mut rand::rng())
             .unwrap();
         let mut new: Vec<Uuid> = (0..rand::rng().random_range(1..5))

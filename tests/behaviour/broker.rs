@@ -144,11 +144,8 @@ async fn work(transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Re
 
 /// Waits until the work of this many messages is committed.
 async fn worked(database: &Database, messages: usize) {
-    let query = format!("select count(*) >= {messages} from work");
-    eventually(&query, async || {
-        database.value::<bool>(&query).await.then_some(())
-    })
-    .await;
+    let query = format!("select from work having count(*) >= {messages}");
+    database.wait_for(&query).await;
 }
 
 async fn assert_worked_once_in_order(database: &Database, messages: usize) {

@@ -23,9 +23,8 @@ async fn inbox() -> Database {
 
 /// Removes the partition of a day, counted from today, as nobody should.
 async fn drop_day(database: &Database, days_ahead: i64) {
-    let day = format!("select to_char(current_date + {days_ahead}, 'YYYY_MM_DD')");
-    let day: String = database.value(&day).await;
-    database.execute(&format!("drop table inbox_{day}")).await;
+    let name = database.partition_name(days_ahead).await;
+    database.execute(&format!("drop table {name}")).await;
 }
 
 #[tokio::test]
@@ -134,10 +133,7 @@ async fn a_service_that_only_reports_needs_no_rights_on_the_inbox_and_has_the_sq
         .inboxd_as("reporter", &["serve"])
         .config(config)
         .start();
-    let status = eventually("the status", async || {
-        let response = service.request("GET", "/v1/status").send().await.ok()?;
-        response.json::<serde_json::Value>().await.ok()
-    });
+    let status = eventually("the status", async || service.status().await);
     let problems = status.await["problems"].as_array().unwrap().clone();
     let titles: Vec<_> = problems.iter().map(|problem| &problem["title"]).collect();
     assert_eq!(
@@ -262,12 +258,12 @@ async fn operators_can_hold_a_day_pause_and_forget_a_message() {
     .await
     .success();
     database.execute(&insert).await;
-    let acts: i64 = database
+    let commands: i64 = database
         .value(
             "select count(*) from inboxd.events where kind = 'command' and description !~ '^init'",
         )
         .await;
-    assert_eq!(acts, 3, "hold, release and forget");
+    assert_eq!(commands, 3, "hold, release and forget");
 }
 
 #[tokio::test]
@@ -317,11 +313,7 @@ async fn a_signal_ends_a_run_that_waits_for_another() {
         .await
         .unwrap();
     let mut waiting = inboxd(&database, &["run"]).start();
-    eventually("a run that waits", async || {
-        let unfinished = "select count(*) from inboxd.runs where finished_at is null";
-        (database.value::<i64>(unfinished).await == 1).then_some(())
-    })
-    .await;
+    database.wait_for("select from inboxd.runs where finished_at is null").await;
     // The first is ignored.
     waiting.signal("HUP");
     waiting.signal("TERM");
@@ -381,8 +373,9 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let as_role = |role: &str| database.as_role(role);
     // As on managed servers, nobody is a superuser.
     let administrator = "create role administrator login createrole;
-        do $$ begin execute format('alter database %I owner to administrator',
-        current_database()); end $$";
+        do $$ begin
+            execute format('alter database %I owner to administrator', current_database());
+        end $$";
     database.execute(administrator).await;
     as_role("administrator")
         .psql(include_str!("../../deploy/roles.sql"))
@@ -400,8 +393,8 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let orders = as_role("orders");
     orders
         .execute(
-            "insert into inbox (message_id, topic) values (gen_random_uuid(), 'orders') on \
-         conflict do nothing",
+            "insert into inbox (message_id, topic) values (gen_random_uuid(), 'orders')
+             on conflict do nothing",
         )
         .await;
     for forbidden in ["delete from inbox", "table inboxd.runs"] {
@@ -427,8 +420,8 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     );
     database
         .execute(
-            "drop owned by inboxd, inbox_consumer, orders; drop role inboxd, \
-     inbox_consumer, orders",
+            "drop owned by inboxd, inbox_consumer, orders;
+             drop role inboxd, inbox_consumer, orders",
         )
         .await;
 }
@@ -480,10 +473,7 @@ async fn a_message_is_found_by_its_own_key_in_all_inboxes() {
     let service = scenario.inboxd(&["serve"]).start();
     service.wait_for_verdict("healthy").await;
     let found = service
-        .request("GET", "/v1/messages?key=a%2Fb&key=7")
-        .send()
-        .await
-        .unwrap();
+        .send("GET", "/v1/messages?key=a%2Fb&key=7").await;
     let found: serde_json::Value = found.json().await.unwrap();
     assert_eq!(
         found["items"],

@@ -86,10 +86,7 @@ async fn a_service_follows_a_switchover_between_two_hosts() {
     service.wait_for_verdict("failing").await;
     assert!(
         service
-            .request("GET", "/livez")
-            .send()
-            .await
-            .unwrap()
+            .send("GET", "/livez").await
             .status()
             .is_success()
     );
@@ -206,8 +203,9 @@ async fn a_pooler_works_in_session_mode_and_is_refused_in_transaction_mode() {
 
 /// Two authorities, `right` and `wrong`, and a certificate of the first for `localhost`.
 const CERTIFICATES: &str = "set -e; key='-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes'
-    for name in right wrong; do openssl req -x509 $key -subj /CN=$name -keyout $name.key -out \
-    $name; done
+    for name in right wrong; do
+        openssl req -x509 $key -subj /CN=$name -keyout $name.key -out $name
+    done
     openssl req -x509 $key -subj /CN=localhost -CA right -CAkey right.key \
         -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE \
         -keyout data/server.key -out data/server.crt

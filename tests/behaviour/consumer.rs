@@ -18,7 +18,7 @@ use inboxd::consumer::{
 use sqlx::{Connection, PgPool, Row, postgres::PgPoolOptions};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Database, Pgbouncer, Proxy, Server, database, eventually, inboxd};
+use crate::support::{Database, Pgbouncer, Proxy, Server, database, inboxd};
 
 /// An inbox as `inboxd init` creates it, and a table in which handlers record their work without
 /// any check.
@@ -241,10 +241,7 @@ async fn a_lost_answer_to_commit_is_an_unknown_outcome_that_the_next_delivery_se
         Ok::<_, BoxError>(())
     });
     let committed = async {
-        let count = async || {
-            Some(direct.value::<i64>("select count(*) from work").await).filter(|count| *count > 0)
-        };
-        eventually("the commit", count).await;
+        direct.wait_for("select from work").await;
         proxy.cut();
     };
     let (result, ()) = tokio::join!(processing, committed);

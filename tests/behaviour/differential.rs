@@ -9,7 +9,7 @@ use serde::Deserialize;
 use sqlx::{AssertSqlSafe, Either, PgConnection, Row};
 
 use crate::support::{
-    consumer::code,
+    consumer::{ISOLATION_LEVELS, code},
     scenario::{Scenario, message_id},
 };
 
@@ -318,7 +318,7 @@ async fn generated_tables_answer_as_ordinary_ones() {
                 twins.scenario.ok(&adopt).await;
             }
             for _ in 0..12 {
-                let isolation = ["read committed", "repeatable read", "serializable"].choose(&mut random).unwrap();
+                let isolation = ISOLATION_LEVELS.choose(&mut random).unwrap();
                 let statement = table.statement(&mut random);
                 successes += usize::from(twins.compare(isolation, &statement).await.is_ok());
             }

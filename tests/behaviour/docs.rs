@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{Output, Stdio},
 };
 
 use chrono::{TimeZone, Utc};
@@ -42,7 +42,9 @@ const NOT_RUN: [(&str, &str); 4] = [
 const SERVE: &str = r#"inboxd() {
     if [[ $1 != serve ]]; then command inboxd "$@"; return; fi
     setpriv --pdeathsig=KILL inboxd "$@" & service=$!
-    until (: <"/dev/tcp/${INBOXD_HTTP__LISTEN/://}") 2>/dev/null; do kill -0 $service; sleep 0.1; done
+    until (: <"/dev/tcp/${INBOXD_HTTP__LISTEN/://}") 2>/dev/null; do
+        kill -0 $service; sleep 0.1
+    done
     kill $service; wait $service
 }
 "#;
@@ -50,7 +52,8 @@ const SERVE: &str = r#"inboxd() {
 /// Reads the dependency of a consumer, and resolves it.
 const DEPENDENCY: &str = r#"bash -euo pipefail -c '
     mkdir src; touch src/lib.rs
-    printf "[package]\nname = \"consumer\"\nedition = \"2024\"\n[dependencies]\n" >Cargo.toml; cat >>Cargo.toml
+    printf "[package]\nname = \"consumer\"\nedition = \"2024\"\n[dependencies]\n" >Cargo.toml
+    cat >>Cargo.toml
     cargo tree --offline'"#;
 
 /// The pages that users read, with those for contributors if `all`.
@@ -156,8 +159,8 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
     if snippet.contains("adopt") {
         database
             .execute(
-                "create table inbox (message_id uuid primary key, topic text, processed_at \
-             timestamptz)",
+                "create table inbox (
+                    message_id uuid primary key, topic text, processed_at timestamptz)",
             )
             .await;
     } else if ["sh", "sql", "toml"].contains(&language)
@@ -204,44 +207,13 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
     }
 }
 
-#[tokio::test]
-async fn every_command_and_snippet_works() {
-    let server = Server::start(&[]);
-    server
-        .clock
-        .set(Utc.with_ymd_and_hms(2026, 12, 22, 12, 0, 0).unwrap()); // the day in the documents
-    server
-        .database()
-        .await
-        .execute("create role inboxd login; create role orders login")
-        .await;
+/// Runs a command in an empty folder, with the program on its `PATH`.
+async fn run_in_shell(server: &Server, database: &Database, command: &str, input: &str) -> Output {
     let program = Path::new(env!("CARGO_BIN_EXE_inboxd"))
         .parent()
         .unwrap()
         .display();
     let path = format!("{program}:{}", std::env::var("PATH").unwrap());
-    let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
-    // `orms.rs` and `tests/deployments` run the snippets of their pages.
-    for page in pages(false)
-        .iter()
-        .filter(|page| !page.ends_with("orms.md") && !page.ends_with("installing.md"))
-    {
-        for (language, mut snippet) in snippets(&std::fs::read_to_string(page).unwrap()) {
-            unused.retain(|text| !snippet.contains(text));
-            for (text, _) in NOT_RUN {
-                snippet = snippet.replace(text, "");
-            }
-            let database = database_for(&server, &language, &snippet).await;
-            snippet = snippet.replace("postgres://user:password@host/database", &database.url);
-            snippet = snippet.replace(
-                "user:password@host",
-                &format!("postgres@127.0.0.1:{}", server.port),
-            );
-            let expected = snippet
-                .lines()
-                .filter(|line| language == "console" && !line.starts_with(['$', '…']));
-            let expected: Vec<_> = expected.map(str::to_owned).collect();
-            let (command, input) = runner(&language, snippet);
 
             let folder = tempfile::tempdir().unwrap();
             std::fs::copy(
@@ -271,10 +243,46 @@ async fn every_command_and_snippet_works() {
                 .write_all(input.as_bytes())
                 .await
                 .unwrap();
-            let output = timeout(PATIENCE, process.wait_with_output())
+            timeout(PATIENCE, process.wait_with_output())
                 .await
-                .expect(&input)
-                .unwrap();
+                .expect(input)
+                .unwrap()
+}
+
+#[tokio::test]
+async fn every_command_and_snippet_works() {
+    let server = Server::start(&[]);
+    server
+        .clock
+        .set(Utc.with_ymd_and_hms(2026, 12, 22, 12, 0, 0).unwrap()); // the day in the documents
+    server
+        .database()
+        .await
+        .execute("create role inboxd login; create role orders login")
+        .await;
+    let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
+    // `orms.rs` and `tests/deployments` run the snippets of their pages.
+    for page in pages(false)
+        .iter()
+        .filter(|page| !page.ends_with("orms.md") && !page.ends_with("installing.md"))
+    {
+        for (language, mut snippet) in snippets(&std::fs::read_to_string(page).unwrap()) {
+            unused.retain(|text| !snippet.contains(text));
+            for (text, _) in NOT_RUN {
+                snippet = snippet.replace(text, "");
+            }
+            let database = database_for(&server, &language, &snippet).await;
+            snippet = snippet.replace("postgres://user:password@host/database", &database.url);
+            snippet = snippet.replace(
+                "user:password@host",
+                &format!("postgres@127.0.0.1:{}", server.port),
+            );
+            let expected = snippet
+                .lines()
+                .filter(|line| language == "console" && !line.starts_with(['$', '…']));
+            let expected: Vec<_> = expected.map(str::to_owned).collect();
+            let (command, input) = runner(&language, snippet);
+            let output = run_in_shell(&server, &database, command, &input).await;
             let errors = String::from_utf8_lossy(&output.stderr);
             assert!(
                 output.status.success(),

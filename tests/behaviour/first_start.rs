@@ -4,8 +4,6 @@ use std::{fs::Permissions, os::unix::fs::PermissionsExt};
 
 use crate::support::{Database, eventually, inboxd, scenario::Scenario};
 
-const HAS_INBOX: &str = "select to_regclass('public.inbox') is not null";
-
 #[tokio::test]
 async fn the_inbox_is_created_once_the_database_is_there() {
     let scenario = Scenario::empty().await;
@@ -13,8 +11,7 @@ async fn the_inbox_is_created_once_the_database_is_there() {
     let service = scenario.inboxd(&["serve", "--init"]).start();
     service.wait_for_verdict("failing").await;
     scenario.server.resume();
-    let has_inbox = async || scenario.app.value::<bool>(HAS_INBOX).await.then_some(());
-    eventually("the inbox exists", has_inbox).await;
+    scenario.app.wait_for_table("public.inbox").await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
 }
 
@@ -31,9 +28,7 @@ async fn the_inbox_is_created_once_a_missing_right_is_granted() {
         .admin
         .execute("grant all on schema shop to app")
         .await;
-    let query = HAS_INBOX.replace("public", "shop");
-    let has_inbox = async || scenario.app.value::<bool>(&query).await.then_some(());
-    eventually("the inbox exists", has_inbox).await;
+    scenario.app.wait_for_table("shop.inbox").await;
 }
 
 #[tokio::test]
@@ -50,7 +45,7 @@ async fn a_restart_does_not_replace_a_dropped_inbox() {
     scenario.app.execute("drop table inbox cascade").await;
     let service = scenario.inboxd(&["serve", "--init"]).start();
     service.wait_for_verdict("failing").await;
-    assert!(!scenario.app.value::<bool>(HAS_INBOX).await);
+    assert!(!scenario.exists("public.inbox").await);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use chrono::{TimeDelta, TimeZone, Utc};
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use crate::support::consumer::{Style, create_work, process};
@@ -31,39 +31,13 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
     let background = [
         tokio::spawn(insert(consumers.clone())),
         tokio::spawn(watch(database.clone())),
-    ];
-    let _guards = background
-        .each_ref()
-        .map(|task| AbortOnDrop(task.abort_handle()));
+    ].map(AbortOnDropHandle::new);
 
     let mut before = partitions(&database).await;
     for half_day in 0..80 {
         let now = start + TimeDelta::hours(12 * half_day + 2);
         server.clock.set(now);
-        // A statement that asks for an exclusive lock on the inbox would wait for this handler, and
-        // hold up all inserts.
-        let mut handler = consumers.connect().await;
-        sqlx::raw_sql("begin").execute(&mut handler).await.unwrap();
-        process(
-            &mut handler,
-            Style::Skip,
-            &[Uuid::from_u128(rand::random())],
-        )
-        .await
-        .unwrap();
-        let run = tokio::spawn(inboxd(&database, &["run"]).clock(&server.clock).run());
-        let waiting = "select count(*) from pg_stat_activity
-                       where wait_event_type = 'Lock' and application_name <> 'consumer'";
-        for _ in 0..40 {
-            if run.is_finished() || database.value::<i64>(waiting).await > 0 {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        // Time for `watch` to see what waits for the run.
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        sqlx::raw_sql("commit").execute(&mut handler).await.unwrap();
-        run.await.unwrap().success();
+        run_beside_a_handler(&server, &database, &consumers).await;
 
         let after = partitions(&database).await;
         for (name, upper_bound) in before.iter().filter(|(name, _)| !after.contains_key(*name)) {
@@ -92,20 +66,38 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
     );
 }
 
-/// Aborts a task when the test ends.
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+/// A statement that needs an exclusive lock on the inbox would wait for the handler's transaction,
+/// and hold up all inserts.
+async fn run_beside_a_handler(server: &Server, database: &Database, consumers: &Database) {
+        let mut handler = consumers.connect().await;
+        sqlx::raw_sql("begin").execute(&mut handler).await.unwrap();
+        process(
+            &mut handler,
+            Style::Skip,
+            &[Uuid::new_v4()],
+        )
+        .await
+        .unwrap();
+        let run = tokio::spawn(inboxd(database, &["run"]).clock(&server.clock).run());
+        let waiting = "select count(*) from pg_stat_activity
+                   where wait_event_type = 'Lock' and application_name <> 'consumer'";
+        for _ in 0..40 {
+            if run.is_finished() || database.value::<i64>(waiting).await > 0 {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        // Time for `watch` to see what waits for the run.
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        sqlx::raw_sql("commit").execute(&mut handler).await.unwrap();
+        run.await.unwrap().success();
 }
 
 /// Inserts messages and panics when an insert fails.
 async fn insert(database: Database) {
     let mut connection = database.connect().await;
     loop {
-        let ids = [(); 5].map(|()| Uuid::from_u128(rand::random()));
+        let ids = [(); 5].map(|()| Uuid::new_v4());
         assert_eq!(
             process(&mut connection, Style::Batch, &ids)
                 .await

@@ -1,11 +1,8 @@
 //! The ways in which a simpler guard doubles a message or fails an insert.
 
-use sqlx::{AssertSqlSafe, PgConnection};
+use sqlx::PgConnection;
 
-use crate::support::{
-    consumer::code,
-    scenario::{Scenario, attempt, commit, insert},
-};
+use crate::support::scenario::{Scenario, attempt, attempt_on, commit, insert};
 
 async fn snapshot(scenario: &Scenario) -> PgConnection {
     scenario
@@ -15,12 +12,7 @@ async fn snapshot(scenario: &Scenario) -> PgConnection {
 
 /// Ends a transaction with an insert.
 async fn finish(mut transaction: PgConnection, sql: &str) -> Result<u64, String> {
-    let result = sqlx::raw_sql(AssertSqlSafe(format!("{sql}; commit")))
-        .execute(&mut transaction)
-        .await;
-    result
-        .map(|done| done.rows_affected())
-        .map_err(|error| code(&error))
+    attempt_on(&mut transaction, &format!("{sql}; commit")).await
 }
 
 #[tokio::test]
@@ -79,7 +71,8 @@ async fn a_setting_alone_does_not_switch_the_guard_off() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     let switch = r#"do $$ begin
-        perform set_config('inboxd.guarded', uuid_hash_extended(message_id, seed::bigint)::text, true)
+        perform set_config(
+            'inboxd.guarded', uuid_hash_extended(message_id, seed::bigint)::text, true)
         from inbox, substring(obj_description('inbox_guard'::regproc) from '"seed":(\d+)') as seed;
         assert current_setting('inboxd.guarded') <> '';
     end $$"#;

@@ -33,20 +33,19 @@ async fn json(response: Response) -> Value {
 }
 
 /// Sends a request and expects a status code.
-async fn call(
-    service: &Service,
-    method: &str,
-    path: &str,
-    body: Option<Value>,
-    status: u16,
-) -> Response {
-    let request = service.request(method, path);
-    let request = body
-        .iter()
-        .fold(request, |request, body| request.json(body));
-    let response = request.send().await.unwrap();
-    assert_eq!(response.status().as_u16(), status, "{method} {path}");
+async fn call(service: &Service, method: &str, path: &str, status: u16) -> Response {
+    let response = service.send(method, path).await;
+    assert_eq!(response.status(), status, "{method} {path}");
     response
+}
+
+async fn get(service: &Service, path: &str) -> Value {
+    json(call(service, "GET", path, 200).await).await
+}
+
+async fn put(service: &Service, path: &str, body: Value, status: u16) {
+    let response = service.request("PUT", path).json(&body).send().await;
+    assert_eq!(response.unwrap().status(), status, "PUT {path}");
 }
 
 #[tokio::test]
@@ -57,16 +56,7 @@ async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
         .await;
     let hold = format!("/v1/inboxes/inbox/partitions/{day}/hold");
     let today = async || {
-        let partitions = json(
-            call(
-                &service,
-                "GET",
-                "/v1/inboxes/public.inbox/partitions",
-                None,
-                200,
-            )
-            .await,
-        )
+        let partitions = get(&service, "/v1/inboxes/public.inbox/partitions")
         .await;
         partitions["items"][0].clone()
     };
@@ -74,18 +64,14 @@ async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
         (today().await["state"].clone(), today().await["day"].clone()),
         (json!("today"), json!(day))
     );
-    call(
-        &service,
-        "PUT",
-        &hold,
-        Some(json!({ "reason": "case 4711" })),
+    put(&service, &hold, json!({ "reason": "case 4711" }),
         200,
     )
     .await;
     assert_eq!(today().await["hold"], "case 4711");
     assert_eq!(today().await["removal_at"], Value::Null);
-    call(&service, "DELETE", &hold, None, 204).await;
-    call(&service, "DELETE", &hold, None, 404).await;
+    call(&service, "DELETE", &hold, 204).await;
+    call(&service, "DELETE", &hold, 404).await;
     assert_eq!(today().await["hold"], Value::Null);
     assert_eq!(
         database
@@ -100,16 +86,16 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
     let (database, service) = start("").await;
     let id = Uuid::from_u128(1);
     let path = format!("/v1/messages?key={id}");
-    call(&service, "GET", &path, None, 404).await;
+    call(&service, "GET", &path, 404).await;
     let insert = format!(
         "insert into inbox (message_id, topic) values ('{id}', 'orders') on conflict do nothing"
     );
     database.execute(&insert).await;
     assert_eq!(
-        json(call(&service, "GET", &path, None, 200).await).await["items"][0]["row"]["topic"],
+        get(&service, &path).await["items"][0]["row"]["topic"],
         "orders"
     );
-    call(&service, "DELETE", &path, None, 400).await;
+    call(&service, "DELETE", &path, 400).await;
 
     let mut redelivery = database.pool.begin().await.unwrap();
     sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
@@ -120,10 +106,7 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
         call(
             &service,
             "DELETE",
-            &format!("{path}&reason=replay"),
-            None,
-            409,
-        )
+            &format!("{path}&reason=replay"), 409)
         .await,
     )
     .await;
@@ -132,22 +115,19 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
     call(
         &service,
         "DELETE",
-        &format!("{path}&reason=replay"),
-        None,
-        204,
-    )
+        &format!("{path}&reason=replay"), 204)
     .await;
-    call(&service, "GET", &path, None, 404).await;
+    call(&service, "GET", &path, 404).await;
 }
 
 #[tokio::test]
 async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
     let (database, service) = start("").await;
     let finished = async || {
-        let started = call(&service, "POST", "/v1/runs", None, 202).await;
+        let started = call(&service, "POST", "/v1/runs", 202).await;
         let location = started.headers()["location"].to_str().unwrap().to_owned();
         eventually("the run ends", async || {
-            let run = json(call(&service, "GET", &location, None, 200).await).await;
+            let run = get(&service, &location).await;
             (run["state"] == "finished").then_some(run)
         })
         .await
@@ -160,32 +140,25 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
             .await
     };
     let too_long = json!({ "reason": "upgrade", "until": in_hours(24 * 400).await });
-    call(&service, "PUT", "/v1/pause", Some(too_long), 400).await;
+    put(&service, "/v1/pause", too_long, 400).await;
     let pause = json!({ "reason": "upgrade", "until": in_hours(1).await });
-    call(&service, "PUT", "/v1/pause", Some(pause), 200).await;
-    let status = json(call(&service, "GET", "/v1/status", None, 200).await).await;
+    put(&service, "/v1/pause", pause, 200).await;
+    let status = get(&service, "/v1/status").await;
     assert_eq!(status["paused"]["reason"], "upgrade");
-    let last = "'inbox_' || to_char(now() at time zone 'UTC' + interval '7 days', 'YYYY_MM_DD')";
-    let table: String = database.value(&format!("select {last}")).await;
+    let table = database.partition_name(7).await;
     database.execute(&format!("drop table {table}")).await;
     assert_eq!(finished().await["steps"], json!([]));
-    let plan = json(call(&service, "GET", "/v1/plan", None, 200).await).await;
+    let plan = get(&service, "/v1/plan").await;
     assert_eq!(
         (&plan["steps"][0]["action"], &plan["steps"][1]["partition"]),
         (&json!("create"), &Value::Null),
         "{plan}"
     );
 
-    call(&service, "DELETE", "/v1/pause", None, 204).await;
-    eventually("the partition is there again", async || {
-        database
-            .value::<bool>(&format!("select to_regclass('{table}') is not null"))
-            .await
-            .then_some(())
-    })
-    .await;
+    call(&service, "DELETE", "/v1/pause", 204).await;
+    database.wait_for_table(&table).await;
     let runs = eventually("the run has stored its steps", async || {
-        let runs = json(call(&service, "GET", "/v1/runs", None, 200).await).await;
+        let runs = get(&service, "/v1/runs").await;
         (runs["items"][0]["state"] == "finished").then_some(runs)
     }).await;
     assert_eq!(runs["items"][0]["steps"][0]["outcome"], "done", "{runs}");
@@ -216,7 +189,7 @@ async fn tokens_decide_who_reads_and_who_changes() {
         "/openapi.json",
         "/page.css",
     ] {
-        call(&service, "GET", path, None, 200).await;
+        call(&service, "GET", path, 200).await;
     }
     for (method, path) in [
         ("GET", "/"),
@@ -226,7 +199,7 @@ async fn tokens_decide_who_reads_and_who_changes() {
         ("GET", "/message?key=1"),
         ("POST", "/v1/runs"),
     ] {
-        let response = call(&service, method, path, None, 401).await;
+        let response = call(&service, method, path, 401).await;
         assert!(response.headers().contains_key("www-authenticate"));
     }
     let status = async |method: &str, path: &str, token: &str| {
@@ -281,7 +254,7 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
         ("PUT", "/v1/pause", 415, "invalid-request"),
     ];
     for (method, path, status, kind) in cases {
-        let response = call(&service, method, path, None, status).await;
+        let response = call(&service, method, path, status).await;
         assert_eq!(
             response.headers()["content-type"],
             "application/problem+json",
@@ -293,7 +266,7 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
             (&json!(format!("urn:inboxd:{kind}")), &json!(status))
         );
     }
-    let document = json(call(&service, "GET", "/openapi.json", None, 200).await).await;
+    let document = get(&service, "/openapi.json").await;
     assert_eq!(
         document["openapi"].as_str().unwrap().split('.').next(),
         Some("3")
@@ -310,7 +283,7 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
 async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_dashboard() {
     let (_database, service) = start("").await;
     let metrics = eventually("duplicates are counted", async || {
-        let metrics = call(&service, "GET", "/metrics", None, 200)
+        let metrics = call(&service, "GET", "/metrics", 200)
             .await
             .text()
             .await
@@ -400,16 +373,11 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         .await
         .expect("it ends")
         .unwrap();
-    assert!(
-        output.status.success(),
-        "{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let acts: i64 = database
+    succeeded(output);
+    let commands: i64 = database
         .value("select count(distinct description) from inboxd.events where actor = 'local'")
         .await;
-    assert!(acts >= 3, "only {acts} acts were accepted");
+    assert!(commands >= 3, "only {commands} commands were accepted");
 }
 
 #[tokio::test]
@@ -441,7 +409,7 @@ async fn more_slow_clients_than_file_descriptors_stop_neither_probes_nor_runs() 
         for _ in 0..140 {
             clients.push(send_part(&service, request).await);
         }
-        call(&service, "GET", "/livez", None, 200).await;
+        call(&service, "GET", "/livez", 200).await;
     }
     scenario.skip_days(1);
     scenario

@@ -6,7 +6,7 @@ use chrono::TimeDelta;
 use tokio::process::Command;
 use uuid::Uuid;
 
-use super::support::{Database, Server, inboxd};
+use crate::support::{Database, Server, inboxd};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
 

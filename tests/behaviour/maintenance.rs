@@ -236,7 +236,7 @@ async fn new_days_have_the_tablespace_and_the_replica_identity_of_the_inbox() {
     let scenario = Scenario::inbox().await;
     let changes =
         "set allow_in_place_tablespaces = on; create tablespace fast owner app location '';
-                   alter table inbox set tablespace fast; alter table inbox replica identity full";
+         alter table inbox set tablespace fast; alter table inbox replica identity full";
     scenario.admin.psql(changes).await.unwrap();
     scenario.live_days(1).await;
     let day = "select format('%s %s', spcname, relreplident) from pg_class

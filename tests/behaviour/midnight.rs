@@ -13,7 +13,7 @@ use sqlx::{Connection, PgConnection};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
-use crate::support::consumer::{Style, code, create_work, process};
+use crate::support::consumer::{ISOLATION_LEVELS, Style, code, create_work, process};
 use crate::support::{Database, Server, eventually, inboxd};
 
 const MESSAGES: usize = 3_000;
@@ -135,11 +135,10 @@ async fn night(
     server.clock.set(midnight + TimeDelta::minutes(2));
     let guard = "select pg_get_function_sqlbody('inbox_day'::regproc)";
     let before: String = database.value(guard).await;
-    let run = tokio::spawn(inboxd(database, &["run"]).clock(&server.clock).run());
+    let mut run = tokio::spawn(inboxd(database, &["run"]).clock(&server.clock).run());
     let closed = async || (database.value::<String>(guard).await != before).then_some(());
     eventually("the run to close the day", closed).await;
     // A run that does not wait for the open handlers ends in this time.
-    let mut run = run;
     let ended = tokio::time::timeout(Duration::from_secs(1), &mut run).await;
     end(handlers, &queue).await;
     let result = process(&mut late, Style::Skip, &long[..1]).await;
@@ -173,7 +172,7 @@ async fn end(handlers: Vec<(Uuid, PgConnection)>, queue: &Queue) {
 async fn update_rows(database: Database) {
     let update = "update inbox set visits = visits + 1 where message_id = (
                       select message_id from inbox order by random() limit 1) and topic = 'orders'";
-    for _ in 0..100_000 {
+    loop {
         if let Err(error) = sqlx::raw_sql(update).execute(&database.pool).await {
             assert!(
                 ["40001", "40P01"].contains(&code(&error).as_str()),
@@ -205,7 +204,7 @@ fn consume(database: &Database, queue: &Queue, seed: u64) -> JoinSet<()> {
 async fn consumer(database: Database, queue: Queue, mut random: StdRng) {
     let mut connection = database.connect().await;
     loop {
-        let style = *[Style::Skip, Style::Catch, Style::Batch]
+        let style = *Style::ALL
             .choose(&mut random)
             .unwrap();
         let ids: Vec<Uuid> = {
@@ -236,7 +235,7 @@ async fn deliver(
     random: &mut StdRng,
 ) -> sqlx::Result<bool> {
     let mut transaction = connection.begin().await?;
-    let isolation = ["read committed", "repeatable read", "serializable"]
+    let isolation = ISOLATION_LEVELS
         .choose(random)
         .unwrap();
     let begin = format!(

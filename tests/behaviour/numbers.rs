@@ -7,10 +7,7 @@ use crate::support::{
 
 async fn metric(service: &Service, name: &str) -> i64 {
     let text = service
-        .request("GET", "/metrics")
-        .send()
-        .await
-        .unwrap()
+        .send("GET", "/metrics").await
         .text()
         .await
         .unwrap();

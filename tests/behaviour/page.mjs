@@ -10,7 +10,9 @@ const { chromium } = require('playwright-core');
 const axe = require.resolve('axe-core');
 const [address, database, key] = process.argv.slice(2);
 
-const quiet = ['--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run'];
+const quiet = [
+  '--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run',
+];
 const browser = await chromium.launch({
   executablePath: '/usr/bin/chromium',
   args: ['--no-sandbox', '--disable-gpu', '--disable-quic', ...quiet],

@@ -2,7 +2,7 @@
 
 use tokio::{process::Command, time::timeout};
 
-use crate::support::{
+use crate::support::{succeeded, 
     PATIENCE,
     scenario::{Scenario, message_id},
 };
@@ -29,10 +29,6 @@ async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
         .await
         .expect("the browser ends")
         .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    succeeded(output);
     assert_eq!(scenario.deliver(1).await, Ok(1), "it was forgotten");
 }

@@ -1,4 +1,4 @@
-//! The database knows its inboxes and their policies. No default stands in for a missing setting.
+//! The database knows its inboxes and their policies. No default replaces a missing setting.
 
 use crate::support::{
     eventually,
@@ -188,8 +188,8 @@ async fn a_dump_without_data_becomes_a_working_inbox() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     let schema = scenario.app.dump(&["--schema-only"]).await;
-    let empty = "drop schema inboxd, inboxd_partitions, public cascade; create schema public \
-     authorization app";
+    let empty = "drop schema inboxd, inboxd_partitions, public cascade;
+                 create schema public authorization app";
     scenario.admin.execute(empty).await;
     scenario.app.psql(&schema).await.unwrap();
     scenario.ok(&["init"]).await;

@@ -122,7 +122,7 @@ fn metrics(text: &str) -> String {
     rows.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// `UPDATE=1` writes the page anew.
+/// `UPDATE=1` rewrites the page.
 #[tokio::test]
 async fn the_reference_is_what_the_program_says() {
     let server = Server::start(&[]);

@@ -4,7 +4,7 @@ use chrono::TimeDelta;
 use tokio::process::Command;
 use uuid::Uuid;
 
-use crate::support::{
+use crate::support::{succeeded, 
     Database, Server,
     consumer::{Style, create_work, process},
     inbox::partitions,
@@ -44,11 +44,9 @@ async fn a_dump_goes_on_in_another_database_with_another_owner() {
     }
 
     let copy = server.database().await;
-    copy.execute(
-        "create role staging login; do $$ begin execute format('alter database %I \
-     owner to staging', current_database()); end $$",
-    )
-    .await;
+    let owner = format!("alter database {} owner to staging", copy.name());
+    copy.execute("create role staging login").await;
+    copy.execute(&owner).await;
     let copy = copy.as_role("staging");
     let restore = "set -o pipefail; pg_dump --no-owner \"$0\" | psql -Xq -v ON_ERROR_STOP=1 \"$1\"";
     let output = Command::new("bash")
@@ -56,11 +54,7 @@ async fn a_dump_goes_on_in_another_database_with_another_owner() {
         .output()
         .await
         .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    succeeded(output);
 
     messages.push(Uuid::new_v4());
     assert_eq!(deliver(&copy, &messages).await, 1, "before any run");
@@ -91,8 +85,8 @@ async fn a_key_with_an_enum_is_recognised_after_a_restore() {
     scenario
         .app
         .execute(
-            "create type kind as enum ('a'); create table inbox (kind kind, id \
-     int, unique (kind, id))",
+            "create type kind as enum ('a');
+             create table inbox (kind kind, id int, unique (kind, id))",
         )
         .await;
     scenario.app.execute(claim).await;

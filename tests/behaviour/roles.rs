@@ -1,4 +1,4 @@
-//! Whoever runs a command, inboxd acts as the inbox's owner, and no role gains another's rights.
+//! inboxd acts as the inbox's owner under every role, and no role gains another's rights.
 
 use crate::support::scenario::{FIRST_DAY, Scenario, attempt, insert, message_id};
 
@@ -113,8 +113,8 @@ async fn an_inbox_with_a_new_owner_is_failing_until_its_objects_follow() {
     scenario
         .admin
         .execute(
-            "create role heir role app; grant create on schema public to heir; \
-     alter table inbox owner to heir",
+            "create role heir role app; grant create on schema public to heir;
+             alter table inbox owner to heir",
         )
         .await;
     assert_eq!(
@@ -187,7 +187,7 @@ async fn a_superuser_sends_no_test_insert_into_the_table_of_another_role() {
     let scenario = Scenario::inbox().await;
     let trigger =
         "create function fail() returns trigger language plpgsql as 'begin raise ''no''; end';
-                   create trigger fail before insert on inbox execute function fail()";
+         create trigger fail before insert on inbox execute function fail()";
     scenario.app.execute(trigger).await;
     scenario
         .inboxd_as("postgres", &["status"])
@@ -204,10 +204,13 @@ async fn a_name_in_the_control_schema_is_neither_executed_nor_dropped() {
     let forged = r#"
         create table precious ();
         insert into inboxd.partitions
-        select inbox, forged, 0, range, '{"lasted": "9d", "last_seen": "2027-03-11T00:00:00Z"}', true
+        select inbox, forged, 0, range,
+            '{"lasted": "9d", "last_seen": "2027-03-11T00:00:00Z"}', true
         from inboxd.partitions, (
-            select relnamespace::regnamespace || '.' || relname from pg_class where relname ~ '^(precious|inbox_filter_.)$'
-            union values ('x; drop table public.precious'), ('"x""; drop table public.precious; --"')
+            select relnamespace::regnamespace || '.' || relname from pg_class
+            where relname ~ '^(precious|inbox_filter_.)$'
+            union values ('x; drop table public.precious'),
+                ('"x""; drop table public.precious; --"')
         ) as names (forged)
         where name ~ '2027_03_01'"#;
     scenario.app.execute(forged).await;
@@ -288,9 +291,9 @@ async fn a_stranger_does_not_get_the_control_schema_by_marking_a_table() {
     let scenario = Scenario::empty().await;
     let bait =
         "create role mallory; create schema own authorization mallory; set local role mallory;
-                create table own.bait (id uuid) partition by range (id);
-                create table own.day partition of own.bait default;
-                comment on table own.day is 'Managed by inboxd'";
+         create table own.bait (id uuid) partition by range (id);
+         create table own.day partition of own.bait default;
+         comment on table own.day is 'Managed by inboxd'";
     scenario.admin.execute(bait).await;
     scenario
         .inboxd_as("postgres", &["init"])

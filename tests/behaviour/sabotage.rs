@@ -155,10 +155,7 @@ impl<'a> Victim<'a> {
         let mut status = service.status_after("/observed_at", now).await;
         if status["status"] != "healthy" {
             let health = service
-                .request("GET", "/healthz")
-                .send()
-                .await
-                .unwrap()
+                .send("GET", "/healthz").await
                 .status();
             if health != 503 {
                 self.consume()

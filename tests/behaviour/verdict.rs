@@ -9,19 +9,22 @@ use serde_json::Value;
 use crate::support::{Database, Server, Service, database, eventually, inboxd};
 
 /// An expired day is removed at once, and the schedule repairs nothing before the night.
-const CONFIG: &str = "schedule.cron = '0 3 * * *'\n[[inbox]]\ntable = 'inbox'\nretention = \
- '1d'\nremoval_delay = '0s'";
+const CONFIG: &str = "schedule.cron = '0 3 * * *'
+    [[inbox]]
+    table = 'inbox'
+    retention = '1d'
+    removal_delay = '0s'";
 
-/// The longest time from a cause to the verdict, and from the cure to its end.
+/// The longest time from a cause to the verdict, and from the remedy to its end.
 const DELAY: Duration = Duration::from_secs(20);
 
 /// A service, and everything that shows its verdict.
-struct Faces {
+struct Views {
     database: Database,
     service: Service,
 }
 
-impl Faces {
+impl Views {
     async fn start(database: Database) -> Self {
         inboxd(&database, &["init"])
             .config(CONFIG)
@@ -29,12 +32,12 @@ impl Faces {
             .await
             .success();
         let service = inboxd(&database, &["serve"]).config(CONFIG).start();
-        let faces = Self { database, service };
-        faces.agree("healthy", None).await;
-        faces
+        let views = Self { database, service };
+        views.agree("healthy", None).await;
+        views
     }
 
-    /// Waits for a verdict with this problem alone, compares all faces, and returns the problem.
+    /// Waits for a verdict with this problem alone, compares all views, and returns the problem.
     async fn agree(&self, verdict: &str, title: Option<&str>) -> Value {
         let expected = format!("{verdict}: {title:?}");
         let problems = eventually(&expected, async || {
@@ -48,8 +51,13 @@ impl Faces {
         });
         let problems = tokio::time::timeout(DELAY, problems).await;
         let problems = problems.unwrap_or_else(|_| panic!("{expected}: {}", self.service.log()));
+        self.check_endpoints(verdict, title).await;
+        self.check_command(verdict, &problems).await;
+        problems.into_iter().next().unwrap_or_default()
+    }
 
-        let page = self.service.request("GET", "/").send().await.unwrap();
+    async fn check_endpoints(&self, verdict: &str, title: Option<&str>) {
+        let page = self.service.send("GET", "/").await;
         let page = page.text().await.unwrap();
         assert!(
             page.contains(&format!("<div id=\"state\" class=\"{verdict}")),
@@ -64,10 +72,7 @@ impl Faces {
 
         let health = self
             .service
-            .request("GET", "/healthz")
-            .send()
-            .await
-            .unwrap();
+            .send("GET", "/healthz").await;
         assert_eq!(
             health.status().as_u16(),
             if verdict == "failing" { 503 } else { 200 }
@@ -81,16 +86,15 @@ impl Faces {
 
         let metrics = self
             .service
-            .request("GET", "/metrics")
-            .send()
-            .await
-            .unwrap();
+            .send("GET", "/metrics").await;
         let metrics = metrics.text().await.unwrap();
         assert!(
             metrics.contains(&format!("inboxd_status{{status=\"{verdict}\"}} 1\n")),
             "{metrics}"
         );
+    }
 
+    async fn check_command(&self, verdict: &str, problems: &[Value]) {
         let program = inboxd(&self.database, &["status", "--json"])
             .config(CONFIG)
             .run()
@@ -113,44 +117,27 @@ impl Faces {
             .map(same)
             .collect();
         assert_eq!(shown, problems.iter().map(same).collect::<Vec<_>>());
-        problems.into_iter().next().unwrap_or_default()
     }
-}
-
-/// The name of the partition for a day relative to today.
-async fn partition(database: &Database, days: i32) -> String {
-    let query = format!(
-        "select 'inbox_' || to_char(now() at time zone 'UTC' + interval '{days} days', \
-         'YYYY_MM_DD')"
-    );
-    database.value(&query).await
 }
 
 #[tokio::test]
 async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
-    let faces = Faces::start(database().await).await;
-    let database = &faces.database;
+    let views = Views::start(database().await).await;
+    let database = &views.database;
     let (first, third, fourth) = (
-        partition(database, 1).await,
-        partition(database, 3).await,
-        partition(database, 4).await,
+        database.partition_name(1).await,
+        database.partition_name(3).await,
+        database.partition_name(4).await,
     );
     database
         .execute(&format!("drop table {first}, {third}"))
         .await;
-    eventually("the partitions are there again", async || {
-        database
-            .value::<bool>(&format!(
-                "select to_regclass('{first}') is not null and to_regclass('{third}') is not null"
-            ))
-            .await
-            .then_some(())
-    })
-    .await;
+    database.wait_for_table(&first).await;
+    database.wait_for_table(&third).await;
     assert!(
-        !faces.service.log().contains("WARN"),
+        !views.service.log().contains("WARN"),
         "{}",
-        faces.service.log()
+        views.service.log()
     );
 
     let in_the_way =
@@ -159,7 +146,7 @@ async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
     let day: String = database
         .value("select to_char(now() at time zone 'UTC' + interval '4 days', 'Dy FMDD Mon')")
         .await;
-    let problem = faces
+    let problem = views
         .agree("warning", Some(&format!("inbox: no partition for {day}")))
         .await;
     assert!(
@@ -171,27 +158,24 @@ async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
     );
 
     database.execute(&format!("drop view {fourth}")).await;
-    faces
+    views
         .service
-        .request("POST", "/v1/runs")
-        .send()
-        .await
-        .unwrap();
-    faces.agree("healthy", None).await;
+        .send("POST", "/v1/runs").await;
+    views.agree("healthy", None).await;
 }
 
 #[tokio::test]
-async fn what_can_lose_or_double_messages_is_failing_until_the_advice_is_followed() {
-    let faces = Faces::start(database().await).await;
-    let database = &faces.database;
-    let today = partition(database, 0).await;
+async fn what_can_lose_or_double_messages_is_failing_until_the_remedy_is_followed() {
+    let views = Views::start(database().await).await;
+    let database = &views.database;
+    let today = database.partition_name(0).await;
 
     database
         .execute(&format!(
             "create unique index one_per_topic on {today} (topic)"
         ))
         .await;
-    let problem = faces
+    let problem = views
         .agree(
             "failing",
             Some("inbox: a further unique index drops new messages"),
@@ -205,13 +189,13 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_advice_is_followe
         "{problem}"
     );
     database.execute("drop index one_per_topic").await;
-    faces.agree("healthy", None).await;
+    views.agree("healthy", None).await;
 
     // The partitions carry our marker, whatever the name of their table.
     database
         .execute("alter table inbox rename to inbox_old")
         .await;
-    let problem = faces
+    let problem = views
         .agree("failing", Some("inbox: the table does not exist"))
         .await;
     assert!(
@@ -225,7 +209,7 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_advice_is_followe
     database
         .execute("alter table inbox_old rename to inbox")
         .await;
-    faces.agree("healthy", None).await;
+    views.agree("healthy", None).await;
     assert_eq!(
         database
             .value::<i64>("select count(*) from pg_inherits where inhparent = 'inbox'::regclass")
@@ -235,16 +219,16 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_advice_is_followe
 
     let rule = "alter table inbox add constraint rule check (topic in ('orders')) not valid";
     database.execute(rule).await;
-    faces.agree("healthy", None).await;
+    views.agree("healthy", None).await;
 }
 
 #[tokio::test]
 async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_stays() {
     let server = Server::start(&[]);
-    let faces = Faces::start(server.database().await).await;
-    let database = &faces.database;
+    let views = Views::start(server.database().await).await;
+    let database = &views.database;
 
-    let name: String = database.value("select current_database()::text").await;
+    let name = database.name();
     database
         .execute(&format!(
             "alter database {name} set default_transaction_read_only = on"
@@ -253,28 +237,25 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
     let disconnect =
         "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'inboxd'";
     database.execute(disconnect).await;
-    let problem = faces.agree("failing", Some("inbox: inserts fail")).await;
+    let problem = views.agree("failing", Some("inbox: inserts fail")).await;
     assert!(
         problem["detail"].as_str().unwrap().contains("read-only"),
         "{problem}"
     );
 
     server.stop();
-    faces
+    views
         .agree("failing", Some("The database cannot be reached"))
         .await;
-    let status = faces.service.status().await.unwrap();
+    let status = views.service.status().await.unwrap();
     assert_eq!(status["stale"], true);
     assert_eq!(
         status["inboxes"][0]["partitions"].as_array().unwrap().len(),
         8
     );
-    let ready = faces
+    let ready = views
         .service
-        .request("GET", "/readyz")
-        .send()
-        .await
-        .unwrap();
+        .send("GET", "/readyz").await;
     assert!(ready.status().is_success());
 
     server.resume();
@@ -283,22 +264,22 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
     );
     database.execute(&reset).await;
     database.execute(disconnect).await;
-    faces.agree("healthy", None).await;
+    views.agree("healthy", None).await;
 }
 
 #[tokio::test]
 async fn different_clocks_are_a_warning() {
     let server = Server::start(&[]);
-    let faces = Faces::start(server.database().await).await;
+    let views = Views::start(server.database().await).await;
     server.clock.step(TimeDelta::minutes(10));
-    faces
+    views
         .agree(
             "warning",
             Some("The clocks of database and host differ by 10 minutes"),
         )
         .await;
     server.clock.step(TimeDelta::minutes(-10));
-    faces.agree("healthy", None).await;
+    views.agree("healthy", None).await;
 }
 
 #[tokio::test]
@@ -346,9 +327,9 @@ async fn a_change_of_the_verdict_is_posted_to_the_webhook() {
 
 #[tokio::test]
 async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
-    let faces = Faces::start(database().await).await;
-    let database = &faces.database;
-    let yesterday = partition(database, -1).await;
+    let views = Views::start(database().await).await;
+    let database = &views.database;
+    let yesterday = database.partition_name(-1).await;
     database
         .execute(&format!(
             "create table {yesterday} partition of inbox for values
@@ -358,18 +339,12 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
         ))
         .await;
     let remembered =
-        format!("select exists (select from inboxd.partitions where name = 'public.{yesterday}')");
-    faces
+        format!("select from inboxd.partitions where name = 'public.{yesterday}'");
+    views
         .service
-        .request("POST", "/v1/runs")
-        .send()
-        .await
-        .unwrap();
-    eventually("a run has seen it", async || {
-        database.value::<bool>(&remembered).await.then_some(())
-    })
-    .await;
-    faces.agree("healthy", None).await;
+        .send("POST", "/v1/runs").await;
+    database.wait_for(&remembered).await;
+    views.agree("healthy", None).await;
 
     database.execute(&format!("drop table {yesterday}")).await;
     let day = "now() at time zone 'UTC' - interval '1 day'";
@@ -377,19 +352,19 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
         .value(&format!("select to_char({day}, 'Dy FMDD Mon')"))
         .await;
     let title = format!("inbox: the messages of {shown} are gone");
-    let problem = faces.agree("failing", Some(&title)).await;
-    let advice = problem["remedy"]
+    let problem = views.agree("failing", Some(&title)).await;
+    let remedy = problem["remedy"]
         .as_str()
         .unwrap()
         .split('`')
         .nth(1)
         .unwrap()
         .to_owned();
-    let arguments: Vec<&str> = advice.split(' ').skip(1).collect();
+    let arguments: Vec<&str> = remedy.split(' ').skip(1).collect();
     inboxd(database, &arguments)
         .config(CONFIG)
         .run()
         .await
         .success();
-    faces.agree("healthy", None).await;
+    views.agree("healthy", None).await;
 }

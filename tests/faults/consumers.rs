@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::messages::Messages;
 use crate::support::Database;
-use crate::support::consumer::{Style, code, process};
+use crate::support::consumer::{ISOLATION_LEVELS, Style, code, process};
 
 /// What every consumer must cope with: a lost session, a server that stops or starts, a message in
 /// progress, a deadlock, a serialization failure.
@@ -33,7 +33,7 @@ pub(crate) async fn consume(
     let mut random = StdRng::seed_from_u64(seed);
     let mut connection = None;
     loop {
-        let style = *[Style::Skip, Style::Catch, Style::Batch]
+        let style = *Style::ALL
             .choose(&mut random)
             .unwrap();
         let count = if style == Style::Batch { 10 } else { 1 };
@@ -77,7 +77,7 @@ async fn deliver(
         None => connection.insert(database.options.connect().await?),
     };
     let mut transaction = connection.begin().await?;
-    let isolation = ["read committed", "repeatable read", "serializable"]
+    let isolation = ISOLATION_LEVELS
         .choose(random)
         .unwrap();
     let begin =

@@ -20,6 +20,33 @@ enum Fault {
     Stop,
 }
 
+struct Running {
+    task: tokio::task::JoinHandle<Result<(), inboxd::consumer::Error>>,
+    stop: CancellationToken,
+    health: Health,
+}
+
+impl Running {
+    /// The consumer postpones messages from `gate` on, so that each fault meets unsettled ones.
+    fn start(consumer: Consumer, source: impl Source + 'static, gate: Arc<AtomicUsize>) -> Self {
+        let handler = async move |transaction, delivery: Delivery| {
+            if delivery.id.parse::<usize>()? >= gate.load(Ordering::SeqCst) {
+                return Err(Failure::retry_after(Duration::from_millis(300), "not yet").into());
+            }
+            work(transaction, delivery).await
+        };
+        let consumer = consumer.with_attempts(3).with_concurrency(4);
+        let (stop, health) = (CancellationToken::new(), consumer.health());
+        let task = tokio::spawn(consumer.run(source, stop.clone().cancelled_owned(), handler));
+        Self { task, stop, health }
+    }
+
+    async fn stop(self) {
+        self.stop.cancel();
+        self.task.await.unwrap().unwrap();
+    }
+}
+
 pub(super) async fn one_at_a_time(broker: impl Broker) {
     storm(&broker, 200, 7, |consumer| consumer).await;
 }
@@ -42,26 +69,10 @@ async fn storm(
     let direct = prepared().await;
     let proxy = Proxy::start(direct.options.get_port()).await;
     let pool = PgPoolOptions::new().connect_lazy_with(direct.options.clone().port(proxy.port));
-    // Messages from here on are postponed, so that each fault meets unsettled ones.
     let gate = Arc::new(AtomicUsize::new(0));
     let start = async || {
-        let (gate, stop) = (Arc::clone(&gate), CancellationToken::new());
-        let consumer = configure(consumer(&pool))
-            .with_attempts(3)
-            .with_concurrency(4);
-        let handler = async move |transaction, delivery: Delivery| {
-            if delivery.id.parse::<usize>()? >= gate.load(Ordering::SeqCst) {
-                return Err(Failure::retry_after(Duration::from_millis(300), "not yet").into());
-            }
-            work(transaction, delivery).await
-        };
-        let health = consumer.health();
-        let run = consumer.run(
-            broker.source().await,
-            stop.clone().cancelled_owned(),
-            handler,
-        );
-        (tokio::spawn(run), stop, health)
+        let consumer = configure(consumer(&pool));
+        Running::start(consumer, broker.source().await, Arc::clone(&gate))
     };
 
     let faults = [
@@ -90,34 +101,30 @@ async fn storm(
         match fault {
             Fault::Kill => {
                 broker.set_reachable(false);
-                running.remove(0).0.abort();
+                running.remove(0).task.abort();
                 tokio::time::sleep(Duration::from_millis(300)).await;
                 broker.set_reachable(true);
                 running.push(start().await);
             }
             Fault::CutBroker => {
                 broker.set_reachable(false);
-                paused(&running[0].2, "broker").await;
+                paused(&running[0].health, "broker").await;
                 broker.set_reachable(true);
             }
             Fault::CutDatabase => {
                 proxy.cut();
-                paused(&running[0].2, "database").await;
+                paused(&running[0].health, "database").await;
                 proxy.restore();
             }
             Fault::Join => running.push(start().await),
             Fault::Stop => {
-                let (task, stop, _) = running.remove(0);
-                stop.cancel();
-                task.await.unwrap().unwrap();
+                running.remove(0).stop().await;
             }
         }
     }
     gate.store(messages, Ordering::SeqCst);
     worked(&direct, messages).await;
     broker.drained().await;
-    let (task, stop, _) = running.remove(0);
-    stop.cancel();
-    task.await.unwrap().unwrap();
+    running.remove(0).stop().await;
     assert_worked_once_in_order(&direct, messages).await;
 }

@@ -40,12 +40,12 @@ async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_sa
 }
 
 #[tokio::test]
-async fn a_missing_partition_is_told_from_a_message_that_is_too_old() {
+async fn a_missing_partition_is_distinguished_from_a_message_that_is_too_old() {
     let database = database().await;
     database
         .execute(
-            "create table inbox (message_id uuid primary key, topic text) partition by \
-         range (message_id)",
+            "create table inbox (message_id uuid primary key, topic text)
+             partition by range (message_id)",
         )
         .await;
     let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
@@ -186,7 +186,7 @@ async fn a_cause_is_recognised_however_the_handler_wraps_it() {
 }
 
 #[tokio::test]
-async fn a_lost_connection_is_told_from_an_io_error_of_the_handler() {
+async fn a_lost_connection_is_distinguished_from_an_io_error_of_the_handler() {
     let direct = database().await;
     let inbox = create_tables(&direct).await;
     let proxy = Proxy::start(direct.options.get_port()).await;

@@ -1,4 +1,4 @@
-"""Prints the changes that Alembic proposes, without and with the recipe, after a model was added."""
+"""Prints the changes that Alembic proposes for a new model, without and with the recipe."""
 
 import os
 
@@ -16,5 +16,6 @@ with engine.connect() as connection:
         "recipe": {"include_object": include_object},
         "recipe, all schemas": {"include_object": include_object, "include_schemas": True},
     }.items():
-        for change in compare_metadata(MigrationContext.configure(connection, opts=options), Base.metadata):
+        context = MigrationContext.configure(connection, opts=options)
+        for change in compare_metadata(context, Base.metadata):
             print(f"{name}: {change[0]} {change[-1].name}")

@@ -10,7 +10,8 @@ from django.utils import timezone
 from psycopg.conninfo import conninfo_to_dict
 
 options = conninfo_to_dict(os.environ["DATABASE_URL"])
-database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
+name = options.pop("dbname")
+database = {"ENGINE": "django.db.backends.postgresql", "NAME": name, "OPTIONS": options}
 settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["shop"])
 django.setup()
 

@@ -13,6 +13,8 @@ use std::time::SystemTime;
 
 use chrono::{DateTime, TimeDelta, Utc};
 
+use super::succeeded;
+
 /// A clock that is right until it is stepped.
 pub(crate) struct Clock {
     shim: PathBuf,
@@ -82,11 +84,7 @@ fn compile_shim() -> Vec<u8> {
         .args([&shim, &source])
         .output()
         .expect("a C compiler as `cc`");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    succeeded(output);
     std::fs::read(shim).unwrap()
 }
 

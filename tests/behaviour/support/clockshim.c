@@ -1,9 +1,8 @@
-/* A wall clock that can be stepped: adds an offset to the real time clocks and leaves the monotonic ones alone.
+/* A wall clock that can be stepped. It adds an offset to the real-time clocks only: a general time
+ * faker also changes monotonic clocks or timers, which keeps PostgreSQL's timeouts from firing.
  *
- * Preloaded into a process. The offset, in nanoseconds, is a native 64-bit integer in the file that
- * CLOCKSHIM_OFFSET_FILE names; the file is mapped, so a write to it shows at once in every process.
- * A general time faker would not do: bending the monotonic clocks or timers too, it keeps PostgreSQL's timeouts from
- * firing. */
+ * Preload it into a process. The offset, in nanoseconds, is a native 64-bit integer in the file
+ * that CLOCKSHIM_OFFSET_FILE names. The file is mapped, so every process sees a write at once. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -19,7 +18,8 @@
 #define SECOND INT64_C(1000000000)
 
 static const int64_t *offset;
-static int (*real_clock)(clockid_t, struct timespec *); /* it needs no system call, which takes ten times as long */
+/* libc's function needs no system call, which would take ten times as long. */
+static int (*real_clock)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void map_offset(void)
 {
@@ -28,7 +28,8 @@ __attribute__((constructor)) static void map_offset(void)
     if (name == NULL)
         return;
     int file = open(name, O_RDONLY | O_CLOEXEC);
-    void *mapped = file < 0 ? MAP_FAILED : mmap(NULL, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
+    void *mapped =
+        file < 0 ? MAP_FAILED : mmap(NULL, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
     if (mapped == MAP_FAILED) {
         perror(name); /* a clock silently right would make tests pass that should not */
         _exit(97);
@@ -39,8 +40,10 @@ __attribute__((constructor)) static void map_offset(void)
 
 static int read_clock(clockid_t clock, struct timespec *now)
 {
-    int answer = real_clock != NULL ? real_clock(clock, now) : (int)syscall(SYS_clock_gettime, clock, now);
-    if (answer == 0 && offset != NULL && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
+    int answer =
+        real_clock != NULL ? real_clock(clock, now) : (int)syscall(SYS_clock_gettime, clock, now);
+    if (answer == 0 && offset != NULL
+        && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
         int64_t add = __atomic_load_n(offset, __ATOMIC_RELAXED);
         int64_t nanos = now->tv_nsec + add % SECOND;
         now->tv_sec += add / SECOND;

@@ -17,11 +17,17 @@ pub(crate) enum Style {
     Batch,
 }
 
+impl Style {
+    pub(crate) const ALL: [Self; 3] = [Self::Skip, Self::Catch, Self::Batch];
+}
+
+pub(crate) const ISOLATION_LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
+
 /// Creates the table `work`, which has no key of its own, so that a message that is processed twice
 /// shows.
 pub(crate) async fn create_work(database: &Database) {
-    let work = "create table work (number bigserial, message_id uuid not null, at timestamptz \
-     default clock_timestamp())";
+    let work = "create table work (
+        number bigserial, message_id uuid not null, at timestamptz default clock_timestamp())";
     database.execute(work).await;
 }
 
@@ -36,8 +42,8 @@ pub(crate) async fn process(
     match style {
         Style::Skip => {
             for id in ids {
-                let insert = "insert into inbox (message_id, topic) values ($1, 'orders') on \
-                 conflict do nothing";
+                let insert = "insert into inbox (message_id, topic) values ($1, 'orders')
+                              on conflict do nothing";
                 let result = sqlx::query(insert)
                     .bind(id)
                     .execute(&mut *transaction)
@@ -61,7 +67,7 @@ pub(crate) async fn process(
         }
         Style::Batch => {
             let insert = "insert into inbox (message_id, topic)
-             select unnest($1::uuid[]), 'orders' order by 1
+                          select unnest($1::uuid[]), 'orders' order by 1
                           on conflict do nothing returning message_id::uuid";
             new = sqlx::query_scalar(insert)
                 .bind(ids)

@@ -1,4 +1,4 @@
-//! What a test looks at in an inbox.
+//! The partitions of an inbox, and the consumers that wait for a lock.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,10 @@ use super::Database;
 
 /// The upper bound of each partition.
 pub(crate) async fn partitions(database: &Database) -> BTreeMap<String, DateTime<Utc>> {
-    let query = r"select relname::text, substring(pg_get_expr(relpartbound, oid) from $$TO \('([^']*)'$$)::timestamptz
-                  from pg_class join pg_inherits on oid = inhrelid where inhparent = 'inbox'::regclass";
+    let query = r"
+        select relname::text,
+            substring(pg_get_expr(relpartbound, oid) from $$TO \('([^']*)'$$)::timestamptz
+        from pg_class join pg_inherits on oid = inhrelid where inhparent = 'inbox'::regclass";
     sqlx::query_as(query)
         .fetch_all(&database.pool)
         .await

@@ -10,6 +10,7 @@
 mod clock;
 pub(crate) mod consumer;
 pub(crate) mod inbox;
+mod database;
 mod pgbouncer;
 mod postgres;
 mod program;
@@ -24,7 +25,8 @@ use std::time::{Duration, Instant};
 
 pub(crate) use clock::Clock;
 pub(crate) use pgbouncer::Pgbouncer;
-pub(crate) use postgres::{Database, Server, database};
+pub(crate) use database::Database;
+pub(crate) use postgres::{Server, database};
 pub(crate) use program::{Output, Program, Service, inboxd};
 pub(crate) use proxy::Proxy;
 
@@ -38,9 +40,17 @@ pub(crate) async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> 
         if let Some(value) = attempt().await {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "waited in vain for: {what}");
+        assert!(start.elapsed() < PATIENCE, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// The standard output of a process. Panics with all of its output unless it has succeeded.
+#[track_caller]
+pub(crate) fn succeeded(output: std::process::Output) -> String {
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success(), "{stdout}{stderr}");
+    stdout.into_owned()
 }
 
 /// A TCP port on which nothing listens, outside the range that the system gives to outgoing

@@ -9,19 +9,18 @@ use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
-use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
+use sqlx::{AssertSqlSafe, Connection};
 
-use super::{Clock, PATIENCE, free_port};
+use super::{Clock, Database, free_port};
 
 /// The account `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
 
 /// Runs until its standard input closes, which also happens when the test process dies. Then stops
 /// the server and removes its folder. Arguments: the folder, then the command that stops the
-/// server.
+/// server. It tries twice, because a server that is starting still writes files.
 const CLEANUP: &str = r#"trap "" INT TERM HUP; read -r _; folder=$1; shift
-"$@"; rm -rf -- "$folder" || { sleep 1; "$@"; rm -rf -- "$folder"; } # a server that was starting still wrote files"#;
+"$@"; rm -rf -- "$folder" || { sleep 1; "$@"; rm -rf -- "$folder"; }"#;
 
 /// A server of its own, removed when dropped. Its clock can be stepped.
 pub(crate) struct Server {
@@ -86,7 +85,7 @@ impl Server {
     }
 
     pub(crate) fn promote(&self) {
-        must_succeed(program("pg_ctl", &["-D", "data", "promote"], &self.folder));
+        must_succeed(pg_ctl(&["promote"], &self.folder));
     }
 
     fn address(&self) -> String {
@@ -100,11 +99,7 @@ impl Server {
             .tempdir()
             .unwrap()
             .keep();
-        let stop = program(
-            "pg_ctl",
-            &["-D", "data", "-m", "immediate", "stop"],
-            &folder,
-        );
+        let stop = pg_ctl(&["-m", "immediate", "stop"], &folder);
         let cleanup = Command::new("sh")
             .args(["-c", CLEANUP, "sh"])
             .arg(&folder)
@@ -147,31 +142,19 @@ impl Server {
     }
 
     fn start_command(&self) -> Command {
-        let mut start = program(
-            "pg_ctl",
-            &["-D", "data", "-l", "log", "-w", "start"],
-            &self.folder,
-        );
+        let mut start = pg_ctl(&["-l", "log", "-w", "start"], &self.folder);
         start.envs(self.clock.environment());
         start
     }
 
     /// Ends all sessions and stops the server.
     pub(crate) fn stop(&self) {
-        must_succeed(program(
-            "pg_ctl",
-            &["-D", "data", "-m", "fast", "stop"],
-            &self.folder,
-        ));
+        must_succeed(pg_ctl(&["-m", "fast", "stop"], &self.folder));
     }
 
     /// Stops the server as a crash would. The next start recovers from the WAL.
     pub(crate) fn crash(&self) {
-        must_succeed(program(
-            "pg_ctl",
-            &["-D", "data", "-m", "immediate", "stop"],
-            &self.folder,
-        ));
+        must_succeed(pg_ctl(&["-m", "immediate", "stop"], &self.folder));
     }
 
     /// What the server logged.
@@ -218,123 +201,6 @@ pub(crate) async fn database() -> Database {
     }
 }
 
-/// A database for one test.
-#[derive(Clone)]
-pub(crate) struct Database {
-    pub(crate) url: String,
-    pub(crate) options: PgConnectOptions,
-    /// For the test's own statements. Opens its connections when they are needed.
-    pub(crate) pool: PgPool,
-    /// The clock of the shared server, under which the program runs too.
-    pub(super) clock: Option<&'static Clock>,
-}
-
-impl Database {
-    /// The database `name` behind a port, which may be a proxy's.
-    pub(crate) fn on_port(port: u16, name: &str) -> Self {
-        Self::at(&format!(
-            "postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable"
-        ))
-    }
-
-    /// The database at a URL, for example as another role.
-    pub(crate) fn at(url: &str) -> Self {
-        let options: PgConnectOptions = url.parse().unwrap();
-        let pool = PgPoolOptions::new()
-            .acquire_timeout(PATIENCE)
-            .connect_lazy_with(options.clone());
-        Self {
-            url: url.to_owned(),
-            options,
-            pool,
-            clock: None,
-        }
-    }
-
-    /// The same database for another role, whose sessions have its name as application name.
-    pub(crate) fn as_role(&self, role: &str) -> Self {
-        let url = self.url.replace("//postgres@", &format!("//{role}@"));
-        Self {
-            clock: self.clock,
-            ..Self::at(&format!("{url}&application_name={role}"))
-        }
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        self.options.get_database().unwrap()
-    }
-
-    /// Opens a connection outside the pool.
-    pub(crate) async fn connect(&self) -> PgConnection {
-        self.options.connect().await.unwrap()
-    }
-
-    /// Runs statements, which may be several. They run in one transaction unless they say
-    /// otherwise.
-    #[track_caller]
-    pub(crate) fn execute(&self, sql: &str) -> impl Future<Output = ()> {
-        let caller = std::panic::Location::caller();
-        let statement = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()));
-        async move {
-            let result = statement.execute(&self.pool).await;
-            result.unwrap_or_else(|error| panic!("{error}, at {caller}"));
-        }
-    }
-
-    /// Runs a script with psql, up to its first error. Returns what psql printed, or the error.
-    pub(crate) async fn psql(&self, script: &str) -> Result<String, String> {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, script).unwrap();
-        let mut psql = tokio::process::Command::new("psql");
-        psql.args(["-X", "-v", "ON_ERROR_STOP=1", &self.url, "-f"])
-            .arg(file.path());
-        let output = psql.output().await.unwrap();
-        if output.status.success() {
-            Ok(String::from_utf8(output.stdout).unwrap())
-        } else {
-            Err(String::from_utf8(output.stderr).unwrap())
-        }
-    }
-
-    /// The output of `pg_dump`, which must succeed.
-    pub(crate) async fn dump(&self, flags: &[&str]) -> String {
-        let output = tokio::process::Command::new("pg_dump")
-            .args(flags)
-            .arg(&self.url)
-            .output()
-            .await
-            .unwrap();
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    /// The definitions of all objects, to compare them.
-    pub(crate) async fn schema(&self, flags: &[&str]) -> String {
-        let dump = self.dump(&[&["--schema-only"], flags].concat()).await;
-        dump.split_inclusive('\n')
-            .filter(|line| !line.starts_with('\\'))
-            .collect()
-    }
-
-    /// The first column of the one row that a query returns.
-    #[track_caller]
-    pub(crate) fn value<T>(&self, sql: &str) -> impl Future<Output = T>
-    where
-        T: Send + Unpin + for<'r> sqlx::Decode<'r, sqlx::Postgres> + sqlx::Type<sqlx::Postgres>,
-    {
-        let caller = std::panic::Location::caller();
-        let query = sqlx::query_scalar(AssertSqlSafe(sql.to_owned()));
-        async move {
-            let result = query.fetch_one(&self.pool).await;
-            result.unwrap_or_else(|error| panic!("{error}, at {caller}"))
-        }
-    }
-}
-
 /// The folder of the server's programs. The default is the newest version that Debian installed.
 fn programs() -> PathBuf {
     let newest = || {
@@ -362,6 +228,10 @@ fn program(name: &str, arguments: &[&str], folder: &Path) -> Command {
     };
     command.args(arguments).current_dir(folder);
     command
+}
+
+fn pg_ctl(arguments: &[&str], folder: &Path) -> Command {
+ program("pg_ctl", &[&["-D", "data"], arguments].concat(), folder)
 }
 
 fn must_succeed(mut command: Command) {

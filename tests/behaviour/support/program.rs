@@ -199,6 +199,11 @@ impl Service {
         client.request(method.parse().unwrap(), format!("{}{path}", self.url))
     }
 
+    /// Sends a request without a body. The service must answer.
+    pub(crate) async fn send(&self, method: &str, path: &str) -> reqwest::Response {
+        self.request(method, path).send().await.unwrap()
+    }
+
     /// The answer to `GET /v1/status`. `None` while the service does not listen.
     pub(crate) async fn status(&self) -> Option<Value> {
         self.request("GET", "/v1/status")

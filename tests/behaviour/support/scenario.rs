@@ -5,7 +5,7 @@ use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
 use uuid::Uuid;
 
-use super::{Database, Output, Program, Server, Service, consumer::code, eventually, inboxd};
+use super::{Database, Output, Program, Server, Service, consumer::code, inboxd};
 
 /// Every scenario begins at noon of this day.
 pub(crate) const FIRST_DAY: &str = "2027-03-01";
@@ -193,11 +193,7 @@ impl Scenario {
 
     /// Waits until a query returns a row.
     pub(crate) async fn wait_for(&self, query: &str) {
-        let exists = format!("select exists ({query})");
-        eventually(query, async || {
-            self.admin.value::<bool>(&exists).await.then_some(())
-        })
-        .await;
+        self.admin.wait_for(query).await;
     }
 }
 
@@ -215,9 +211,13 @@ pub(crate) fn insert(number: u32) -> String {
 
 /// Runs statements in a new session. Returns the number of rows, or the SQLSTATE.
 pub(crate) async fn attempt(database: &Database, sql: &str) -> Result<u64, String> {
-    let mut connection = database.connect().await;
+    attempt_on(&mut database.connect().await, sql).await
+}
+
+/// Runs statements in this session. Returns the number of rows, or the SQLSTATE.
+pub(crate) async fn attempt_on(session: &mut PgConnection, sql: &str) -> Result<u64, String> {
     let result = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-        .execute(&mut connection)
+        .execute(session)
         .await;
     result
         .map(|done| done.rows_affected())

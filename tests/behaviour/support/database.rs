@@ -1,0 +1,136 @@
+//! A database of a test, and the statements, scripts and dumps that tests run on it.
+
+use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
+
+use super::{Clock, PATIENCE, eventually, succeeded};
+
+/// A database for one test.
+#[derive(Clone)]
+pub(crate) struct Database {
+    pub(crate) url: String,
+    pub(crate) options: PgConnectOptions,
+    /// For the test's own statements. Opens its connections when they are needed.
+    pub(crate) pool: PgPool,
+    /// The clock of the shared server, under which the program runs too.
+    pub(super) clock: Option<&'static Clock>,
+}
+
+impl Database {
+    /// The database `name` behind a port, which may be a proxy's.
+    pub(crate) fn on_port(port: u16, name: &str) -> Self {
+        Self::at(&format!(
+            "postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable"
+        ))
+    }
+
+    /// The database at a URL, for example as another role.
+    pub(crate) fn at(url: &str) -> Self {
+        let options: PgConnectOptions = url.parse().unwrap();
+        let pool = PgPoolOptions::new()
+            .acquire_timeout(PATIENCE)
+            .connect_lazy_with(options.clone());
+        Self {
+            url: url.to_owned(),
+            options,
+            pool,
+            clock: None,
+        }
+    }
+
+    /// The same database for another role, whose sessions have its name as application name.
+    pub(crate) fn as_role(&self, role: &str) -> Self {
+        let url = self.url.replace("//postgres@", &format!("//{role}@"));
+        Self {
+            clock: self.clock,
+            ..Self::at(&format!("{url}&application_name={role}"))
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.options.get_database().unwrap()
+    }
+
+    /// Opens a connection outside the pool.
+    pub(crate) async fn connect(&self) -> PgConnection {
+        self.options.connect().await.unwrap()
+    }
+
+    /// Runs statements, which may be several. They run in one transaction unless they say
+    /// otherwise.
+    #[track_caller]
+    pub(crate) fn execute(&self, sql: &str) -> impl Future<Output = ()> {
+        let caller = std::panic::Location::caller();
+        let statement = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()));
+        async move {
+            let result = statement.execute(&self.pool).await;
+            result.unwrap_or_else(|error| panic!("{error}, at {caller}"));
+        }
+    }
+
+    /// Runs a script with psql, up to its first error. Returns what psql printed, or the error.
+    pub(crate) async fn psql(&self, script: &str) -> Result<String, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, script).unwrap();
+        let mut psql = tokio::process::Command::new("psql");
+        psql.args(["-X", "-v", "ON_ERROR_STOP=1", &self.url, "-f"])
+            .arg(file.path());
+        let output = psql.output().await.unwrap();
+        if output.status.success() {
+            Ok(String::from_utf8(output.stdout).unwrap())
+        } else {
+            Err(String::from_utf8(output.stderr).unwrap())
+        }
+    }
+
+    /// The output of `pg_dump`, which must succeed.
+    pub(crate) async fn dump(&self, flags: &[&str]) -> String {
+        let output = tokio::process::Command::new("pg_dump")
+            .args(flags)
+            .arg(&self.url)
+            .output()
+            .await
+            .unwrap();
+        succeeded(output)
+    }
+
+    /// The definitions of all objects, to compare them.
+    pub(crate) async fn schema(&self, flags: &[&str]) -> String {
+        let dump = self.dump(&[&["--schema-only"], flags].concat()).await;
+        dump.split_inclusive('\n')
+            .filter(|line| !line.starts_with('\\'))
+            .collect()
+    }
+
+    /// The first column of the one row that a query returns.
+    #[track_caller]
+    pub(crate) fn value<T>(&self, sql: &str) -> impl Future<Output = T>
+    where
+        T: Send + Unpin + for<'r> sqlx::Decode<'r, sqlx::Postgres> + sqlx::Type<sqlx::Postgres>,
+    {
+        let caller = std::panic::Location::caller();
+        let query = sqlx::query_scalar(AssertSqlSafe(sql.to_owned()));
+        async move {
+            let result = query.fetch_one(&self.pool).await;
+            result.unwrap_or_else(|error| panic!("{error}, at {caller}"))
+        }
+    }
+
+    /// Waits until a query returns a row.
+    pub(crate) async fn wait_for(&self, query: &str) {
+        let exists = format!("select exists ({query})");
+        eventually(query, async || self.value::<bool>(&exists).await.then_some(())).await;
+    }
+
+    /// Waits until a table exists.
+    pub(crate) async fn wait_for_table(&self, name: &str) {
+        let query = format!("select where to_regclass('{name}') is not null");
+        self.wait_for(&query).await;
+    }
+
+    /// The name of the partition for a day relative to today.
+    pub(crate) async fn partition_name(&self, days: i64) -> String {
+        let query = format!("select 'inbox_' || to_char(current_date + {days}, 'YYYY_MM_DD')");
+        self.value(&query).await
+    }
+}
