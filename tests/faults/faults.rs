@@ -4,162 +4,127 @@ use std::time::Duration;
 
 use chrono::TimeDelta;
 use rand::RngExt;
+use rand::seq::IndexedRandom;
 use sqlx::PgConnection;
 
 use crate::support::inbox::partitions;
-use crate::support::inboxd;
 use crate::world::World;
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    LongReader,
+    /// The closing of a day waits for it.
+    SlowWriter,
+    /// New partitions wait for its lock.
+    Analyze,
+    RevokedPrivilege,
+    DependentView,
+    DifferentClocks,
+    HoldOrRelease,
+    Pause,
+    DroppedTomorrow,
+    DetachedDay,
+    ClockAhead,
+    ClockBehind,
+    ForgottenMessage,
+}
+
+const FAULTS: [Fault; 13] = [Fault::LongReader, Fault::SlowWriter, Fault::Analyze, Fault::RevokedPrivilege, Fault::DependentView, Fault::DifferentClocks, Fault::HoldOrRelease, Fault::Pause, Fault::DroppedTomorrow, Fault::DetachedDay, Fault::ClockAhead, Fault::ClockBehind, Fault::ForgottenMessage];
 
 /// A fault that lasts until the end of a day.
 pub(crate) struct Standing {
     pub(crate) until: i64,
-    name: &'static str,
-    /// Its open transaction ends with it.
-    session: Option<PgConnection>,
+    fault: Fault,
     undo: Undo,
 }
 
 enum Undo {
-    Nothing,
-    Sql(String),
-    Program(Vec<String>),
+    Disconnect(PgConnection),
+    Sql(&'static str),
+    Resume,
     HostClock,
 }
 
-/// Lets something happen. Returns it if it lasts.
+/// Injects a random fault. Returns it if it lasts.
 pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
     let until = day + world.random.random_range(0..4);
-    let standing = |name, session, undo| {
-        Some(Standing {
-            until,
-            name,
-            session,
-            undo,
-        })
-    };
+    let today = world.partition_name(0);
+    let names = partitions(&world.admin).await.into_keys();
+    let past: Vec<String> = names.filter(|name| *name < today).collect();
+    let past = past.choose(&mut world.random);
+    let fault = *FAULTS.choose(&mut world.random).unwrap();
+    world.note(format!("  {fault:?} until day {until}, with {past:?}"));
+    let undo = inject(world, fault, past).await?;
+    Some(Standing { until, fault, undo })
+}
+
+/// `past` is the partition of an earlier day, if there is one.
+async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Option<Undo> {
     let partitions = partitions(&world.admin).await;
-    let today = format!("inbox_{}", world.now.format("%Y_%m_%d"));
-    let past: Vec<&String> = partitions.keys().filter(|name| **name < today).collect();
-    let any_past =
-        (!past.is_empty()).then(|| past[world.random.random_range(0..past.len())].clone());
-    let number = world.random.random_range(0..13);
-    world.note(format!(
-        "  fault {number} until day {until}, with {any_past:?}"
-    ));
-    match number {
-        0 => {
-            let session = transaction(
-                world,
-                "set transaction isolation level repeatable read; select count(*) from inbox",
-            )
-            .await;
-            standing("a long reader", Some(session), Undo::Nothing)
+    match fault {
+        Fault::LongReader => {
+            let read = "set transaction isolation level repeatable read; select count(*) from inbox";
+            return Some(Undo::Disconnect(transaction(world, read).await));
         }
-        1 if partitions.contains_key(&today) => {
-            // The closing of a day waits for it.
+        Fault::SlowWriter if partitions.contains_key(&world.partition_name(0)) => {
             let insert = "insert into inbox (message_id, topic) values (gen_random_uuid(), 'slow')";
             end_after(Duration::from_secs(2), transaction(world, insert).await);
-            None
         }
-        2 => {
-            // As `analyze inbox` does. New partitions wait for it.
+        Fault::Analyze => {
             let lock = "lock table inbox in share update exclusive mode";
             end_after(Duration::from_secs(3), transaction(world, lock).await);
-            None
         }
-        3 => {
-            world
-                .admin
-                .execute("revoke create on schema inboxd_partitions from inboxd")
-                .await;
-            standing(
-                "a revoked right",
-                None,
-                Undo::Sql("grant create on schema inboxd_partitions to inboxd".into()),
-            )
+        Fault::RevokedPrivilege => {
+            let revoke = "revoke create on schema inboxd_partitions from inboxd";
+            let grant = "grant create on schema inboxd_partitions to inboxd";
+            world.admin.execute(revoke).await;
+            return Some(Undo::Sql(grant));
         }
-        4 => {
-            let partition = any_past?;
-            world
-                .admin
-                .execute(&format!(
-                    "create or replace view dependent as table {partition}"
-                ))
-                .await;
-            standing(
-                "a dependent view",
-                None,
-                Undo::Sql("drop view if exists dependent".into()),
-            )
+        Fault::DependentView => {
+            let view = format!("create or replace view dependent as table {}", past?);
+            world.admin.execute(&view).await;
+            return Some(Undo::Sql("drop view if exists dependent"));
         }
-        5 if world.host_clock_error.is_zero() => {
-            world.host_clock_error =
-                TimeDelta::minutes(if world.random.random() { 50 } else { -50 });
+        Fault::DifferentClocks if world.host_clock_error.is_zero() => {
+            let minutes = if world.random.random() { 50 } else { -50 };
+            world.host_clock_error = TimeDelta::minutes(minutes);
             world.show(world.now);
-            standing("clocks that differ", None, Undo::HostClock)
+            return Some(Undo::HostClock);
         }
-        6 => {
-            world.hold_or_release().await;
-            None
+        Fault::HoldOrRelease => world.hold_or_release().await,
+        Fault::Pause => {
+            let pause = ["pause", "--for", "20h", "--reason", "fault harness"];
+            return (world.command(&pause).await.code == Some(0)).then_some(Undo::Resume);
         }
-        7 => {
-            let pause = inboxd(
-                &world.service,
-                &["pause", "--for", "20h", "--reason", "fault harness"],
-            );
-            if pause.clock(&world.host_clock).run().await.code != Some(0) {
-                return None;
-            }
-            standing("a pause", None, Undo::Program(vec!["resume".into()]))
-        }
-        8 => {
+        Fault::DroppedTomorrow => {
             world.allowed.lock().unwrap().push("23514");
-            let tomorrow = format!(
-                "inbox_{}",
-                (world.now + TimeDelta::days(1)).format("%Y_%m_%d")
-            );
+            let tomorrow = world.partition_name(1);
             if partitions.contains_key(&tomorrow) {
-                world
-                    .remove_by_hand(&tomorrow, &format!("drop table {tomorrow}"))
-                    .await;
+                let drop = format!("drop table {tomorrow}");
+                world.remove_by_hand(&tomorrow, &drop).await;
             }
-            None
         }
-        9 => {
-            let partition = any_past?;
-            let detach = format!("alter table inbox detach partition {partition}");
-            world.remove_by_hand(&partition, &detach).await;
-            None
+        Fault::DetachedDay => {
+            let detach = format!("alter table inbox detach partition {}", past?);
+            world.remove_by_hand(past?, &detach).await;
         }
-        10 => {
-            world.leapt = true;
+        Fault::ClockAhead => {
+            world.was_far_ahead = true;
             wrong_clock(world, TimeDelta::days(40)).await;
-            None
         }
-        11 => {
-            wrong_clock(world, TimeDelta::hours(-26)).await;
-            None
-        }
-        _ => {
-            let id = world
-                .messages
-                .lock()
-                .unwrap()
-                .any_processed(&mut world.random)?;
-            world.messages.lock().unwrap().forgotten.insert(id);
-            let forget = [
-                "message",
-                &id.to_string(),
-                "--forget",
-                "--reason",
-                "fault harness",
-            ];
-            inboxd(&world.service, &forget)
-                .clock(&world.host_clock)
-                .run()
-                .await;
-            None
-        }
+        Fault::ClockBehind => wrong_clock(world, TimeDelta::hours(-26)).await,
+        // This also replaces a fault that is not possible now.
+        Fault::ForgottenMessage | Fault::SlowWriter | Fault::DifferentClocks => forget(world).await,
+    }
+    None
+}
+
+async fn forget(world: &mut World) {
+    let id = world.messages.lock().unwrap().any_processed(&mut world.random);
+    if let Some(id) = id {
+        world.messages.lock().unwrap().forgotten.insert(id);
+        let forget = ["message", &id.to_string(), "--forget", "--reason=fault"];
+        world.command(&forget).await;
     }
 }
 
@@ -192,18 +157,11 @@ fn end_after(time: Duration, session: PgConnection) {
 
 impl Standing {
     pub(crate) async fn end(self, world: &mut World) {
-        world.note(format!("  the end of {}", self.name));
-        drop(self.session);
+        world.note(format!("  the end of {:?}", self.fault));
         match self.undo {
-            Undo::Nothing => {}
-            Undo::Sql(sql) => world.admin.execute(&sql).await,
-            Undo::Program(arguments) => {
-                let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-                inboxd(&world.service, &arguments)
-                    .clock(&world.host_clock)
-                    .run()
-                    .await;
-            }
+            Undo::Disconnect(session) => drop(session),
+            Undo::Sql(sql) => world.admin.execute(sql).await,
+            Undo::Resume => drop(world.command(&["resume"]).await),
             Undo::HostClock => {
                 world.host_clock_error = TimeDelta::zero();
                 world.show(world.now);

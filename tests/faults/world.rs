@@ -1,5 +1,6 @@
-//! A server, an inbox and its consumers under one clock, the runs of maintenance, and what must
-//! never happen.
+//! A server, an inbox and its consumers under one clock, and the runs of maintenance.
+
+mod invariants;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,12 +17,10 @@ use crate::consumers::{Allowed, consume};
 use crate::faults::{self, Standing};
 use crate::messages::Messages;
 use crate::support::consumer::create_work;
-use crate::support::inbox::{blocked, partitions};
+use crate::support::inbox::partitions;
 use crate::support::{Clock, Database, Output, Program, Proxy, Server, inboxd};
 
-/// Longer than the default, and given to `init` alone.
-const RETENTION: TimeDelta = TimeDelta::days(8);
-const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
+/// Parts of the statements whose answer may be swallowed.
 const STATEMENTS: [&str; 5] = [
     "attach partition",
     "concurrently",
@@ -46,8 +45,8 @@ pub(crate) struct World {
     /// The true time, whatever the clocks show.
     pub(crate) now: DateTime<Utc>,
     /// Whether the clock once was far ahead, which may use up half of a removal delay.
-    pub(crate) leapt: bool,
-    /// What a person keeps.
+    pub(crate) was_far_ahead: bool,
+    /// The partition that is on hold.
     pub(crate) held: Option<String>,
     pub(crate) history: Arc<Mutex<Vec<String>>>,
     start: Instant,
@@ -67,12 +66,8 @@ impl World {
                      create role dba login in role inboxd;
                      grant create on schema public to inboxd; grant pg_signal_backend to inboxd";
         admin.execute(roles).await;
-        admin
-            .execute(
-                "do $$ begin execute format('grant create on database %I to inboxd', \
-             current_database()); end $$",
-            )
-            .await;
+        let create = format!("grant create on database {} to inboxd", admin.name());
+        admin.execute(&create).await;
         let (service, consumer) = (admin.as_role("inboxd"), admin.as_role("consumer"));
         inboxd(&service, &["init", "--retention", "8d"])
             .clock(&host_clock)
@@ -80,8 +75,8 @@ impl World {
             .await
             .success();
         create_work(&admin).await;
-        let grants = "grant select, insert on inbox, work to consumer; grant usage on sequence \
-         work_number_seq to consumer";
+        let grants = "grant select, insert on inbox, work to consumer;
+                      grant usage on sequence work_number_seq to consumer";
         admin.execute(grants).await;
 
         let (messages, allowed) = (Arc::<Mutex<Messages>>::default(), Allowed::default());
@@ -94,24 +89,17 @@ impl World {
             ))
         };
         let mut background: Vec<_> = (0..CONSUMERS).map(start).collect();
-        background.push(tokio::spawn(watch(admin.clone(), messages.clone())));
+        background.push(tokio::spawn(invariants::watch(admin.clone(), messages.clone())));
         let partitions = partitions(&admin).await;
-        let (held, history, host_clock_error) = (None, Arc::default(), TimeDelta::zero());
-        let random = StdRng::seed_from_u64(seed);
-        let leapt = false;
         Self {
             server,
             host_clock,
-            host_clock_error,
+host_clock_error: TimeDelta::zero(),
             admin,
             service,
             messages,
             allowed,
-            random,
-            now,
-            leapt,
-            held,
-            history,
+random: StdRng::seed_from_u64(seed), now, was_far_ahead: false, held: None, history: Arc::default(),
             start: Instant::now(),
             partitions,
             background,
@@ -190,6 +178,18 @@ impl World {
         self.host_clock.set(time + self.host_clock_error);
     }
 
+    /// The name of the partition for a day relative to today.
+    pub(crate) fn partition_name(&self, days: i64) -> String {
+        let day = self.now + TimeDelta::days(days);
+        day.format("inbox_%Y_%m_%d").to_string()
+    }
+
+    /// Runs a command as the owner.
+    pub(crate) async fn command(&self, arguments: &[&str]) -> Output {
+        let program = inboxd(&self.service, arguments).clock(&self.host_clock);
+        program.run().await
+    }
+
     /// A command without settings, under any role that may act as the owner.
     pub(crate) fn program(&mut self, arguments: &[&str]) -> Program {
         let role = ["inboxd", "dba", "postgres"]
@@ -230,12 +230,9 @@ impl World {
             ));
         }
         self.check().await;
-        // A day that a person has dropped excuses failed inserts until it is back. A run cannot create it
-        // during a pause, or without the right to.
-        let exists = |days| {
-            let name = (self.now + TimeDelta::days(days)).format("inbox_%Y_%m_%d");
-            self.partitions.contains_key(&name.to_string())
-        };
+        // A day that a person has dropped excuses failed inserts until it is back. A run cannot
+        // create it during a pause, or without the right to.
+        let exists = |days| self.partitions.contains_key(&self.partition_name(days));
         if output.code == Some(0) && exists(0) && exists(1) {
             self.allowed.lock().unwrap().clear();
         }
@@ -269,8 +266,7 @@ impl World {
                     "  the sessions of a run are terminated after {delay:?}"
                 ));
                 let terminate = "select pg_terminate_backend(pid) from pg_stat_activity
-                 where application_name <> ''
-                                 and application_name <> 'consumer'";
+                    where application_name <> '' and application_name <> 'consumer'";
                 self.admin.execute(terminate).await;
             }
             3 => {
@@ -289,49 +285,6 @@ impl World {
         }
         let _ = run.await;
         self.run().await;
-    }
-
-    /// Partitions leave only after their retention and the removal delay.
-    async fn check(&mut self) {
-        let mut partitions = partitions(&self.admin).await;
-        // A detach that was begun is ended also while the clocks differ.
-        let leaving = "select coalesce(max(inhrelid::regclass::text), '') from pg_inherits \
-         where inhdetachpending";
-        partitions.remove(&self.admin.value::<String>(leaving).await);
-        let delay = if self.leapt {
-            TimeDelta::zero()
-        } else {
-            REMOVAL_DELAY
-        };
-        for (name, end) in self
-            .partitions
-            .iter()
-            .filter(|(name, _)| !partitions.contains_key(*name))
-        {
-            let expired_for = self.now - RETENTION - *end;
-            assert!(
-                expired_for >= delay,
-                "{name} was removed {expired_for} after it had expired"
-            );
-            assert!(
-                self.host_clock_error.is_zero(),
-                "{name} was removed while the clocks differed"
-            );
-        }
-        // It may be detached for as long as a reader keeps it from being attached again.
-        if let Some(held) = &self.held {
-            let exists = format!("select count(*) = 1 from pg_class where relname = '{held}'");
-            assert!(
-                self.admin.value::<bool>(&exists).await,
-                "{held} was dropped while on hold"
-            );
-        }
-        self.partitions = partitions;
-        let failed = self.background.iter().position(JoinHandle::is_finished);
-        if let Some(task) = failed {
-            self.background.swap_remove(task).await.unwrap();
-            panic!("a consumer has ended");
-        }
     }
 
     /// A person removes a partition with this statement, unless a transaction is in the way. What
@@ -355,72 +308,5 @@ impl World {
             .await
             .unwrap();
         self.partitions.remove(name);
-    }
-
-    async fn finish(mut self) {
-        self.messages.lock().unwrap().ended = true;
-        for task in self.background.drain(..) {
-            task.await.unwrap();
-        }
-        let twice = "select message_id, string_agg(at::text, ' and ' order by at) from work
-                     group by message_id having count(*) > 1";
-        let twice: Vec<(Uuid, String)> = sqlx::query_as(twice)
-            .fetch_all(&self.admin.pool)
-            .await
-            .unwrap();
-        let worked: i64 = self
-            .admin
-            .value("select count(distinct message_id) from work")
-            .await;
-        let (created, acknowledged) = {
-            let messages = self.messages.lock().unwrap();
-            let unexplained: Vec<_> = twice
-                .iter()
-                .filter(|(id, _)| !messages.forgotten.contains(id))
-                .collect();
-            assert!(
-                unexplained.is_empty(),
-                "{} messages were processed twice: {unexplained:?}",
-                unexplained.len()
-            );
-            (messages.created, messages.acknowledged)
-        };
-        assert_eq!(
-            usize::try_from(worked).unwrap(),
-            created,
-            "messages were lost"
-        );
-        let first = *partitions(&self.admin).await.values().min().unwrap();
-        // A day that was closed by a clock far ahead is kept for that much longer.
-        let margin = TimeDelta::days(if self.leapt { 50 } else { 1 });
-        let expected = self.now - RETENTION - REMOVAL_DELAY - margin;
-        assert!(
-            first >= expected,
-            "a partition that ended on {first} was not removed"
-        );
-        let status = inboxd(&self.service, &["status"])
-            .clock(&self.host_clock)
-            .run()
-            .await;
-        assert_eq!(status.code, Some(0), "{}{}", status.stdout, status.stderr);
-        self.note(format!("{created} messages, {acknowledged} deliveries"));
-    }
-}
-
-/// Panics when a consumer waits for maintenance.
-async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
-    // A moment in which locks are released, or a person forgets the message that is inserted.
-    let is_brief = |wait: &str| wait.ends_with("waits for COMMIT") || wait.contains("delete from");
-    let mut last_free = Instant::now();
-    while !messages.lock().unwrap().ended {
-        match blocked(&database).await {
-            Ok(found) if !found.is_empty() => {
-                let is_brief =
-                    found.split("; ").all(is_brief) && last_free.elapsed() < Duration::from_secs(1);
-                assert!(is_brief, "{found}");
-            }
-            _ => last_free = Instant::now(),
-        }
-        tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }

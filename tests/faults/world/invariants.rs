@@ -1,0 +1,119 @@
+//! The checks after each run, at the end, and all the time.
+
+use super::*;
+use crate::support::inbox::blocked;
+
+/// Longer than the default, and given to `init` alone.
+const RETENTION: TimeDelta = TimeDelta::days(8);
+const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
+
+impl World {
+    /// Partitions leave only after their retention and the removal delay.
+    pub(super) async fn check(&mut self) {
+        let mut partitions = partitions(&self.admin).await;
+        // A detach that was begun is ended also while the clocks differ.
+        let leaving = "select coalesce(max(inhrelid::regclass::text), '') from pg_inherits
+                       where inhdetachpending";
+        partitions.remove(&self.admin.value::<String>(leaving).await);
+        let delay = if self.was_far_ahead {
+            TimeDelta::zero()
+        } else {
+            REMOVAL_DELAY
+        };
+        for (name, end) in self
+            .partitions
+            .iter()
+            .filter(|(name, _)| !partitions.contains_key(*name))
+        {
+            let expired_for = self.now - RETENTION - *end;
+            assert!(
+                expired_for >= delay,
+                "{name} was removed {expired_for} after it had expired"
+            );
+            assert!(
+                self.host_clock_error.is_zero(),
+                "{name} was removed while the clocks differed"
+            );
+        }
+        // It may be detached for as long as a reader keeps it from being attached again.
+        if let Some(held) = &self.held {
+            let exists = format!("select count(*) = 1 from pg_class where relname = '{held}'");
+            assert!(
+                self.admin.value::<bool>(&exists).await,
+                "{held} was dropped while on hold"
+            );
+        }
+        self.partitions = partitions;
+        let failed = self.background.iter().position(JoinHandle::is_finished);
+        if let Some(task) = failed {
+            self.background.swap_remove(task).await.unwrap();
+            panic!("a consumer has ended");
+        }
+    }
+
+    /// Each message was processed once, expired days are gone, and the inbox is healthy.
+    pub(super) async fn finish(mut self) {
+        self.messages.lock().unwrap().ended = true;
+        for task in self.background.drain(..) {
+            task.await.unwrap();
+        }
+        let twice = "select message_id, string_agg(at::text, ' and ' order by at) from work
+                     group by message_id having count(*) > 1";
+        let twice: Vec<(Uuid, String)> = sqlx::query_as(twice)
+            .fetch_all(&self.admin.pool)
+            .await
+            .unwrap();
+        let worked: i64 = self
+            .admin
+            .value("select count(distinct message_id) from work")
+            .await;
+        let (created, acknowledged) = {
+            let messages = self.messages.lock().unwrap();
+            let unexplained: Vec<_> = twice
+                .iter()
+                .filter(|(id, _)| !messages.forgotten.contains(id))
+                .collect();
+            assert!(
+                unexplained.is_empty(),
+                "{} messages were processed twice: {unexplained:?}",
+                unexplained.len()
+            );
+            (messages.created, messages.acknowledged)
+        };
+        assert_eq!(
+            usize::try_from(worked).unwrap(),
+            created,
+            "messages were lost"
+        );
+        let first = *partitions(&self.admin).await.values().min().unwrap();
+        // A day that was closed by a clock far ahead is kept for that much longer.
+        let margin = TimeDelta::days(if self.was_far_ahead { 50 } else { 1 });
+        let expected = self.now - RETENTION - REMOVAL_DELAY - margin;
+        assert!(
+            first >= expected,
+            "a partition that ended on {first} was not removed"
+        );
+        let status = self.command(&["status"])
+            .await;
+        assert_eq!(status.code, Some(0), "{}{}", status.stdout, status.stderr);
+        self.note(format!("{created} messages, {acknowledged} deliveries"));
+    }
+}
+
+/// Panics when a consumer waits for maintenance.
+pub(super) async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
+    // A moment in which locks are released, or a person forgets the message that is inserted.
+    let is_brief = |wait: &str| wait.ends_with("waits for COMMIT") || wait.contains("delete from");
+    let mut last_free = Instant::now();
+    while !messages.lock().unwrap().ended {
+        match blocked(&database).await {
+            Ok(found) if !found.is_empty() => {
+                let is_brief =
+                    found.split("; ").all(is_brief) && last_free.elapsed() < Duration::from_secs(1);
+                assert!(is_brief, "{found}");
+            }
+            _ => last_free = Instant::now(),
+        }
+        tokio::time::sleep(Duration::from_millis(25)).await;
+    }
+}
