@@ -1,6 +1,8 @@
-//! The first start of a service: `--init`, tokens in variables, and sample messages.
+//! The first start of a service: `--init`, `--embedded`, tokens in variables, and sample messages.
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt};
+
+use tokio::process::Command;
 
 use crate::support::{Database, eventually, inboxd, scenario::Scenario};
 
@@ -67,6 +69,51 @@ async fn a_short_token_is_refused_with_the_name_of_its_variable() {
     let program = inboxd(&nowhere(), &["serve"]).env("INBOXD_ADMIN_TOKEN", "short");
     let output = program.run().await;
     output.fails(1, "INBOXD_ADMIN_TOKEN: use at least 16 characters");
+}
+
+#[tokio::test]
+async fn a_first_look_needs_no_database() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
+    let mut first_insert = None;
+    // The data is kept, and so is a server that a killed process left behind.
+    for (rows, signal) in [(1, "KILL"), (0, "TERM")] {
+        let program =
+            inboxd(&nowhere(), &["serve", "--embedded"]).env("XDG_DATA_HOME", folder.path());
+        let mut service = program.start();
+        let log = eventually("the printed commands", async || {
+            Some(service.log()).filter(|log| log.contains("http://"))
+        })
+        .await;
+        let line = |start| {
+            log.lines()
+                .map(str::trim)
+                .find(|line| line.starts_with(start))
+                .unwrap()
+        };
+        let insert = first_insert.get_or_insert(line("insert into").to_owned());
+        let without_clause = insert.replace(" on conflict do nothing", "");
+        let psql = format!(
+            "{0} -v VERBOSITY=sqlstate -c \"$0\"; {0} -v VERBOSITY=sqlstate -c \"$1\"",
+            line("psql")
+        );
+        let output = Command::new("sh")
+            .args(["-c", &psql, insert, &without_clause])
+            .output()
+            .await
+            .unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(printed, format!("INSERT 0 {rows}\nERROR:  23505\n"));
+        service.signal(signal);
+        assert_eq!(
+            service.ended().await.success(),
+            signal == "TERM",
+            "{}",
+            service.log()
+        );
+    }
+    let is_running = folder.path().join("inboxd/data/postmaster.pid").exists();
+    assert!(!is_running, "PostgreSQL stops with the service");
 }
 
 #[tokio::test]

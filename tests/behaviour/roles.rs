@@ -1,6 +1,6 @@
 //! inboxd acts as the inbox's owner under every role, and no role gains another's rights.
 
-use crate::support::scenario::{FIRST_DAY, Scenario, attempt, insert, message_id};
+use crate::support::{database, inboxd, scenario::{FIRST_DAY, Scenario, attempt, insert, message_id}};
 
 #[tokio::test]
 async fn inserts_go_on_after_a_run_under_another_role() {
@@ -307,3 +307,63 @@ async fn a_stranger_does_not_get_the_control_schema_by_marking_a_table() {
             .await
     );
 }
+
+#[tokio::test]
+async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
+    let database = database().await;
+    let as_role = |role: &str| database.as_role(role);
+    // As on managed servers, nobody is a superuser.
+    let administrator = "create role administrator login createrole;
+        do $$ begin
+            execute format('alter database %I owner to administrator', current_database());
+        end $$";
+    database.execute(administrator).await;
+    as_role("administrator")
+        .psql(include_str!("../../deploy/roles.sql"))
+        .await
+        .unwrap();
+    let config = "[[inbox]]\nconsumer_roles = ['inbox_consumer']";
+    inboxd(&as_role("inboxd"), &["init"])
+        .config(config)
+        .run()
+        .await
+        .success();
+    database
+        .execute("create role orders login; grant inbox_consumer to orders")
+        .await;
+    let orders = as_role("orders");
+    orders
+        .execute(
+            "insert into inbox (message_id, topic) values (gen_random_uuid(), 'orders')
+             on conflict do nothing",
+        )
+        .await;
+    for forbidden in ["delete from inbox", "table inboxd.runs"] {
+        let error = sqlx::query(forbidden)
+            .execute(&orders.pool)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            error.as_database_error().unwrap().code().unwrap(),
+            "42501",
+            "{forbidden}"
+        );
+    }
+    // The owner's own policies would hide rows from the guard.
+    database
+        .execute("alter table inbox enable row level security, force row level security")
+        .await;
+    let status = inboxd(&as_role("inboxd"), &["status"]).run().await;
+    assert_eq!(status.code, Some(2), "{status:?}");
+    assert!(
+        status.stdout.contains("no force row level security"),
+        "{status:?}"
+    );
+    database
+        .execute(
+            "drop owned by inboxd, inbox_consumer, orders;
+             drop role inboxd, inbox_consumer, orders",
+        )
+        .await;
+}
+
