@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, de::Error};
 
 use crate::inbox::Day;
 
-/// A cron pattern in UTC that fires.
+/// A cron pattern in UTC. One that never fires is invalid.
 #[derive(Debug, Clone)]
 pub(crate) struct Cron {
     text: String,
@@ -16,7 +16,7 @@ pub(crate) struct Cron {
 }
 
 impl Cron {
-    /// The pattern with seconds, as the scheduler wants it.
+    /// The pattern with seconds, which the scheduler requires.
     pub(crate) fn pattern(&self) -> String {
         with_seconds(&self.text)
     }
@@ -26,19 +26,17 @@ impl Cron {
         self.cron.find_next_occurrence(&instant, false).ok()
     }
 
-    /// The longest time between two runs. A pause of a day or more contains a midnight, so a year's
+    /// The longest time between two runs. A gap of a day or more contains a midnight, so a year's
     /// midnights find it.
-    pub(crate) fn longest_pause(&self) -> Duration {
+    pub(crate) fn longest_gap(&self) -> Duration {
         let first = Day::containing(DateTime::UNIX_EPOCH).plus(20_454); // 2026-01-01
-        let pause_at = |midnight: DateTime<Utc>| {
+        let gap_at = |midnight: DateTime<Utc>| {
             let before = self.cron.find_previous_occurrence(&midnight, true).ok()?;
             Some(self.next_after(midnight)? - before)
         };
-        let pauses =
-            (0..366).map(|day| pause_at(first.plus(day).start()).unwrap_or(TimeDelta::MAX));
-        pauses
-            .max()
-            .and_then(|pause| pause.to_std().ok())
+        let gaps = (0..366).map(|day| gap_at(first.plus(day).start()).unwrap_or(TimeDelta::MAX));
+        gaps.max()
+            .and_then(|gap| gap.to_std().ok())
             .unwrap_or_default()
     }
 }

@@ -1,71 +1,21 @@
-//! Settings from environment variables and flags. `retention` in a file is `INBOXD_RETENTION` and
-//! `--retention`, and `schedule.cron` is `INBOXD_SCHEDULE__CRON`.
+//! Settings from environment variables. `retention` in a file is `INBOXD_RETENTION`, and
+//! `schedule.cron` is `INBOXD_SCHEDULE__CRON`.
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{Http, parse::Problems};
-use crate::inbox::{Layer, QualifiedName};
+use super::{
+    Http,
+    flags::{keys, section},
+    parse::Problems,
+};
+use crate::inbox::Layer;
 
 const PREFIX: &str = "INBOXD_";
 
 /// The variables that are not empty. It has no `Debug`, because some are secret.
 pub(crate) struct Environment(BTreeMap<String, String>);
-
-// The values are texts, so that they are parsed by the same code as variables.
-#[derive(Clone, Default, Serialize, clap::Args)]
-#[command(next_help_heading = "Policy (stored in the database; what is left out stays as it is)")]
-pub(crate) struct Flags {
-    /// The inbox. Without it, the settings apply to all inboxes.
-    #[arg(long = "inbox", value_name = "TABLE", value_parser = QualifiedName::parse_inbox)]
-    pub(crate) table: Option<QualifiedName>,
-
-    /// How long a message is remembered, at least. A new inbox has 7d.
-    #[arg(long, value_name = "DURATION")]
-    retention: Option<String>,
-
-    /// The days that are created in advance. A new inbox has 7.
-    #[arg(long, value_name = "DAYS")]
-    ahead: Option<String>,
-
-    /// How long an expired day stays, in case the retention was a mistake. A new inbox has 24h.
-    #[arg(long, value_name = "DURATION")]
-    removal_delay: Option<String>,
-
-    /// `drop` an expired day, or `keep` it as a table of its own.
-    #[arg(long, value_name = "ACTION")]
-    on_expiry: Option<String>,
-
-    /// The roles that may insert, separated by commas.
-    #[arg(long, value_name = "ROLES")]
-    consumer_roles: Option<String>,
-
-    /// Whether `serve` should `apply` changes, or `report` their SQL for a DBA.
-    #[arg(long, value_name = "MODE")]
-    maintenance: Option<String>,
-
-    /// For a new inbox: `inbox_day`, or `message_id` if every id is a UUIDv7.
-    #[arg(long, value_name = "COLUMN")]
-    partition_by: Option<String>,
-
-    /// For a new inbox: the schema of its partitions, instead of inboxd_partitions.
-    #[arg(long, value_name = "SCHEMA")]
-    partition_schema: Option<String>,
-
-    /// Keep an expired day while one of its rows matches, such as "done_at is null".
-    #[arg(long, value_name = "CONDITION")]
-    keep_while: Option<String>,
-}
-
-impl Flags {
-    pub(super) fn layer(&self, problems: &mut Problems) -> Layer {
-        let texts = json!(self);
-        let section = section(|key| Some(texts[key].as_str()?.to_owned()));
-        problems.layer(section, |key| format!("--{}", key.replace('_', "-")))
-    }
-}
 
 impl Environment {
     pub(crate) fn new(variables: impl IntoIterator<Item = (String, String)>) -> Self {
@@ -108,13 +58,8 @@ impl Environment {
     pub(super) fn unknown(&self, http: &Http) -> Vec<String> {
         let tokens = http.read_tokens.iter().chain(&http.admin_tokens);
         let mut known: Vec<String> = tokens.filter_map(|token| token.variable.clone()).collect();
-        known.extend(
-            keys()
-                .iter()
-                .map(String::as_str)
-                .chain(["config", "log"])
-                .map(variable),
-        );
+        known.extend(keys().iter().map(|key| variable(key)));
+        known.extend(["config", "log"].map(variable));
         let is_unknown = |name: &&String| {
             name.starts_with(PREFIX)
                 && !known.contains(name)
@@ -128,28 +73,4 @@ impl Environment {
 
 fn variable(key: &str) -> String {
     format!("{PREFIX}{}", key.to_uppercase())
-}
-
-/// The keys of an `[[inbox]]` section.
-fn keys() -> Vec<String> {
-    json!(Flags::default())
-        .as_object()
-        .into_iter()
-        .flat_map(Map::keys)
-        .cloned()
-        .collect()
-}
-
-/// An `[[inbox]]` section with the text of each key.
-fn section(text_of: impl Fn(&str) -> Option<String>) -> Map<String, Value> {
-    let setting = |key: String| {
-        let text = text_of(&key)?;
-        let value = match (key.as_str(), text.parse::<u64>()) {
-            ("ahead", Ok(number)) => json!(number),
-            ("consumer_roles", _) => text.split_terminator(',').map(str::trim).collect(),
-            _ => json!(text),
-        };
-        Some((key, value))
-    };
-    keys().into_iter().filter_map(setting).collect()
 }

@@ -4,6 +4,7 @@
 
 pub(crate) mod cron;
 mod environment;
+mod flags;
 mod parse;
 pub(crate) mod secrets;
 #[cfg(test)]
@@ -15,14 +16,14 @@ use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-pub(crate) use self::environment::{Environment, Flags};
 use self::{cron::Cron, parse::Problems, secrets::TokenSource};
+pub(crate) use self::{environment::Environment, flags::Flags};
 use crate::{
     inbox::{Layer, Policy, QualifiedName},
     postgres::ConnectionString,
 };
 
-const OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
+const DEFAULT_OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Config {
@@ -32,7 +33,7 @@ pub(crate) struct Config {
     pub(crate) cron: Cron,
     pub(crate) observer_interval: Duration,
     pub(crate) log_format: LogFormat,
-    /// The variables that look like settings and are none.
+    /// The environment variables that begin with `INBOXD_`, but are not settings.
     pub(crate) unknown_variables: Vec<String>,
     pub(crate) http: Http,
     pub(crate) webhook_url: Option<SecretString>,
@@ -48,9 +49,9 @@ pub(crate) struct InvalidConfig(Vec<String>);
 struct File {
     database: UrlSection,
     inbox: Vec<Map<String, Value>>,
-    schedule: Schedule,
-    observer: Observer,
-    log: Log,
+    schedule: ScheduleSection,
+    observer: ObserverSection,
+    log: LogSection,
     http: Http,
     webhook: UrlSection,
 }
@@ -63,7 +64,7 @@ struct UrlSection {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a section with `cron = …`")]
-struct Schedule {
+struct ScheduleSection {
     cron: Cron,
 }
 
@@ -73,7 +74,7 @@ struct Schedule {
     deny_unknown_fields,
     expecting = "a section with `interval = …`"
 )]
-struct Observer {
+struct ObserverSection {
     #[serde(with = "humantime_serde")]
     interval: Option<Duration>,
 }
@@ -84,7 +85,7 @@ struct Observer {
     deny_unknown_fields,
     expecting = "a section with `format = …`"
 )]
-struct Log {
+struct LogSection {
     format: LogFormat,
 }
 
@@ -123,10 +124,7 @@ impl Config {
     ) -> Result<Self, InvalidConfig> {
         let mut tree = file.map(parse::read_file).transpose()?.unwrap_or_default();
         let mut problems = Problems::default();
-        if tree
-            .get("inbox")
-            .is_some_and(|sections| !sections.is_array())
-        {
+        if !tree.get("inbox").is_none_or(Value::is_array) {
             tree.remove("inbox");
             problems.add(
                 "inbox",
@@ -141,26 +139,14 @@ impl Config {
         layers.push(environment.layer(&mut problems));
         layers.push(flags.layer(&mut problems));
         check_schedule(&file.schedule.cron, &layers, &mut problems);
-        let observer_interval = file.observer.interval.unwrap_or(OBSERVER_INTERVAL);
+        let observer_interval = file.observer.interval.unwrap_or(DEFAULT_OBSERVER_INTERVAL);
         if !(Duration::from_millis(100)..=Duration::from_secs(60)).contains(&observer_interval) {
             problems.add("observer.interval", "use 100ms to 60s");
         }
 
-        let database = match environment.get("DATABASE_URL") {
-            Some(url) => Some(("DATABASE_URL", url.into())),
-            None => file.database.url.map(|url| ("database.url", url)),
-        };
-        let database = database.and_then(|(key, url)| {
-            problems.check(
-                key,
-                ConnectionString::parse(url.expose_secret(), |name| environment.get(name)),
-            )
-        });
-        if file
-            .webhook
-            .url
-            .as_ref()
-            .is_some_and(|url| !is_web_url(url.expose_secret()))
+        let database = connection_string(file.database, environment, &mut problems);
+        if let Some(url) = &file.webhook.url
+            && !is_web_url(url.expose_secret())
         {
             problems.add(
                 "webhook.url",
@@ -178,6 +164,19 @@ impl Config {
             webhook_url: file.webhook.url,
         })
     }
+}
+
+fn connection_string(
+    section: UrlSection,
+    environment: &Environment,
+    problems: &mut Problems,
+) -> Option<ConnectionString> {
+    let (key, url): (_, SecretString) = match environment.get("DATABASE_URL") {
+        Some(url) => ("DATABASE_URL", url.into()),
+        None => ("database.url", section.url?),
+    };
+    let parsed = ConnectionString::parse(url.expose_secret(), |name| environment.get(name));
+    problems.check(key, parsed)
 }
 
 /// A section without `table` is about `public.inbox`.
@@ -203,7 +202,7 @@ fn file_layers(sections: Vec<Map<String, Value>>, problems: &mut Problems) -> Ve
 fn check_schedule(cron: &Cron, layers: &[Layer], problems: &mut Problems) {
     let ahead = layers.iter().filter_map(|layer| layer.settings.ahead).min();
     let ahead = ahead.unwrap_or(Policy::default().ahead).max(1);
-    let days = cron.longest_pause().as_secs().div_ceil(86_400);
+    let days = cron.longest_gap().as_secs().div_ceil(86_400);
     if days > u64::from(ahead) {
         let problem = format!("it pauses for up to {days} days, but ahead is {ahead}");
         problems.add(

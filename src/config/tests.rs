@@ -27,7 +27,7 @@ fn settings(config: &Config) -> Settings {
 }
 
 #[test]
-fn no_default_stands_in_for_a_missing_setting() {
+fn a_missing_setting_gets_no_default() {
     let config = read(
         "[[inbox]]",
         &[("INBOXD_RETENTION", ""), ("INBOXD_PORT_8087_TCP", "1")],
@@ -36,7 +36,7 @@ fn no_default_stands_in_for_a_missing_setting() {
 }
 
 #[test]
-fn the_environment_outranks_the_file() {
+fn the_environment_overrides_the_file() {
     let file = "database.url = 'postgres://h/file'\nschedule.cron = '0 * * * *'\n\
                 [[inbox]]\nahead = 2\nretention = '9d'";
     let variables = [
