@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{arguments::Adopt, commands::Context, print};
+use super::{arguments::Adopt, commands::Context};
 use crate::{
     format,
     inbox::QualifiedName,
@@ -33,7 +33,7 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
     if options.undo {
         adoption.undo(context.database.connect().await?).await?;
         let text = format!("{} is as it was before the adoption.", adoption.name);
-        print(context.json, &json!({ "inbox": adoption.name }), text)?;
+        context.print(&json!({ "inbox": adoption.name }), text)?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -42,7 +42,7 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
         .await?;
     let explanation = explain(&adoption, &plan, options.sql);
     if options.dry_run {
-        print(context.json, &plan, explanation)?;
+        context.print(&plan, explanation)?;
         return Ok(ExitCode::SUCCESS);
     }
     eprintln!("{explanation}");

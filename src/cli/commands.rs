@@ -4,20 +4,21 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use chrono::{DateTime, TimeDelta, Utc};
+use serde::Serialize;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     arguments::{self, Choice, OnDay, OnDays},
-    exit_code, output, print,
+    exit_code, output, print_json, print_text,
 };
 use crate::{
     format,
     health::{check::check_once, history::Sighting},
-    inbox::{Audit, Day, Inbox, Replica},
+    inbox::{Inbox, Replica},
     maintenance::{
-        CommandError, acknowledge::acknowledge, init, message, observe, pause, preview::preview,
-        run::run, unmanage::unmanage,
+        acknowledge::acknowledge, hold, init, message, observe, pause, preview::preview, run::run,
+        unmanage::unmanage,
     },
     postgres::{Database, Session, Store, store::events::Selection},
 };
@@ -35,13 +36,13 @@ impl Context<'_> {
         let mut session = self.database.connect().await?;
         if dry_run {
             let setups = init::plan(&mut session, &self.replica).await?;
-            print(self.json, &setups, output::setups(&setups))?;
+            self.print(&setups, output::setups(&setups))?;
             return Ok(ExitCode::SUCCESS);
         }
         let created = init::init(session, &self.replica, self.stop).await?;
         let code = self.run().await?;
         if let Some(inbox) = created.first().filter(|_| !self.json) {
-            print(false, &(), output::first_insert(inbox))?;
+            print_text(&output::first_insert(inbox))?;
         }
         Ok(code)
     }
@@ -56,17 +57,13 @@ impl Context<'_> {
                 .await?;
         }
         let text = output::run(&record, &snapshot);
-        print(
-            self.json,
-            &json!({ "run": record, "status": snapshot }),
-            text,
-        )?;
+        self.print(&json!({ "run": record, "status": snapshot }), text)?;
         Ok(exit_code::of_run(&record, &snapshot))
     }
 
     pub(super) async fn status(&self) -> Result<ExitCode> {
         let snapshot = check_once(&self.database, &self.replica).await;
-        print(self.json, &snapshot, output::status(&snapshot))?;
+        self.print(&snapshot, output::status(&snapshot))?;
         Ok(exit_code::of_status(snapshot.status))
     }
 
@@ -78,7 +75,7 @@ impl Context<'_> {
         };
         let mut session = self.database.connect().await?;
         let events = Store::open(&mut session).await?.events(&selection).await?;
-        print(self.json, &events, output::history(&events))
+        self.print(&events, output::history(&events))
     }
 
     pub(super) async fn plan(mut self, options: &arguments::Plan) -> Result<()> {
@@ -93,31 +90,29 @@ impl Context<'_> {
             tracing::warn!("nothing is planned for {}: {}", misfit.name, misfit.defect);
         }
         let steps = preview(&observation, options.days, ahead);
-        print(
-            self.json,
-            &steps,
-            if options.sql {
-                output::sql(&steps)
-            } else {
-                output::plan(&steps)
-            },
-        )
+        let text = if options.sql {
+            output::sql(&steps)
+        } else {
+            output::plan(&steps)
+        };
+        self.print(&steps, text)
     }
 
-    pub(super) async fn on_day(
-        &self,
-        OnDay { day, choice }: &OnDay,
-        command: impl AsyncFn(&mut Session, &Inbox, Day, &Audit) -> Result<(), CommandError>,
-        result: &str,
-    ) -> Result<()> {
+    pub(super) async fn hold(&self, OnDay { day, choice }: &OnDay) -> Result<()> {
         let (mut session, inbox) = self.choose(choice).await?;
-        command(&mut session, &inbox, *day, &self.replica.audit).await?;
+        hold::hold(&mut session, &inbox, *day, &self.replica.audit).await?;
         let name = inbox.name();
-        print(
-            self.json,
-            &json!({ "inbox": name, "day": day }),
-            format!("{day} of {name} {result}."),
-        )
+        let text = format!(
+            "{day} of {name} is kept. A message that is delivered again may move from it to today."
+        );
+        self.print(&json!({ "inbox": name, "day": day }), text)
+    }
+
+    pub(super) async fn release(&self, OnDay { day, choice }: &OnDay) -> Result<()> {
+        let (mut session, inbox) = self.choose(choice).await?;
+        hold::release(&mut session, &inbox, *day, &self.replica.audit).await?;
+        let text = format!("{day} of {} may expire.", inbox.name());
+        self.print(&json!({ "inbox": inbox.name(), "day": day }), text)
     }
 
     pub(super) async fn acknowledge(&self, OnDays { days, choice }: &OnDays) -> Result<()> {
@@ -128,11 +123,7 @@ impl Context<'_> {
             format::list(days),
             inbox.name()
         );
-        print(
-            self.json,
-            &json!({ "inbox": inbox.name(), "days": days }),
-            text,
-        )
+        self.print(&json!({ "inbox": inbox.name(), "days": days }), text)
     }
 
     pub(super) async fn pause(&self, options: &arguments::Pause) -> Result<()> {
@@ -148,7 +139,7 @@ impl Context<'_> {
             "Maintenance is paused until {}. Inserts go on.",
             format::time(until)
         );
-        print(self.json, &json!({ "until": until }), text)
+        self.print(&json!({ "until": until }), text)
     }
 
     pub(super) async fn resume(&self) -> Result<()> {
@@ -159,7 +150,7 @@ impl Context<'_> {
         } else {
             "Maintenance was not paused."
         };
-        print(self.json, &json!({ "was_paused": was_paused }), text)
+        self.print(&json!({ "was_paused": was_paused }), text)
     }
 
     pub(super) async fn message(&self, options: &arguments::Message) -> Result<()> {
@@ -171,8 +162,7 @@ impl Context<'_> {
         };
         if !options.forget {
             let messages = message::find(&mut session, observation, &search).await?;
-            return print(
-                self.json,
+            return self.print(
                 &messages,
                 String::from_iter(messages.iter().map(output::message)),
             );
@@ -180,11 +170,7 @@ impl Context<'_> {
         let inbox =
             message::forget(&mut session, observation, &search, &self.replica.audit).await?;
         let text = format!("{inbox} has forgotten the message: its next delivery is processed.");
-        print(
-            self.json,
-            &json!({ "inbox": inbox, "forgotten": search.key }),
-            text,
-        )
+        self.print(&json!({ "inbox": inbox, "forgotten": search.key }), text)
     }
 
     pub(super) async fn unmanage(&self, choice: &Choice) -> Result<()> {
@@ -197,7 +183,16 @@ impl Context<'_> {
         )
         .await?;
         let text = format!("inboxd no longer manages {name}. Remove any settings that name it.");
-        print(self.json, &json!({ "inbox": name }), text)
+        self.print(&json!({ "inbox": name }), text)
+    }
+
+    /// Prints a result: the value with `--json`, otherwise the text.
+    pub(super) fn print(&self, value: &impl Serialize, text: impl AsRef<str>) -> Result<()> {
+        if self.json {
+            print_json(value)
+        } else {
+            print_text(text.as_ref())
+        }
     }
 
     /// The inbox that `--inbox` names, or the only one.

@@ -15,7 +15,6 @@ use super::{
 use crate::{
     config::{Config, Environment},
     inbox::{Audit, QualifiedName, Replica, ReplicaKind},
-    maintenance::{hold, init, run::run},
     postgres::Database,
     server,
 };
@@ -31,30 +30,11 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
 }
 
 async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<ExitCode> {
-    let Arguments {
-        config,
-        json,
-        reason,
-        command,
-    } = arguments;
-    let flags = command.flags();
-    let config = Config::load(config.as_deref(), &Environment::of_process(), &flags)?;
+    let command = &arguments.command;
+    let file = arguments.config.as_deref();
+    let config = Config::load(file, &Environment::of_process(), &command.flags())?;
     log::start(arguments, &config)?;
-    let (kind, only) = match command {
-        Command::Serve(_) => (ReplicaKind::Service, None),
-        Command::Run(_) => (ReplicaKind::Job, flags.table),
-        _ => (ReplicaKind::Operator, flags.table),
-    };
-    let mut replica = Replica {
-        only,
-        ..Replica::new(kind, config.layers.clone())
-    };
-    if kind != ReplicaKind::Service {
-        replica.audit = Audit {
-            actor: user_name(),
-            reason: reason.clone().unwrap_or_default(),
-        };
-    }
+    let replica = replica(arguments, &config);
     if let Command::Serve(options) = command
         && options.embedded
     {
@@ -66,7 +46,7 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
     let context = Context {
         database,
         replica,
-        json: *json,
+        json: arguments.json,
         stop,
     };
     match command {
@@ -80,11 +60,8 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
         Command::Serve(_) => server::serve(config, context.database, context.replica, stop).await?,
         Command::History(options) => context.history(options).await?,
         Command::Plan(options) => context.plan(options).await?,
-        Command::Hold(day) => {
-            let result = "is kept. A message that is delivered again may move from it to today";
-            context.on_day(day, hold::hold, result).await?;
-        }
-        Command::Release(day) => context.on_day(day, hold::release, "may expire").await?,
+        Command::Hold(day) => context.hold(day).await?,
+        Command::Release(day) => context.release(day).await?,
         Command::Acknowledge(days) => context.acknowledge(days).await?,
         Command::Pause(options) => context.pause(options).await?,
         Command::Resume => context.resume().await?,
@@ -93,6 +70,24 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
         Command::Completions { .. } | Command::Manual { .. } => unreachable!("needs no database"),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A service maintains all inboxes in its own name. Other commands act for the user.
+fn replica(arguments: &Arguments, config: &Config) -> Replica {
+    let layers = config.layers.clone();
+    let kind = match arguments.command {
+        Command::Serve(_) => return Replica::new(ReplicaKind::Service, layers),
+        Command::Run(_) => ReplicaKind::Job,
+        _ => ReplicaKind::Operator,
+    };
+    Replica {
+        only: arguments.command.flags().table,
+        audit: Audit {
+            actor: user_name(),
+            reason: arguments.reason.clone().unwrap_or_default(),
+        },
+        ..Replica::new(kind, layers)
+    }
 }
 
 fn user_name() -> String {
@@ -110,12 +105,7 @@ async fn serve_embedded(
     let postgres = Embedded::start().await?;
     let serve = async {
         let database = Database::new(postgres.connection_string()?);
-        let operator = Replica {
-            kind: ReplicaKind::Operator,
-            ..replica.clone()
-        };
-        init::init(database.connect().await?, &operator, stop).await?;
-        run(&database, &operator, stop).await?;
+        first_start::set_up(database.connect().await?, &database, &replica, stop).await?;
         let inbox = replica
             .named_tables()
             .pop()

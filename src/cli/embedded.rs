@@ -33,22 +33,25 @@ const PORT: u16 = 5432;
 const SOCKET: &str = ".s.PGSQL.5432";
 
 /// A running server. [`Embedded::stop`] ends it.
-pub(crate) struct Embedded {
+pub(super) struct Embedded {
     /// The folder of its data, its socket and its log.
-    pub(crate) folder: PathBuf,
+    pub(super) folder: PathBuf,
     programs: PathBuf,
-    /// PostgreSQL refuses to run as root: the user and the group that it runs as instead.
-    account: Option<(u32, u32)>,
+    /// PostgreSQL refuses to run as root, so root starts it under this account.
+    account: Option<Account>,
     /// Held as long as this process lives, so that no other one stops the server.
     _lock: File,
 }
 
+#[derive(Clone, Copy)]
+struct Account {
+    user: u32,
+    group: u32,
+}
+
 impl Embedded {
     /// Starts the server, and creates its data first if there is none.
-    ///
-    /// # Errors
-    /// If the server's programs are missing, or do not succeed.
-    pub(crate) async fn start() -> Result<Self> {
+    pub(super) async fn start() -> Result<Self> {
         let programs = find_programs()?;
         let account = if rustix::process::geteuid().is_root() {
             Some(server_account().await?)
@@ -56,23 +59,7 @@ impl Embedded {
             None
         };
         let folder = folder(account.is_some())?;
-        let create = || format!("create the folder {}", folder.display());
-        fs::create_dir_all(&folder).with_context(create)?;
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).with_context(create)?;
-        if let Some((user, group)) = account {
-            chown(&folder, Some(user), Some(group)).with_context(create)?;
-        }
-        let lock = File::options()
-            .append(true)
-            .create(true)
-            .open(folder.join("lock"));
-        let lock = lock.with_context(create)?;
-        ensure!(
-            lock.try_lock().is_ok(),
-            "another `inboxd serve --embedded` uses {}",
-            folder.display()
-        );
-
+        let lock = create_and_lock(&folder, account)?;
         let server = Self {
             folder,
             programs,
@@ -86,16 +73,11 @@ impl Embedded {
         // the lock.
         if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
             let settings = format!(
-                "-c listen_addresses= -c port={PORT} \
-                 -c unix_socket_directories='{}'",
+                "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
                 server.folder.display()
             );
-            server
-                .run(
-                    "pg_ctl",
-                    &["start", "-w", "-D", "data", "-l", "log", "-o", &settings],
-                )
-                .await?;
+            let arguments = ["start", "-w", "-D", "data", "-l", "log", "-o", &settings];
+            server.run("pg_ctl", &arguments).await?;
         }
         Ok(server)
     }
@@ -114,7 +96,7 @@ impl Embedded {
         fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
     }
 
-    pub(crate) fn connection_string(&self) -> Result<ConnectionString> {
+    pub(super) fn connection_string(&self) -> Result<ConnectionString> {
         let folder = self.folder.to_string_lossy();
         let socket = utf8_percent_encode(&folder, NON_ALPHANUMERIC);
         let url = format!("postgres://postgres@{socket}:{PORT}/postgres");
@@ -122,7 +104,7 @@ impl Embedded {
     }
 
     /// The command that opens its database in a terminal.
-    pub(crate) fn psql(&self) -> String {
+    pub(super) fn psql(&self) -> String {
         let own = self.programs.join("psql");
         let psql = if which("psql").is_err() && own.exists() {
             own
@@ -137,10 +119,7 @@ impl Embedded {
     }
 
     /// Ends all sessions and stops the server.
-    ///
-    /// # Errors
-    /// If it does not end.
-    pub(crate) async fn stop(self) -> Result<()> {
+    pub(super) async fn stop(self) -> Result<()> {
         self.run("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"])
             .await
     }
@@ -151,10 +130,10 @@ impl Embedded {
             .args(arguments)
             .current_dir(&self.folder)
             .stdin(Stdio::null());
-        if let Some((user, group)) = self.account {
+        if let Some(Account { user, group }) = self.account {
             command.uid(user).gid(group);
         }
-        // Ctrl-C in a terminal reaches the whole group. It is this process that ends the server.
+        // Ctrl-C in a terminal reaches the whole group. Only this process should stop the server.
         let output = command.process_group(0).output().await;
         let output = output.with_context(|| {
             let (programs, folder) = (self.programs.display(), self.folder.display());
@@ -192,10 +171,10 @@ fn find_programs() -> Result<PathBuf> {
     // Each supported version has two digits, so the newest one sorts last.
     let newest = || installed.flatten().flatten().max();
     let initdb = which("initdb").ok().or_else(newest);
-    initdb.and_then(|initdb| Some(initdb.parent()?.to_owned())).context(
-        "the server programs of PostgreSQL are missing: install them, for example with `apt-get \
-         install postgresql`, \
-         or set PG_BINDIR to the folder of initdb",
+    let folder = initdb.and_then(|initdb| Some(initdb.parent()?.to_owned()));
+    folder.context(
+        "the server programs of PostgreSQL are missing: install them, for example with \
+         `apt-get install postgresql`, or set PG_BINDIR to the folder of initdb",
     )
 }
 
@@ -216,23 +195,36 @@ fn folder(is_root: bool) -> Result<PathBuf> {
     Ok(data.join("inboxd"))
 }
 
-async fn server_account() -> Result<(u32, u32)> {
+fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
+    let create = || format!("create the folder {}", folder.display());
+    fs::create_dir_all(folder).with_context(create)?;
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(create)?;
+    if let Some(Account { user, group }) = account {
+        chown(folder, Some(user), Some(group)).with_context(create)?;
+    }
+    let lock = File::options()
+        .append(true)
+        .create(true)
+        .open(folder.join("lock"));
+    let lock = lock.with_context(create)?;
+    ensure!(
+        lock.try_lock().is_ok(),
+        "another `inboxd serve --embedded` uses {}",
+        folder.display()
+    );
+    Ok(lock)
+}
+
+async fn server_account() -> Result<Account> {
     for name in ["postgres", "nobody"] {
-        if let (Ok(user), Ok(group)) = (id(&["-u", name]).await, id(&["-g", name]).await) {
-            return Ok((user, group));
+        if let (Some(user), Some(group)) = (id("-u", name).await, id("-g", name).await) {
+            return Ok(Account { user, group });
         }
     }
     bail!("PostgreSQL refuses to run as root, and there is no user named postgres or nobody")
 }
 
-async fn id(arguments: &[&str]) -> Result<u32> {
-    let output = Command::new("id")
-        .args(arguments)
-        .output()
-        .await
-        .context("run id")?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    text.trim()
-        .parse()
-        .with_context(|| format!("no answer from id {}", arguments.join(" ")))
+async fn id(flag: &str, name: &str) -> Option<u32> {
+    let output = Command::new("id").args([flag, name]).output().await.ok()?;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }

@@ -11,7 +11,7 @@ use crate::{
     config::Config,
     inbox::{Replica, ReplicaKind},
     maintenance::{init::init, run::run},
-    postgres::{Database, DbError, ErrorKind, Store},
+    postgres::{Database, DbError, ErrorKind, Session, Store},
     server,
 };
 
@@ -61,12 +61,23 @@ async fn init_if_needed(
         store => drop(store?),
     }
     if *has_begun {
-        let operator = Replica {
-            kind: ReplicaKind::Operator,
-            ..replica.clone()
-        };
-        init(session, &operator, stop).await?;
-        run(database, &operator, stop).await?;
+        set_up(session, database, replica, stop).await?;
     }
+    Ok(())
+}
+
+/// Creates the inboxes and their next days, as `inboxd init` does.
+pub(super) async fn set_up(
+    session: Session,
+    database: &Database,
+    replica: &Replica,
+    stop: &CancellationToken,
+) -> Result<(), DbError> {
+    let operator = Replica {
+        kind: ReplicaKind::Operator,
+        ..replica.clone()
+    };
+    init(session, &operator, stop).await?;
+    run(database, &operator, stop).await?;
     Ok(())
 }

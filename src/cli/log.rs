@@ -24,15 +24,8 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     let text = text.as_deref().unwrap_or(default);
     let invalid = "INBOXD_LOG is invalid: use a level such as info, or target=level";
     // The filter would take a misspelt level for the name of a target.
-    for directive in text
-        .split(',')
-        .filter(|directive| !directive.contains(['=', '[']))
-    {
-        directive
-            .trim()
-            .parse::<LevelFilter>()
-            .ok()
-            .context(invalid)?;
+    for level in text.split(',').filter(|part| !part.contains(['=', '['])) {
+        level.trim().parse::<LevelFilter>().ok().context(invalid)?;
     }
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::builder().parse(text).ok().context(invalid)?)

@@ -6,13 +6,13 @@ use anyhow::{Context, Result};
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use super::{arguments::Arguments, print};
+use super::{arguments::Arguments, print_text};
 
 pub(super) fn print_completions(shell: Shell) -> Result<()> {
     // The generator would panic if it wrote to a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "inboxd", &mut script);
-    print(false, &(), String::from_utf8(script)?)
+    print_text(&String::from_utf8(script)?)
 }
 
 /// Writes `inboxd.1`, and a page such as `inboxd-adopt.1` for each command.

@@ -43,7 +43,11 @@ pub fn main() -> ExitCode {
             result
         });
     result.unwrap_or_else(|error| {
-        report(arguments.json, &format!("{error:#}"));
+        if arguments.json {
+            report_as_json(&format!("{error:#}"));
+        } else {
+            eprintln!("inboxd: {error:#}");
+        }
         let is_status = matches!(arguments.command, Command::Status);
         ExitCode::from(if is_status {
             exit_code::UNKNOWN
@@ -71,10 +75,7 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
     }
     let has = |word: &str| std::env::args_os().any(|argument| argument == word);
     if error.use_stderr() && has("--json") {
-        report(
-            true,
-            error.to_string().trim_start_matches("error: ").trim_end(),
-        );
+        report_as_json(error.to_string().trim_start_matches("error: ").trim_end());
     } else {
         let _ = error.print();
     }
@@ -103,26 +104,20 @@ async fn run(arguments: &Arguments) -> Result<ExitCode> {
         .unwrap_or(Ok(ExitCode::from(exit_code::INTERRUPTED)))
 }
 
-/// Prints an error. As JSON it also goes to standard output, in the place of the result.
-fn report(json: bool, message: &str) {
-    if json {
-        let error = serde_json::json!({ "error": message });
-        eprintln!("{error}");
-        if !std::io::stdout().is_terminal() {
-            let _ = print(true, &error, "");
-        }
-    } else {
-        eprintln!("inboxd: {message}");
+/// The error also goes to standard output, in the place of the result.
+fn report_as_json(message: &str) {
+    let error = serde_json::json!({ "error": message });
+    eprintln!("{error}");
+    if !std::io::stdout().is_terminal() {
+        let _ = print_json(&error);
     }
 }
 
-/// Prints a result as JSON or as text.
-fn print(json: bool, value: &impl Serialize, text: impl Into<String>) -> Result<()> {
-    let text = if json {
-        serde_json::to_string_pretty(value)?
-    } else {
-        text.into()
-    };
+fn print_json(value: &impl Serialize) -> Result<()> {
+    print_text(&serde_json::to_string_pretty(value)?)
+}
+
+fn print_text(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         // The reader has seen enough, as in `inboxd plan | head`.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),

@@ -146,7 +146,7 @@ fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
 }
 
 fn problem(problem: &Problem) -> String {
-    let weight = problem.severity.to_string().to_uppercase();
+    let severity = problem.severity.to_string().to_uppercase();
     let details = problem
         .detail
         .lines()
@@ -154,7 +154,7 @@ fn problem(problem: &Problem) -> String {
     let details: String = details.map(|line| format!("  {line}\n")).collect();
     // Not indented, so that it can be copied with its line breaks.
     let sql = problem.sql.as_deref().unwrap_or_default();
-    format!("{weight} {}\n{details}{sql}\n", problem.title)
+    format!("{severity} {}\n{details}{sql}\n", problem.title)
 }
 
 /// `public.inbox is healthy. It has partitions for the next 3 days, until Fri 25 Dec.`

@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM: the first ends the program in order, the next at once. SIGHUP is ignored.
+//! Ctrl-C and SIGTERM: the first ends the program gracefully, the next at once. SIGHUP is ignored.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::exit_code::INTERRUPTED;
 
 /// Ctrl-C can arrive twice: from the terminal, and from a program that passes it on.
-const ONE_SIGNAL: Duration = Duration::from_secs(1);
+const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// A token that the first signal cancels.
 pub(super) fn stop_on_signal() -> Result<CancellationToken> {
@@ -27,7 +27,7 @@ pub(super) fn stop_on_signal() -> Result<CancellationToken> {
                 _ = terminate.recv() => {}
                 _ = hangup.recv() => continue,
             }
-            if first.get_or_insert_with(Instant::now).elapsed() > ONE_SIGNAL {
+            if first.get_or_insert_with(Instant::now).elapsed() > DEBOUNCE {
                 std::process::exit(INTERRUPTED.into());
             }
             if !cancel.is_cancelled() {
