@@ -10,34 +10,21 @@ use crate::{
 ///
 /// 1. `--key` decides. It must be unique already, unless the table is partitioned.
 /// 2. Otherwise it is the only unique key, or the only one that the database does not fill.
-/// 3. The time by which a table is partitioned is no part of a key, and a key that contains
+/// 3. The time by which a table is partitioned is not part of a key, and a key that contains
 ///    another one does not count.
 pub(super) fn choose_key(
     table: &Table,
     source: &Source,
     wanted: &[Identifier],
 ) -> Result<Key, String> {
-    let mut candidates = candidates(source);
-    if let Some(name) = wanted.iter().find(|name| table.column(name).is_none()) {
+    if let Some(index) = wanted.iter().position(|name| table.column(name).is_none()) {
         let columns = Vec::from_iter(table.columns.iter().map(|column| &column.name.0));
-        let position = wanted.iter().take_while(|other| *other != name).count() + 1;
+        let (part, columns) = (index + 1, format::tuple(&columns));
         return Err(format!(
-            "part {position} of --key is none of its columns {}",
-            format::tuple(&columns)
+            "part {part} of --key is none of its columns {columns}"
         ));
     }
-    if wanted.is_empty() {
-        if candidates
-            .iter()
-            .any(|index| !is_filled_by_database(index, source))
-        {
-            candidates.retain(|index| !is_filled_by_database(index, source));
-        }
-    } else {
-        candidates.retain(|index| {
-            contains(&index.columns, wanted) && index.columns.len() == wanted.len()
-        });
-    }
+    let candidates = best_candidates(source, wanted);
     let columns = match &candidates[..] {
         [index] => check_index(index, table)?,
         [] if wanted.is_empty() => {
@@ -75,6 +62,19 @@ pub(super) fn choose_key(
         .filter_map(|name| source.column(name))
         .try_for_each(check_column)?;
     Key::new(table, columns).ok_or_else(|| "it has no unique key besides its time".into())
+}
+
+fn best_candidates(source: &Source, wanted: &[Identifier]) -> Vec<Index> {
+    let mut candidates = candidates(source);
+    let is_natural = |index: &Index| !is_filled_by_database(index, source);
+    if !wanted.is_empty() {
+        candidates.retain(|index| {
+            contains(&index.columns, wanted) && index.columns.len() == wanted.len()
+        });
+    } else if candidates.iter().any(is_natural) {
+        candidates.retain(is_natural);
+    }
+    candidates
 }
 
 /// The unique indexes without the partitions' time, and without those that follow from another.

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use crate::{
-    inbox::{DAY_COLUMN, Day, Identifier, QualifiedName, Table},
+    inbox::{DAY_COLUMN, Day, Identifier, QualifiedName, Relation, Table, UniqueIndex},
     postgres::{DbError, Role, Session, Sql, sql, sql_file},
 };
 
@@ -121,6 +121,34 @@ impl Source {
             .strip_suffix("()")?
             .parse()
             .ok()
+    }
+
+    /// The table as the only partition of an inbox, with the unique indexes of its newest leaf.
+    pub(super) fn as_partition(&self) -> Relation {
+        let is_unique = |index: &&Index| {
+            self.unique_indexes
+                .iter()
+                .any(|unique| unique.name == index.name)
+        };
+        let indexes = self
+            .leaves
+            .last()
+            .into_iter()
+            .flat_map(|leaf| &leaf.indexes);
+        let unique = indexes.filter(is_unique);
+        Relation {
+            bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
+            is_partitioned: self.is_partitioned,
+            unique_indexes: unique
+                .map(|index| UniqueIndex {
+                    name: index.name.clone(),
+                    columns: index.columns.clone(),
+                    is_plain: true,
+                    ..UniqueIndex::default()
+                })
+                .collect(),
+            ..Relation::default()
+        }
     }
 
     pub(super) fn column(&self, name: &Identifier) -> Option<&SourceColumn> {

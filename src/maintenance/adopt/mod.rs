@@ -29,8 +29,8 @@ use self::{
 use super::apply::execute_with_retries;
 use crate::{
     inbox::{
-        Audit, Day, Identifier, Inbox, Key, MARKER, PartitionBy, Policy, QualifiedName, Relation,
-        Settings, StoredPolicy, Table, UniqueIndex, fit,
+        Audit, Day, Identifier, Inbox, Key, MARKER, PartitionBy, Policy, QualifiedName, Settings,
+        StoredPolicy, Table, fit,
     },
     postgres::{
         DbError, ErrorKind, Part, Role, Script, Session, Store, catalog, comments, keep_while,
@@ -84,17 +84,15 @@ impl Adoption {
         let mut steps = prepare(session, &inbox).await?;
         let definitions = Definitions::read(session, &table).await?;
         let today = Day::containing(catalog::server_state(session).await?.now);
-        steps.extend(
-            Switch {
-                table: &table,
-                inbox: &inbox,
-                source: &source,
-                definitions,
-                today,
-                lock_timeout: self.lock_timeout,
-            }
-            .steps(),
-        );
+        let switch = Switch {
+            table: &table,
+            inbox: &inbox,
+            source: &source,
+            definitions,
+            today,
+            lock_timeout: self.lock_timeout,
+        };
+        steps.extend(switch.steps());
         let warnings = warnings::collect(session, &inbox, &source).await;
         let worth = if source.is_partitioned {
             None
@@ -110,7 +108,7 @@ impl Adoption {
         })
     }
 
-    /// Takes the steps that are left. `progress` gets the title of each when it begins.
+    /// Applies the steps that are left. `progress` gets the title of each when it begins.
     pub(crate) async fn apply(
         &self,
         mut session: Session,
@@ -121,7 +119,7 @@ impl Adoption {
         // Each step is planned again, because the table may have changed during the last one.
         while let Some(step) = self.plan(&mut session).await?.steps.first() {
             progress(&step.title);
-            take(&mut session, &table, step).await?;
+            apply_step(&mut session, &table, step).await?;
         }
         self.record(&mut session, "adopt").await
     }
@@ -129,7 +127,7 @@ impl Adoption {
     pub(crate) async fn undo(&self, mut session: Session) -> Result<(), DbError> {
         let table = self.lock(&mut session).await?;
         let step = undo::plan(&mut session, &table, self.lock_timeout).await?;
-        take(&mut session, &table, &step).await?;
+        apply_step(&mut session, &table, &step).await?;
         self.record(&mut session, "undo the adoption of").await
     }
 
@@ -187,16 +185,12 @@ impl Adoption {
             settings.partition_schema = None;
         }
         let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
-        let mut inbox = Inbox::planned(
-            Table {
-                objects: None,
-                partitions: Vec::new(),
-                ..table.clone()
-            },
-            key,
-            stored,
-            settings,
-        );
+        let parent = Table {
+            objects: None,
+            partitions: Vec::new(),
+            ..table.clone()
+        };
+        let mut inbox = Inbox::planned(parent, key, stored, settings);
         let range_column = inbox
             .table
             .range_column
@@ -204,36 +198,13 @@ impl Adoption {
             .and_then(|name| source.column(name));
         inbox.table.policy_comment = range_column.and_then(|column| column.comment.clone());
 
-        let newest = source
-            .leaves
-            .last()
-            .into_iter()
-            .flat_map(|leaf| &leaf.indexes);
-        let unique = newest.filter(|index| {
-            source
-                .unique_indexes
-                .iter()
-                .any(|unique| unique.name == index.name)
-        });
-        let old = Relation {
-            bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
-            is_partitioned: source.is_partitioned,
-            unique_indexes: unique
-                .map(|index| UniqueIndex {
-                    name: index.name.clone(),
-                    columns: index.columns.clone(),
-                    is_plain: true,
-                    ..UniqueIndex::default()
-                })
-                .collect(),
-            ..Relation::default()
-        };
+        let old = source.as_partition();
         inbox.stored.other_keys = inbox.key.other_indexes(&old).count();
         inbox.table.partitions.push(old);
         inbox
     }
 
-    /// For a table that has the shape of an inbox: one that was handed back, or that the user has
+    /// For a table that has the shape of an inbox: one that was unmanaged, or that the user has
     /// partitioned by UUIDv7 ids.
     async fn plan_to_manage(
         &self,
@@ -252,15 +223,11 @@ impl Adoption {
         plan.bytes = Source::read(session, &table).await?.bytes;
         let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
         stored.other_keys = key.count_other_keys(&table);
-        let inbox = Inbox::planned(
-            table,
-            key,
-            stored,
-            Settings {
-                partition_by: Some(partition_by),
-                ..self.settings.clone()
-            },
-        );
+        let settings = Settings {
+            partition_by: Some(partition_by),
+            ..self.settings.clone()
+        };
+        let inbox = Inbox::planned(table, key, stored, settings);
         let mut statements = comments::store_policy(&inbox);
         for day in inbox
             .table
@@ -313,7 +280,11 @@ async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionSte
     })))
 }
 
-async fn take(session: &mut Session, table: &Table, step: &AdoptionStep) -> Result<(), DbError> {
+async fn apply_step(
+    session: &mut Session,
+    table: &Table,
+    step: &AdoptionStep,
+) -> Result<(), DbError> {
     let retries = if step.is_exclusive { LOCK_RETRIES } else { 0 };
     let result = execute_with_retries(session, &step.script, table, retries).await;
     result.map_err(|error| match error.kind {

@@ -14,8 +14,8 @@ pub(super) fn of_table(table: &Table, source: &Source) -> Vec<String> {
     let owner = &table.owner.name;
     if !source.is_standalone {
         reasons.push(
-            "it is not a table of its own. Name a table that is no view, partition or \
-         part of an inheritance"
+            "it is not a table of its own. Name a table that is not a view, a partition or \
+             part of an inheritance"
                 .into(),
         );
     }

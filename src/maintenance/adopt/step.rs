@@ -9,8 +9,8 @@ use crate::{
     postgres::{Part, Role, Script, Sql, ddl, sql},
 };
 
-/// Building an index and reading the old rows take as long as they take.
-const NO_HURRY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Building an index and reading the old rows can take hours, and block no insert.
+const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Serialize)]
 pub(crate) struct AdoptionStep {
@@ -25,8 +25,8 @@ impl AdoptionStep {
     pub(super) fn online(title: impl Into<String>, table: &Table, part: Part) -> Self {
         let script = Script::new(Role::owner(&table.owner), vec![part]);
         let script = Script {
-            lock_timeout: NO_HURRY,
-            statement_timeout: NO_HURRY,
+            lock_timeout: ONLINE_TIMEOUT,
+            statement_timeout: ONLINE_TIMEOUT,
             ..script
         };
         Self {

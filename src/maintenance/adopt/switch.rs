@@ -25,8 +25,9 @@ use crate::{
 pub(super) const IN_TRANSIT: &str = "inboxd_in_transit";
 
 pub(super) struct Switch<'a> {
-    /// The table as it is, and the inbox as it will be.
+    /// The table as it is.
     pub(super) table: &'a Table,
+    /// The inbox as it will be.
     pub(super) inbox: &'a Inbox,
     pub(super) source: &'a Source,
     pub(super) definitions: Definitions,
@@ -142,23 +143,7 @@ impl Switch<'_> {
             upgrade::remove_old_guard(self.table, inbox),
             self.replace_table(&old),
             statements(&self.definitions.indexes_and_foreign_keys),
-            vec![
-                ddl::attach_partition(
-                    &Target {
-                        partition: old.clone(),
-                        range: Range {
-                            from: Bound::Min,
-                            to: Bound::At(old_end.start()),
-                        },
-                    },
-                    inbox,
-                ),
-                sql!(
-                    "comment on table {old} is {marker}",
-                    old,
-                    marker = upgrade::marker(self.table).to_comment()
-                ),
-            ],
+            self.attach(&old, old_end),
             statements(&self.definitions.properties),
             comments::store_policy(inbox),
         ]
@@ -183,16 +168,32 @@ impl Switch<'_> {
         AdoptionStep::exclusive(title, self.table, self.lock_timeout, before, locked)
     }
 
+    /// Makes the old table the partition for all days before `end`.
+    fn attach(&self, old: &QualifiedName, end: Day) -> Vec<Sql> {
+        let target = Target {
+            partition: old.clone(),
+            range: Range {
+                from: Bound::Min,
+                to: Bound::At(end.start()),
+            },
+        };
+        let marker = upgrade::marker(self.table).to_comment();
+        vec![
+            ddl::attach_partition(&target, self.inbox),
+            sql!("comment on table {old} is {marker}", old, marker),
+        ]
+    }
+
     /// Puts an empty partitioned table in the place of the old one.
     fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
         let (table, in_transit) = (&self.table.name, self.table.name.sibling(IN_TRANSIT));
         // Logical replication sees a move as a delete, for which it needs an identity.
-        let anonymous = self
+        let without_identity = self
             .source
             .leaves
             .iter()
             .filter(|leaf| !leaf.has_replica_identity);
-        let mut statements: Vec<_> = anonymous
+        let mut statements: Vec<_> = without_identity
             .map(|leaf| replica_identity(&leaf.name, ReplicaIdentity::Full))
             .collect();
         statements.extend([

@@ -8,13 +8,13 @@ use super::{
     switch::{IN_TRANSIT, move_sequences, rename, replica_identity},
 };
 use crate::{
-    inbox::{Bound, GuardState, Relation, ReplicaIdentity, Table},
+    inbox::{Bound, Day, GuardState, Relation, ReplicaIdentity, Table},
     postgres::{
         DbError, Part, Session, Sql, change_trigger, keep_while, privileges, sql, store::inboxes,
     },
 };
 
-const TOO_LATE: &str = "`inboxd unmanage` ends the maintenance of an inbox";
+const UNMANAGE_HINT: &str = "`inboxd unmanage` ends the maintenance of an inbox";
 
 /// The one step that undoes a complete or an interrupted adoption.
 pub(super) async fn plan(
@@ -38,33 +38,15 @@ pub(super) async fn plan(
             vec![drop_column, sql!("drop function {function}()", function)],
         ));
     }
-    let is_adopted = |day: &&Relation| {
-        day.range().is_some_and(|range| range.from == Bound::Min) && !day.is_partitioned
-    };
-    let (Some(old), Some(state)) = (
-        table.partitions.iter().find(is_adopted),
-        GuardState::of(table),
-    ) else {
-        return Err(DbError::refused(
-            format!("{} has no adoption that can be undone", table.name),
-            TOO_LATE,
-        ));
-    };
-    let day = state.open.first_open;
-    if old.range().is_none_or(|range| !range.contains(day.start())) {
-        return Err(DbError::refused(
-            "it is too late: the old table takes no more rows",
-            TOO_LATE,
-        ));
-    }
+    let (old, day) = old_table(table)?;
     // With `> day`, PostgreSQL would read the old table too.
     let check = sql!(
         "if exists (select from {table} where inbox_day >= {day} + 1) then
-  raise 'it is too late: later days have rows' using hint = {TOO_LATE};
+  raise 'it is too late: later days have rows' using hint = {UNMANAGE_HINT};
 end if",
         table = table.name,
         day,
-        TOO_LATE,
+        UNMANAGE_HINT,
     );
     let definitions = Definitions::read(session, table).await?;
     let locked = [
@@ -77,6 +59,30 @@ end if",
     // table. Waiting for it with the table locked would deadlock.
     step.script.parts.push(Part::Transaction(drop_guard(table)));
     Ok(step)
+}
+
+/// The adopted table and the `inbox_day` of its rows. Fails if that day is no longer open.
+fn old_table(table: &Table) -> Result<(&Relation, Day), DbError> {
+    let is_adopted = |day: &&Relation| {
+        day.range().is_some_and(|range| range.from == Bound::Min) && !day.is_partitioned
+    };
+    let (Some(old), Some(state)) = (
+        table.partitions.iter().find(is_adopted),
+        GuardState::of(table),
+    ) else {
+        return Err(DbError::refused(
+            format!("{} has no adoption that can be undone", table.name),
+            UNMANAGE_HINT,
+        ));
+    };
+    let day = state.open.first_open;
+    if old.range().is_none_or(|range| !range.contains(day.start())) {
+        return Err(DbError::refused(
+            "it is too late: the old table takes no more rows",
+            UNMANAGE_HINT,
+        ));
+    }
+    Ok((old, day))
 }
 
 fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql> {

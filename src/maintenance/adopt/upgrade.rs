@@ -1,4 +1,4 @@
-//! The way forward for an inbox of version 0.2. It is adopted like any partitioned table.
+//! Upgrades an inbox of version 0.2, which is adopted like any partitioned table.
 
 use uuid::Uuid;
 

@@ -1,4 +1,4 @@
-//! What the operator is told before an adoption. docs/differences.md has the whole list.
+//! The warnings before an adoption. docs/differences.md has the whole list.
 
 use super::{
     choose_key::{candidates, is_filled_by_database},
@@ -37,8 +37,8 @@ pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Sourc
             warnings.push(format!("{warning}{}", seen.unwrap_or_default()));
         }
         warnings.push(
-            "Leave the new column inbox_day out of your models, inserts and \
-         migrations: see docs/orms.md."
+            "Leave the new column inbox_day out of your models, inserts and migrations: \
+             see docs/orms.md."
                 .into(),
         );
     }
@@ -47,25 +47,27 @@ pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Sourc
         "`pg_dump -n` needs the schemas {} and inboxd too.",
         inbox.policy().partition_schema
     ));
-    warnings.extend(of_this_table(inbox, source));
+    warnings.extend(of_structure(inbox, source));
+    warnings.extend(of_usage(inbox, source));
     warnings
 }
 
 pub(super) fn expiry(inbox: &Inbox) -> String {
-    let fate = match inbox.policy().on_expiry {
+    let removed = match inbox.policy().on_expiry {
         OnExpiry::Drop => "dropped",
         OnExpiry::Keep => "detached",
     };
     match inbox.policy().retention.map(format::duration) {
         None => "The retention is unknown, so nothing will expire. Add --retention.".into(),
         Some(retention) => format!(
-            "Messages expire after {retention} (--retention). The old table is {fate} with all its \
-             rows {retention} after it has taken its last one."
+            "Messages expire after {retention} (--retention). The old table is {removed} with all \
+             its rows {retention} after it has taken its last one."
         ),
     }
 }
 
-fn of_this_table(inbox: &Inbox, source: &Source) -> Vec<String> {
+/// The warnings about the table's keys and partitions.
+fn of_structure(inbox: &Inbox, source: &Source) -> Vec<String> {
     let mut warnings = Vec::new();
     for index in candidates(source) {
         if !inbox.key.is_within(&index.columns) {
@@ -91,7 +93,7 @@ fn of_this_table(inbox: &Inbox, source: &Source) -> Vec<String> {
         .filter(|column| column.is_partition_time && !inbox.key.names().contains(&column.name))
     {
         warnings.push(format!(
-            "{} is no part of the key: a row that differs only in it will be a duplicate.",
+            "{} is not part of the key: a row that differs only in it will be a duplicate.",
             time.name
         ));
     }
@@ -101,6 +103,12 @@ fn of_this_table(inbox: &Inbox, source: &Source) -> Vec<String> {
                 .into(),
         );
     }
+    warnings
+}
+
+/// The warnings about the applications, publications and foreign keys that use the table.
+fn of_usage(inbox: &Inbox, source: &Source) -> Vec<String> {
+    let mut warnings = Vec::new();
     if source.updated_rows > 0 && inbox.policy().keep_while.is_none() {
         warnings.push(
             "Its rows are updated. If it holds unfinished work, set keep_while so that this does \
@@ -111,9 +119,9 @@ fn of_this_table(inbox: &Inbox, source: &Source) -> Vec<String> {
     if source.is_rails {
         warnings.push(
             "This is a Rails database. `insert(row).any?` will always be false, so every message \
-             would be skipped. Set `self.primary_key` and `self.ignored_columns = \
-             [\"inbox_day\"]`, \
-             and use `create!` with a rescue of `RecordNotUnique`: see docs/orms.md."
+             would be skipped. Set `self.primary_key` and \
+             `self.ignored_columns = [\"inbox_day\"]`, and use `create!` with a rescue of \
+             `RecordNotUnique`: see docs/orms.md."
                 .into(),
         );
     }
