@@ -279,4 +279,3 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
         (Ok(0), vec![])
     );
 }
-

@@ -318,9 +318,7 @@ async fn consume(
     let mut connection = options.connect().await.unwrap();
     let mut longest = (Duration::ZERO, Instant::now());
     while !shared.stop.is_cancelled() {
-        let style = *Style::ALL
-            .choose(&mut rand::rng())
-            .unwrap();
+        let style = *Style::ALL.choose(&mut rand::rng()).unwrap();
         let mut new: Vec<Uuid> = (0..rand::rng().random_range(1..5))
             .map(|_| Uuid::new_v4())
             .collect();

@@ -216,7 +216,9 @@ async fn a_signal_ends_a_run_that_waits_for_another() {
         .await
         .unwrap();
     let mut waiting = inboxd(&database, &["run"]).start();
-    database.wait_for("select from inboxd.runs where finished_at is null").await;
+    database
+        .wait_for("select from inboxd.runs where finished_at is null")
+        .await;
     // The first is ignored.
     waiting.signal("HUP");
     waiting.signal("TERM");
@@ -252,8 +254,7 @@ async fn a_message_is_found_by_its_own_key_in_all_inboxes() {
 
     let service = scenario.inboxd(&["serve"]).start();
     service.wait_for_verdict("healthy").await;
-    let found = service
-        .send("GET", "/v1/messages?key=a%2Fb&key=7").await;
+    let found = service.send("GET", "/v1/messages?key=a%2Fb&key=7").await;
     let found: serde_json::Value = found.json().await.unwrap();
     assert_eq!(
         found["items"],

@@ -84,12 +84,7 @@ async fn a_service_follows_a_switchover_between_two_hosts() {
 
     first.stop();
     service.wait_for_verdict("failing").await;
-    assert!(
-        service
-            .send("GET", "/livez").await
-            .status()
-            .is_success()
-    );
+    assert!(service.send("GET", "/livez").await.status().is_success());
     first.follow(&second);
     second.promote();
     let start = Instant::now();

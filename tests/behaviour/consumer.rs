@@ -219,8 +219,8 @@ async fn transactions_that_collide_run_again() {
             Ok::<_, BoxError>(())
         });
         let outcome = outcome.await.unwrap();
- one_has_ended.cancel();
- outcome
+        one_has_ended.cancel();
+        outcome
     };
     let outcomes = tokio::join!(move_stock("a", [1, 2]), move_stock("b", [2, 1]));
     assert_eq!(outcomes, (Outcome::Processed(()), Outcome::Processed(())));

@@ -311,7 +311,10 @@ async fn generated_tables_answer_as_ordinary_ones() {
     for round in 0..14 {
         for table in &tables {
             if round == 0 {
-                twins.compare("read committed", &table.create).await.unwrap();
+                twins
+                    .compare("read committed", &table.create)
+                    .await
+                    .unwrap();
             } else if round == 1 {
                 let inbox = format!("--inbox={}", table.name);
                 let adopt = ["adopt", "--yes", "--retention=50d", "--ahead=2", &inbox];

@@ -215,38 +215,38 @@ async fn run_in_shell(server: &Server, database: &Database, command: &str, input
         .display();
     let path = format!("{program}:{}", std::env::var("PATH").unwrap());
 
-            let folder = tempfile::tempdir().unwrap();
-            std::fs::copy(
-                Path::new(ROOT).join("Cargo.lock"),
-                folder.path().join("Cargo.lock"),
-            )
-            .unwrap();
-            let mut process = Command::new("setpriv");
-            process
-                .args(["--pdeathsig=KILL", "sh", "-c", &format!("exec {command}")])
-                .current_dir(&folder);
-            process
-                .env("PATH", &path)
-                .env("DATABASE_URL", &database.url)
-                .envs(server.clock.environment());
-            process.env("INBOXD_HTTP__LISTEN", format!("127.0.0.1:{}", free_port()));
-            process
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::piped())
-                .kill_on_drop(true);
-            let mut process = process.spawn().unwrap();
-            process
-                .stdin
-                .take()
-                .unwrap()
-                .write_all(input.as_bytes())
-                .await
-                .unwrap();
-            timeout(PATIENCE, process.wait_with_output())
-                .await
-                .expect(input)
-                .unwrap()
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::copy(
+        Path::new(ROOT).join("Cargo.lock"),
+        folder.path().join("Cargo.lock"),
+    )
+    .unwrap();
+    let mut process = Command::new("setpriv");
+    process
+        .args(["--pdeathsig=KILL", "sh", "-c", &format!("exec {command}")])
+        .current_dir(&folder);
+    process
+        .env("PATH", &path)
+        .env("DATABASE_URL", &database.url)
+        .envs(server.clock.environment());
+    process.env("INBOXD_HTTP__LISTEN", format!("127.0.0.1:{}", free_port()));
+    process
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    let mut process = process.spawn().unwrap();
+    process
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(input.as_bytes())
+        .await
+        .unwrap();
+    timeout(PATIENCE, process.wait_with_output())
+        .await
+        .expect(input)
+        .unwrap()
 }
 
 #[tokio::test]

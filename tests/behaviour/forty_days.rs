@@ -31,7 +31,8 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
     let background = [
         tokio::spawn(insert(consumers.clone())),
         tokio::spawn(watch(database.clone())),
-    ].map(AbortOnDropHandle::new);
+    ]
+    .map(AbortOnDropHandle::new);
 
     let mut before = partitions(&database).await;
     for half_day in 0..80 {
@@ -69,28 +70,24 @@ async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
 /// A statement that needs an exclusive lock on the inbox would wait for the handler's transaction,
 /// and hold up all inserts.
 async fn run_beside_a_handler(server: &Server, database: &Database, consumers: &Database) {
-        let mut handler = consumers.connect().await;
-        sqlx::raw_sql("begin").execute(&mut handler).await.unwrap();
-        process(
-            &mut handler,
-            Style::Skip,
-            &[Uuid::new_v4()],
-        )
+    let mut handler = consumers.connect().await;
+    sqlx::raw_sql("begin").execute(&mut handler).await.unwrap();
+    process(&mut handler, Style::Skip, &[Uuid::new_v4()])
         .await
         .unwrap();
-        let run = tokio::spawn(inboxd(database, &["run"]).clock(&server.clock).run());
-        let waiting = "select count(*) from pg_stat_activity
+    let run = tokio::spawn(inboxd(database, &["run"]).clock(&server.clock).run());
+    let waiting = "select count(*) from pg_stat_activity
                    where wait_event_type = 'Lock' and application_name <> 'consumer'";
-        for _ in 0..40 {
-            if run.is_finished() || database.value::<i64>(waiting).await > 0 {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+    for _ in 0..40 {
+        if run.is_finished() || database.value::<i64>(waiting).await > 0 {
+            break;
         }
-        // Time for `watch` to see what waits for the run.
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        sqlx::raw_sql("commit").execute(&mut handler).await.unwrap();
-        run.await.unwrap().success();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    // Time for `watch` to see what waits for the run.
+    tokio::time::sleep(Duration::from_millis(30)).await;
+    sqlx::raw_sql("commit").execute(&mut handler).await.unwrap();
+    run.await.unwrap().success();
 }
 
 /// Inserts messages and panics when an insert fails.

@@ -7,16 +7,10 @@ use std::{collections::BTreeSet, process::Stdio};
 use chrono::{DateTime, Utc};
 use reqwest::Response;
 use serde_json::{Value, json};
-use tokio::{
-    io::AsyncWriteExt,
-    process::Command,
-    time::timeout,
-};
+use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 use uuid::Uuid;
 
-use crate::support::{
-    Database, PATIENCE, Service, database, eventually, inboxd, succeeded,
-};
+use crate::support::{Database, PATIENCE, Service, database, eventually, inboxd, succeeded};
 
 async fn start(config: &str) -> (Database, Service) {
     let database = database().await;
@@ -57,18 +51,14 @@ async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
         .await;
     let hold = format!("/v1/inboxes/inbox/partitions/{day}/hold");
     let today = async || {
-        let partitions = get(&service, "/v1/inboxes/public.inbox/partitions")
-        .await;
+        let partitions = get(&service, "/v1/inboxes/public.inbox/partitions").await;
         partitions["items"][0].clone()
     };
     assert_eq!(
         (today().await["state"].clone(), today().await["day"].clone()),
         (json!("today"), json!(day))
     );
-    put(&service, &hold, json!({ "reason": "case 4711" }),
-        200,
-    )
-    .await;
+    put(&service, &hold, json!({ "reason": "case 4711" }), 200).await;
     assert_eq!(today().await["hold"], "case 4711");
     assert_eq!(today().await["removal_at"], Value::Null);
     call(&service, "DELETE", &hold, 204).await;
@@ -103,21 +93,10 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
         .execute(&mut *redelivery)
         .await
         .unwrap();
-    let problem = json(
-        call(
-            &service,
-            "DELETE",
-            &format!("{path}&reason=replay"), 409)
-        .await,
-    )
-    .await;
+    let problem = json(call(&service, "DELETE", &format!("{path}&reason=replay"), 409).await).await;
     assert_eq!(problem["type"], "urn:inboxd:in-progress");
     redelivery.rollback().await.unwrap();
-    call(
-        &service,
-        "DELETE",
-        &format!("{path}&reason=replay"), 204)
-    .await;
+    call(&service, "DELETE", &format!("{path}&reason=replay"), 204).await;
     call(&service, "GET", &path, 404).await;
 }
 
@@ -161,7 +140,8 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
     let runs = eventually("the run has stored its steps", async || {
         let runs = get(&service, "/v1/runs").await;
         (runs["items"][0]["state"] == "finished").then_some(runs)
-    }).await;
+    })
+    .await;
     assert_eq!(runs["items"][0]["steps"][0]["outcome"], "done", "{runs}");
 }
 
@@ -302,4 +282,3 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         .await;
     assert!(commands >= 3, "only {commands} commands were accepted");
 }
-

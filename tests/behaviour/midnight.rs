@@ -204,9 +204,7 @@ fn consume(database: &Database, queue: &Queue, seed: u64) -> JoinSet<()> {
 async fn consumer(database: Database, queue: Queue, mut random: StdRng) {
     let mut connection = database.connect().await;
     loop {
-        let style = *Style::ALL
-            .choose(&mut random)
-            .unwrap();
+        let style = *Style::ALL.choose(&mut random).unwrap();
         let ids: Vec<Uuid> = {
             let mut queue = queue.lock().unwrap();
             let count = if style == Style::Batch { 20 } else { 1 };
@@ -235,9 +233,7 @@ async fn deliver(
     random: &mut StdRng,
 ) -> sqlx::Result<bool> {
     let mut transaction = connection.begin().await?;
-    let isolation = ISOLATION_LEVELS
-        .choose(random)
-        .unwrap();
+    let isolation = ISOLATION_LEVELS.choose(random).unwrap();
     let begin = format!(
         "set transaction isolation level {isolation}; set local lock_timeout = '100ms'; select"
     );

@@ -6,11 +6,7 @@ use crate::support::{
 };
 
 async fn metric(service: &Service, name: &str) -> i64 {
-    let text = service
-        .send("GET", "/metrics").await
-        .text()
-        .await
-        .unwrap();
+    let text = service.send("GET", "/metrics").await.text().await.unwrap();
     let line = text
         .lines()
         .find(|line| line.starts_with(&format!("inboxd_{name}{{")));

@@ -11,7 +11,10 @@ const axe = require.resolve('axe-core');
 const [address, database, key] = process.argv.slice(2);
 
 const quiet = [
-  '--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run',
+  '--disable-background-networking',
+  '--disable-component-update',
+  '--disable-sync',
+  '--no-first-run',
 ];
 const browser = await chromium.launch({
   executablePath: '/usr/bin/chromium',

@@ -2,9 +2,10 @@
 
 use tokio::{process::Command, time::timeout};
 
-use crate::support::{succeeded, 
+use crate::support::{
     PATIENCE,
     scenario::{Scenario, message_id},
+    succeeded,
 };
 
 #[tokio::test]

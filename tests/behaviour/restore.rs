@@ -4,12 +4,13 @@ use chrono::TimeDelta;
 use tokio::process::Command;
 use uuid::Uuid;
 
-use crate::support::{succeeded, 
+use crate::support::{
     Database, Server,
     consumer::{Style, create_work, process},
     inbox::partitions,
     inboxd,
     scenario::{Scenario, attempt},
+    succeeded,
 };
 
 async fn deliver(database: &Database, messages: &[Uuid]) -> usize {

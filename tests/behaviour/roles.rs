@@ -1,6 +1,9 @@
 //! inboxd acts as the inbox's owner under every role, and no role gains another's rights.
 
-use crate::support::{database, inboxd, scenario::{FIRST_DAY, Scenario, attempt, insert, message_id}};
+use crate::support::{
+    database, inboxd,
+    scenario::{FIRST_DAY, Scenario, attempt, insert, message_id},
+};
 
 #[tokio::test]
 async fn inserts_go_on_after_a_run_under_another_role() {
@@ -366,4 +369,3 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
         )
         .await;
 }
-

@@ -154,9 +154,7 @@ impl<'a> Victim<'a> {
         service.signal("CONT");
         let mut status = service.status_after("/observed_at", now).await;
         if status["status"] != "healthy" {
-            let health = service
-                .send("GET", "/healthz").await
-                .status();
+            let health = service.send("GET", "/healthz").await.status();
             if health != 503 {
                 self.consume()
                     .await

@@ -70,9 +70,7 @@ impl Views {
             .collect();
         assert_eq!(on_page, Vec::from_iter(title));
 
-        let health = self
-            .service
-            .send("GET", "/healthz").await;
+        let health = self.service.send("GET", "/healthz").await;
         assert_eq!(
             health.status().as_u16(),
             if verdict == "failing" { 503 } else { 200 }
@@ -84,9 +82,7 @@ impl Views {
             serde_json::json!({ "status": verdict, "problems": titles })
         );
 
-        let metrics = self
-            .service
-            .send("GET", "/metrics").await;
+        let metrics = self.service.send("GET", "/metrics").await;
         let metrics = metrics.text().await.unwrap();
         assert!(
             metrics.contains(&format!("inboxd_status{{status=\"{verdict}\"}} 1\n")),
@@ -158,9 +154,7 @@ async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
     );
 
     database.execute(&format!("drop view {fourth}")).await;
-    views
-        .service
-        .send("POST", "/v1/runs").await;
+    views.service.send("POST", "/v1/runs").await;
     views.agree("healthy", None).await;
 }
 
@@ -253,9 +247,7 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
         status["inboxes"][0]["partitions"].as_array().unwrap().len(),
         8
     );
-    let ready = views
-        .service
-        .send("GET", "/readyz").await;
+    let ready = views.service.send("GET", "/readyz").await;
     assert!(ready.status().is_success());
 
     server.resume();
@@ -338,11 +330,8 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
              alter table {yesterday} add primary key (message_id)"
         ))
         .await;
-    let remembered =
-        format!("select from inboxd.partitions where name = 'public.{yesterday}'");
-    views
-        .service
-        .send("POST", "/v1/runs").await;
+    let remembered = format!("select from inboxd.partitions where name = 'public.{yesterday}'");
+    views.service.send("POST", "/v1/runs").await;
     database.wait_for(&remembered).await;
     views.agree("healthy", None).await;
 

@@ -33,9 +33,7 @@ pub(crate) async fn consume(
     let mut random = StdRng::seed_from_u64(seed);
     let mut connection = None;
     loop {
-        let style = *Style::ALL
-            .choose(&mut random)
-            .unwrap();
+        let style = *Style::ALL.choose(&mut random).unwrap();
         let count = if style == Style::Batch { 10 } else { 1 };
         let ids = messages.lock().unwrap().next(count, &mut random);
         if ids.is_empty() {
@@ -77,9 +75,7 @@ async fn deliver(
         None => connection.insert(database.options.connect().await?),
     };
     let mut transaction = connection.begin().await?;
-    let isolation = ISOLATION_LEVELS
-        .choose(random)
-        .unwrap();
+    let isolation = ISOLATION_LEVELS.choose(random).unwrap();
     let begin =
         format!("set transaction isolation level {isolation}; set local lock_timeout = '200ms'");
     sqlx::raw_sql(sqlx::AssertSqlSafe(begin))

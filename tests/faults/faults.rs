@@ -29,7 +29,21 @@ enum Fault {
     ForgottenMessage,
 }
 
-const FAULTS: [Fault; 13] = [Fault::LongReader, Fault::SlowWriter, Fault::Analyze, Fault::RevokedPrivilege, Fault::DependentView, Fault::DifferentClocks, Fault::HoldOrRelease, Fault::Pause, Fault::DroppedTomorrow, Fault::DetachedDay, Fault::ClockAhead, Fault::ClockBehind, Fault::ForgottenMessage];
+const FAULTS: [Fault; 13] = [
+    Fault::LongReader,
+    Fault::SlowWriter,
+    Fault::Analyze,
+    Fault::RevokedPrivilege,
+    Fault::DependentView,
+    Fault::DifferentClocks,
+    Fault::HoldOrRelease,
+    Fault::Pause,
+    Fault::DroppedTomorrow,
+    Fault::DetachedDay,
+    Fault::ClockAhead,
+    Fault::ClockBehind,
+    Fault::ForgottenMessage,
+];
 
 /// A fault that lasts until the end of a day.
 pub(crate) struct Standing {
@@ -63,7 +77,8 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
     let partitions = partitions(&world.admin).await;
     match fault {
         Fault::LongReader => {
-            let read = "set transaction isolation level repeatable read; select count(*) from inbox";
+            let read =
+                "set transaction isolation level repeatable read; select count(*) from inbox";
             return Some(Undo::Disconnect(transaction(world, read).await));
         }
         Fault::SlowWriter if partitions.contains_key(&world.partition_name(0)) => {
@@ -120,7 +135,11 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
 }
 
 async fn forget(world: &mut World) {
-    let id = world.messages.lock().unwrap().any_processed(&mut world.random);
+    let id = world
+        .messages
+        .lock()
+        .unwrap()
+        .any_processed(&mut world.random);
     if let Some(id) = id {
         world.messages.lock().unwrap().forgotten.insert(id);
         let forget = ["message", &id.to_string(), "--forget", "--reason=fault"];

@@ -89,17 +89,24 @@ impl World {
             ))
         };
         let mut background: Vec<_> = (0..CONSUMERS).map(start).collect();
-        background.push(tokio::spawn(invariants::watch(admin.clone(), messages.clone())));
+        background.push(tokio::spawn(invariants::watch(
+            admin.clone(),
+            messages.clone(),
+        )));
         let partitions = partitions(&admin).await;
         Self {
             server,
             host_clock,
-host_clock_error: TimeDelta::zero(),
+            host_clock_error: TimeDelta::zero(),
             admin,
             service,
             messages,
             allowed,
-random: StdRng::seed_from_u64(seed), now, was_far_ahead: false, held: None, history: Arc::default(),
+            random: StdRng::seed_from_u64(seed),
+            now,
+            was_far_ahead: false,
+            held: None,
+            history: Arc::default(),
             start: Instant::now(),
             partitions,
             background,

@@ -8,32 +8,83 @@ const REFUSALS: &[(&str, &str)] = &[
     ("(id int)", "no unique key"),
     ("(id int unique, other int unique)", "within a day only"),
     ("(id int unique deferrable)", "deferrable"),
-    ("(id int); create unique index on t (id) where id > 0", "is partial"),
-    ("(id text); create unique index on t (lower(id))", "on an expression"),
-    ("(a int, id int generated always as (a) stored unique)", "is generated"),
+    (
+        "(id int); create unique index on t (id) where id > 0",
+        "is partial",
+    ),
+    (
+        "(id text); create unique index on t (lower(id))",
+        "on an expression",
+    ),
+    (
+        "(a int, id int generated always as (a) stored unique)",
+        "is generated",
+    ),
     ("(id int unique nulls not distinct)", "nulls not distinct"),
     ("(id money unique)", "cannot hash"),
-    ("(id text); create unique index on t (id collate \"POSIX\")", "cannot hash"),
-    ("(id int unique, parent int references t (id))", "references it"),
-    ("(id int unique); create view recent as table t", "view public.recent"),
+    (
+        "(id text); create unique index on t (id collate \"POSIX\")",
+        "cannot hash",
+    ),
+    (
+        "(id int unique, parent int references t (id))",
+        "references it",
+    ),
+    (
+        "(id int unique); create view recent as table t",
+        "view public.recent",
+    ),
     ("(id int unique); create table log (row t)", "row type"),
-    ("(id int unique); create function f() returns int return (table t)", "public.f()"),
-    ("(id int unique); create rule r as on delete to t do instead nothing", "rule r"),
-    ("(id int unique); alter table t force row level security", "row-level security"),
-    ("(id int unique); alter table t add check (id > 0) not valid", "not valid"),
-    ("(id int unique); create table child () inherits (t)", "inheritance"),
-    ("(id int unique); create publication few for table t where (id > 0)", "row filter"),
-    ("(id int unique, twice int generated always as (2 * id) stored);
-         create publication whole for table t", "needs a replica identity"),
-    ("(id int unique); create function g() returns bool language sql as 'select true from t';
-         alter table t add check (g())", "set search_path"),
-    ("(id int unique); create trigger mine before update on t
-         execute function suppress_redundant_updates_trigger()", "mine on updates"),
-    ("(id int, consumer text) partition by list (consumer);
-         create table t1 partition of t (unique (id)) for values in ('a')", "no unique key"),
+    (
+        "(id int unique); create function f() returns int return (table t)",
+        "public.f()",
+    ),
+    (
+        "(id int unique); create rule r as on delete to t do instead nothing",
+        "rule r",
+    ),
+    (
+        "(id int unique); alter table t force row level security",
+        "row-level security",
+    ),
+    (
+        "(id int unique); alter table t add check (id > 0) not valid",
+        "not valid",
+    ),
+    (
+        "(id int unique); create table child () inherits (t)",
+        "inheritance",
+    ),
+    (
+        "(id int unique); create publication few for table t where (id > 0)",
+        "row filter",
+    ),
+    (
+        "(id int unique, twice int generated always as (2 * id) stored);
+         create publication whole for table t",
+        "needs a replica identity",
+    ),
+    (
+        "(id int unique); create function g() returns bool language sql as 'select true from t';
+         alter table t add check (g())",
+        "set search_path",
+    ),
+    (
+        "(id int unique); create trigger mine before update on t
+         execute function suppress_redundant_updates_trigger()",
+        "mine on updates",
+    ),
+    (
+        "(id int, consumer text) partition by list (consumer);
+         create table t1 partition of t (unique (id)) for values in ('a')",
+        "no unique key",
+    ),
     ("(id int unique, inbox_day date)", "Rename that column"),
-    ("(id int unique); create trigger mine before update on t
-         for each row execute function suppress_redundant_updates_trigger()", "row trigger mine"),
+    (
+        "(id int unique); create trigger mine before update on t
+         for each row execute function suppress_redundant_updates_trigger()",
+        "row trigger mine",
+    ),
 ];
 
 #[tokio::test]
@@ -126,4 +177,3 @@ async fn what_will_break_is_said_beforehand() {
         );
     }
 }
-

@@ -55,4 +55,3 @@ async fn an_undo_does_not_read_the_old_rows() {
     scenario.ok(&["adopt", "--undo"]).await;
     assert_eq!(rows_read("inbox").await, before);
 }
-

@@ -115,4 +115,3 @@ async fn the_sql_of_a_dry_run_makes_an_empty_inbox() {
     );
     assert_eq!(scenario.deliver(1).await, Ok(1));
 }
-

@@ -15,7 +15,9 @@ const MESSAGES: i64 = 150;
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_processed_once_whatever_fails() {
     let database = database().await;
-    let inbox = create_tables(&database).await.with_lock_timeout(Duration::from_millis(200));
+    let inbox = create_tables(&database)
+        .await
+        .with_lock_timeout(Duration::from_millis(200));
     let pool = pool(&database, 8).await;
     let stop = CancellationToken::new();
     let killer = tokio::spawn(kill_sessions(database.clone(), stop.clone()));

@@ -139,4 +139,3 @@ async fn send_part(service: &Service, request: &str) -> TcpStream {
     client.write_all(request.as_bytes()).await.unwrap();
     client
 }
-

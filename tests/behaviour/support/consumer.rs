@@ -21,7 +21,8 @@ impl Style {
     pub(crate) const ALL: [Self; 3] = [Self::Skip, Self::Catch, Self::Batch];
 }
 
-pub(crate) const ISOLATION_LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
+pub(crate) const ISOLATION_LEVELS: [&str; 3] =
+    ["read committed", "repeatable read", "serializable"];
 
 /// Creates the table `work`, which has no key of its own, so that a message that is processed twice
 /// shows.

@@ -119,7 +119,10 @@ impl Database {
     /// Waits until a query returns a row.
     pub(crate) async fn wait_for(&self, query: &str) {
         let exists = format!("select exists ({query})");
-        eventually(query, async || self.value::<bool>(&exists).await.then_some(())).await;
+        eventually(query, async || {
+            self.value::<bool>(&exists).await.then_some(())
+        })
+        .await;
     }
 
     /// Waits until a table exists.

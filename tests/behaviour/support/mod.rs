@@ -9,8 +9,8 @@
 
 mod clock;
 pub(crate) mod consumer;
-pub(crate) mod inbox;
 mod database;
+pub(crate) mod inbox;
 mod pgbouncer;
 mod postgres;
 mod program;
@@ -24,8 +24,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 pub(crate) use clock::Clock;
-pub(crate) use pgbouncer::Pgbouncer;
 pub(crate) use database::Database;
+pub(crate) use pgbouncer::Pgbouncer;
 pub(crate) use postgres::{Server, database};
 pub(crate) use program::{Output, Program, Service, inboxd};
 pub(crate) use proxy::Proxy;
@@ -48,7 +48,8 @@ pub(crate) async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> 
 /// The standard output of a process. Panics with all of its output unless it has succeeded.
 #[track_caller]
 pub(crate) fn succeeded(output: std::process::Output) -> String {
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{stdout}{stderr}");
     stdout.into_owned()
 }
@@ -57,7 +58,9 @@ pub(crate) fn succeeded(output: std::process::Output) -> String {
 /// connections. No port is returned twice, because its first user may not listen yet.
 pub(crate) fn free_port() -> u16 {
     static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let free = |port: &u16| TAKEN.lock().unwrap().insert(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    let free = |port: &u16| {
+        TAKEN.lock().unwrap().insert(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok()
+    };
     let mut candidates = std::iter::repeat_with(|| rand::random_range(20_000..30_000)).take(100);
     candidates.find(free).expect("a free port")
 }

@@ -231,7 +231,7 @@ fn program(name: &str, arguments: &[&str], folder: &Path) -> Command {
 }
 
 fn pg_ctl(arguments: &[&str], folder: &Path) -> Command {
- program("pg_ctl", &[&["-D", "data"], arguments].concat(), folder)
+    program("pg_ctl", &[&["-D", "data"], arguments].concat(), folder)
 }
 
 fn must_succeed(mut command: Command) {

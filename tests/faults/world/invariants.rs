@@ -93,8 +93,7 @@ impl World {
             first >= expected,
             "a partition that ended on {first} was not removed"
         );
-        let status = self.command(&["status"])
-            .await;
+        let status = self.command(&["status"]).await;
         assert_eq!(status.code, Some(0), "{}{}", status.stdout, status.stderr);
         self.note(format!("{created} messages, {acknowledged} deliveries"));
     }
