@@ -1,6 +1,6 @@
 //! One health check: reads the database, sends the test inserts that are due, and judges.
 //!
-//! A check that follows another is cheap, and only reads. The definitions are read again, and the
+//! A check that follows another is cheap, and only reads. The metadata is read again, and the
 //! inboxes tested again, only after the catalog has changed or a run has ended.
 
 use std::{
@@ -12,13 +12,13 @@ use super::{
     Problem, ProblemKind, Snapshot, Status,
     history::backdate,
     snapshot::InboxView,
-    test_insert::{may_test, test_insert},
+    test_insert::{TestOutcome, may_test, test_insert},
     verdict::{Evidence, judge},
 };
 use crate::{
     clock,
     inbox::{QualifiedName, Replica},
-    maintenance::{Definitions, Observation},
+    maintenance::{Metadata, Observation},
     postgres::{
         Database, DbError, ErrorKind, Session, Store, blockers, catalog, citus,
         statistics::{self, StatisticsByTable},
@@ -31,12 +31,13 @@ pub(crate) struct Checker {
     pub(crate) session: Session,
     /// No test begins after this time. The others are left to the next check.
     time_for_tests: Duration,
-    definitions: Option<(Version, Definitions)>,
+    metadata: Option<(Version, Metadata)>,
     pub(crate) statistics: StatisticsByTable,
     passed: HashSet<QualifiedName>,
     failed: HashMap<QualifiedName, DbError>,
 }
 
+/// The metadata is valid as long as this stays the same.
 #[derive(PartialEq, Eq)]
 struct Version {
     catalog: String,
@@ -63,7 +64,7 @@ impl Checker {
         Self {
             session,
             time_for_tests,
-            definitions: None,
+            metadata: None,
             statistics: HashMap::new(),
             passed: HashSet::new(),
             failed: HashMap::new(),
@@ -83,11 +84,9 @@ impl Checker {
         let last_run = store.last_finished_run().await?;
         let open_problems = store.open_problems().await?;
 
-        let ids = (
-            last_run.as_ref().map(|run| run.id),
-            events.first().map(|event| event.id),
-        );
-        let observation = self.observe(replica, ids).await?;
+        let run_id = last_run.as_ref().map(|run| run.id);
+        let event_id = events.first().map(|event| event.id);
+        let observation = self.observe(replica, run_id, event_id).await?;
         let tables = Vec::from_iter(observation.inboxes.iter().map(|inbox| &inbox.table));
         let mut evidence = Evidence {
             blockers: blockers::of_inserts(&mut self.session, &tables).await?,
@@ -126,7 +125,8 @@ impl Checker {
     async fn observe(
         &mut self,
         replica: &Replica,
-        (last_run, last_event): (Option<i64>, Option<i64>),
+        last_run: Option<i64>,
+        last_event: Option<i64>,
     ) -> Result<Observation, DbError> {
         let session = &mut self.session;
         let server = catalog::server_state(session).await?;
@@ -140,20 +140,17 @@ impl Checker {
         let is_tested = |(known, _): &(Version, _)| {
             (&known.catalog, known.last_run) == (&version.catalog, last_run)
         };
-        if !self.definitions.as_ref().is_some_and(is_tested) {
+        if !self.metadata.as_ref().is_some_and(is_tested) {
             self.passed.clear();
         }
-        let known = self
-            .definitions
-            .take()
-            .filter(|(known, _)| *known == version);
+        let known = self.metadata.take().filter(|(known, _)| *known == version);
         let has_changed = known.is_none();
-        let definitions = match known {
-            Some((_, definitions)) => definitions,
-            None => Definitions::read(session, replica).await?,
+        let metadata = match known {
+            Some((_, metadata)) => metadata,
+            None => Metadata::read(session, replica).await?,
         };
-        self.definitions = Some((version, definitions.clone()));
-        let found = definitions.observe(session, replica, server).await?;
+        self.metadata = Some((version, metadata.clone()));
+        let found = metadata.observe(session, replica, server).await?;
         statistics::update(
             session,
             &mut self.statistics,
@@ -176,12 +173,8 @@ impl Checker {
             .iter()
             .filter(|problem| problem.severity == Status::Failing);
         let failing: HashSet<_> = failing.flat_map(|problem| &problem.inboxes).collect();
-        let mut inboxes = Vec::from_iter(
-            observation
-                .inboxes
-                .iter()
-                .filter(|inbox| !failing.contains(inbox.name())),
-        );
+        let mut inboxes = Vec::from_iter(&observation.inboxes);
+        inboxes.retain(|inbox| !failing.contains(inbox.name()));
         self.failed
             .retain(|name, _| inboxes.iter().any(|inbox| inbox.name() == name));
         // Otherwise slow tests would always delay the same inboxes.
@@ -194,11 +187,11 @@ impl Checker {
             let is_due = !self.passed.contains(&name) && may_test(&self.session, inbox);
             let result = match citus::reach_all_shards(&mut self.session, &inbox.table, now).await {
                 Ok(()) if is_due => test_insert(&mut self.session, inbox, now).await,
-                reached => reached.map(|()| true),
+                reached => reached.map(|()| TestOutcome::Passed),
             };
             match result {
-                Ok(false) => {}
-                Ok(true) => {
+                Ok(TestOutcome::Skipped) => {}
+                Ok(TestOutcome::Passed) => {
                     self.failed.remove(&name);
                     self.passed.insert(name);
                 }

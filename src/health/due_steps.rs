@@ -21,6 +21,7 @@ const BETWEEN_RUNS_BY_HAND: TimeDelta = TimeDelta::days(31);
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 
 const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
+const REMOVE_CAUSE: &str = "Remove the cause. The next run tries again.";
 
 pub(super) struct DueSteps<'a> {
     inbox: &'a Inbox,
@@ -55,12 +56,11 @@ impl<'a> DueSteps<'a> {
         problems.into_iter().flatten().collect()
     }
 
-    fn missing_partitions(&self) -> Option<Problem> {
-        let now = self.observation.now;
-        // That is a problem of its own.
+    /// A day that somebody has detached is left out, because it is a problem of its own.
+    fn missing_days(&self) -> Vec<Day> {
         let is_detached = |day: &Target| {
             self.inbox
-                .lost(now)
+                .lost(self.observation.now)
                 .any(|lost| lost.stage != Stage::Gone && lost.name == day.partition)
         };
         let mut days: Vec<_> = self
@@ -70,6 +70,12 @@ impl<'a> DueSteps<'a> {
             .filter_map(|day| day.range.day())
             .collect();
         days.dedup();
+        days
+    }
+
+    fn missing_partitions(&self) -> Option<Problem> {
+        let now = self.observation.now;
+        let days = self.missing_days();
         let first = days.iter().min()?.start();
         let today = Day::containing(now);
         let is_just_due = days == [today.plus(self.inbox.policy().ahead.into())]
@@ -102,10 +108,8 @@ impl<'a> DueSteps<'a> {
         } else {
             Problem::warning(kind, summary).detail("Messages of that day are not recognised.")
         };
-        Some(self.with_sql(
-            &[Phase::Provide, Phase::Open],
-            self.with_cause(Phase::Provide, problem),
-        ))
+        let problem = self.with_cause(Phase::Provide, problem);
+        Some(self.with_sql(&[Phase::Provide, Phase::Open], problem))
     }
 
     /// One day that waits for a long transaction is no reason to warn.
@@ -122,7 +126,7 @@ impl<'a> DueSteps<'a> {
         })
     }
 
-    /// After clocks that were far ahead for longer than the removal delay.
+    /// This happens if both clocks were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
         let is_due = self.due(Phase::Provide).next().is_some();
         (!is_due && !self.inbox.accepts_messages(self.observation.now)).then(|| {
@@ -151,7 +155,7 @@ impl<'a> DueSteps<'a> {
         let remedy = match errors.first()?.kind {
             ErrorKind::Busy => "Removal goes on by itself once that transaction ends.",
             ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
-            _ => "Remove the cause. The next run tries again.",
+            _ => REMOVE_CAUSE,
         };
         let summary = format!("{} cannot be removed", expired_days(errors.len()));
         let problem = Problem::warning(ProblemKind::Removal, summary)
@@ -191,12 +195,11 @@ impl<'a> DueSteps<'a> {
         let is_overdue =
             self.is_by_hand() && self.inbox.guard.as_ref()?.closed_before.start() < long_ago;
         (is_overdue || self.has_failed(Phase::Close)).then(|| {
-            let problem =
-                Problem::warning(ProblemKind::Filter, "the duplicate filter is out of date")
-                    .detail(
-                        "Duplicates are still detected, but inserts are slower and open \
-                     days do not expire.",
-                    );
+            let summary = "the duplicate filter is out of date";
+            let problem = Problem::warning(ProblemKind::Filter, summary).detail(
+                "Duplicates are still detected, but inserts are slower and open days do not \
+                 expire.",
+            );
             self.with_cause(Phase::Close, problem)
         })
     }
@@ -228,7 +231,7 @@ impl<'a> DueSteps<'a> {
                     owner
                 )])
             } else {
-                "Remove the cause. The next run tries again.".into()
+                REMOVE_CAUSE.into()
             })
     }
 

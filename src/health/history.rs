@@ -24,6 +24,12 @@ pub(crate) struct Sighting {
     untested: Vec<QualifiedName>,
 }
 
+/// A problem that has begun or ended, with a row for each of its inboxes.
+pub(crate) struct Change {
+    pub(crate) rows: Vec<OpenProblem>,
+    pub(crate) event: NewEvent,
+}
+
 impl Sighting {
     pub(crate) fn of(snapshot: &Snapshot) -> Self {
         Self {
@@ -35,11 +41,6 @@ impl Sighting {
             is_complete: !snapshot.stale,
             untested: snapshot.untested.clone(),
         }
-    }
-
-    /// A row for each problem of each inbox.
-    pub(crate) fn rows(&self) -> Vec<OpenProblem> {
-        self.problems.iter().flat_map(rows).collect()
     }
 
     pub(crate) async fn record(
@@ -58,7 +59,7 @@ impl Sighting {
         let untested = |inbox| key(ProblemKind::TestInsert, Status::Failing, Some(inbox));
         let untested = Vec::from_iter(self.untested.iter().map(untested));
         open.retain(|row| !untested.contains(&row.key));
-        let statement = |(rows, event): &(Vec<_>, NewEvent)| match event.kind {
+        let statement = |Change { rows, event }: &Change| match event.kind {
             EventKind::ProblemBegan => problems::begin(rows, event),
             _ => problems::end(rows, event),
         };
@@ -67,15 +68,17 @@ impl Sighting {
     }
 
     /// The problems that have ended and then those that have begun, with an event for each cause.
-    pub(crate) fn changes(&self, open: &[OpenProblem]) -> Vec<(Vec<OpenProblem>, NewEvent)> {
+    pub(crate) fn changes(&self, open: &[OpenProblem]) -> Vec<Change> {
         let mut changes = Vec::new();
-        let ended = without(open.to_vec(), &self.rows());
+        let current = Vec::from_iter(self.problems.iter().flat_map(rows));
+        let ended = without(open.to_vec(), &current);
         let causes = ended.chunk_by(|a, b| (a.since, &a.title) == (b.since, &b.title));
         for rows in causes.filter(|_| self.is_complete) {
             let mut event = self.event(EventKind::ProblemEnded, rows);
             let lasted = format::elapsed(self.at - rows[0].since);
             event.description = format!("Ended after {lasted}: {}", event.description);
-            changes.push((rows.to_vec(), event));
+            let rows = rows.to_vec();
+            changes.push(Change { rows, event });
         }
         for problem in &self.problems {
             let rows = without(rows(problem), open);
@@ -86,7 +89,7 @@ impl Sighting {
                 if problem.severity == Status::Failing {
                     event.level = Level::Error;
                 }
-                changes.push((rows, event));
+                changes.push(Change { rows, event });
             }
         }
         changes

@@ -4,8 +4,8 @@ use super::{Problem, ProblemKind};
 use crate::{inbox::Inbox, postgres::catalog::LockTable};
 
 /// A duplicate of an old day locks each partition with its indexes. The lock table should hold
-/// that for this share of the connections.
-const SHARE_OF_CONNECTIONS: u64 = 4;
+/// that for one in this many connections.
+const CONNECTIONS_PER_DUPLICATE: u64 = 4;
 
 pub(super) fn problem(inbox: &Inbox, server: LockTable) -> Option<Problem> {
     let policy = inbox.policy();
@@ -19,7 +19,7 @@ pub(super) fn problem(inbox: &Inbox, server: LockTable) -> Option<Problem> {
         .map(|day| day.index_count)
         .max()?;
     let locks = days * (1 + indexes);
-    let needed = locks.div_ceil(SHARE_OF_CONNECTIONS);
+    let needed = locks.div_ceil(CONNECTIONS_PER_DUPLICATE);
     (server.locks_per_connection < needed).then(|| {
         let at_once = server.locks_per_connection * server.connections / locks;
         Problem::warning(
@@ -28,7 +28,7 @@ pub(super) fn problem(inbox: &Inbox, server: LockTable) -> Option<Problem> {
         )
         .detail(format!(
             "A duplicate of an old day takes up to {locks} locks. With more than {at_once} of \
-                 them at once, statements can fail with 53200."
+             them at once, statements can fail with 53200."
         ))
         .remedy(format!(
             "Set max_locks_per_transaction to {} and restart the server.",

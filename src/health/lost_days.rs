@@ -13,10 +13,12 @@ use crate::{
 const FORGOTTEN: &str = "These messages are processed again if they are delivered again.";
 
 pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps) -> Vec<Problem> {
+    // A lost day that is still attached was truncated.
     let is_gone = |day: &&Partition| matches!(day.stage, Stage::Gone | Stage::Attached);
     let (gone, detached): (Vec<_>, Vec<_>) = inbox.lost(observation.now).partition(is_gone);
     let mut problems = Vec::new();
-    if let Some((days, acknowledge)) = describe(inbox, &gone) {
+    if let Some(days) = describe(&gone) {
+        let acknowledge = acknowledge_command(inbox, &gone);
         let tables = format::list(&Vec::from_iter(gone.iter().map(|day| &day.name)));
         let summary = format!("the messages of {days} are gone");
         problems.push(
@@ -30,7 +32,8 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
                 )),
         );
     }
-    if let Some((days, acknowledge)) = describe(inbox, &detached) {
+    if let Some(days) = describe(&detached) {
+        let acknowledge = acknowledge_command(inbox, &detached);
         let summary = format!("the messages of {days} are detached");
         let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(FORGOTTEN);
         let problem = due.with_cause(Phase::Provide, problem);
@@ -51,10 +54,15 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
     problems
 }
 
-/// `Fri 25 Dec and 2 more days`, and the command that acknowledges them.
-fn describe(inbox: &Inbox, lost: &[&Partition]) -> Option<(String, String)> {
+fn days(lost: &[&Partition]) -> Vec<Day> {
     let mut days: Vec<Day> = lost.iter().filter_map(|day| day.range.day()).collect();
     days.dedup();
+    days
+}
+
+/// `Fri 25 Dec and 2 more days`. `None` if no day is lost.
+fn describe(lost: &[&Partition]) -> Option<String> {
+    let days = days(lost);
     let mut text = format::date(days.first()?.start());
     if lost.first()?.range.from.instant().is_none() {
         text.insert_str(0, "all days up to ");
@@ -62,17 +70,16 @@ fn describe(inbox: &Inbox, lost: &[&Partition]) -> Option<(String, String)> {
     if days.len() > 1 {
         text += &format!(" and {}", format::count(days.len() - 1, "more day"));
     }
-    let days = Vec::from_iter(days.iter().map(Day::to_string)).join(" ");
-    Some((
-        text,
-        format!(
-            "`inboxd acknowledge {days} {}`",
-            remedies::flag(inbox.name())
-        ),
-    ))
+    Some(text)
 }
 
-/// Adds the columns that the inbox has got while a day was detached.
+fn acknowledge_command(inbox: &Inbox, lost: &[&Partition]) -> String {
+    let days = Vec::from_iter(days(lost).iter().map(Day::to_string)).join(" ");
+    let flag = remedies::flag(inbox.name());
+    format!("`inboxd acknowledge {days} {flag}`")
+}
+
+/// Adds the columns that were added to the inbox while a day was detached.
 fn align_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
     let is_missing = |column: &&Column| {
         matches!(day.stage, Stage::Detached(_))

@@ -144,14 +144,9 @@ fn add_key(table: &QualifiedName, key: &Key) -> Sql {
     )
 }
 
-fn drop_index(
-    IndexOrigin {
-        table,
-        name,
-        is_constraint,
-    }: &IndexOrigin,
-) -> Sql {
-    if *is_constraint {
+fn drop_index(index: &IndexOrigin) -> Sql {
+    let IndexOrigin { table, name, .. } = index;
+    if index.is_constraint {
         sql!("alter table {table} drop constraint {name}", table, name)
     } else {
         sql!("drop index {index}", index = table.sibling(&name.0))
@@ -186,12 +181,8 @@ fn hand_over(
         schemas,
         owner
     )];
-    statements.extend(
-        relations
-            .iter()
-            .map(table)
-            .chain(functions.iter().map(function)),
-    );
+    statements.extend(relations.iter().map(table));
+    statements.extend(functions.iter().map(function));
     statements
 }
 
@@ -223,26 +214,19 @@ fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> String {
     run_sql([sql!(template, role, inbox, name)])
 }
 
-fn reset(
-    SessionSetting {
-        name,
-        role,
-        database,
-        is_server_wide,
-        ..
-    }: &SessionSetting,
-) -> String {
+fn reset(setting: &SessionSetting) -> String {
+    let (name, role, database) = (&setting.name, &setting.role, &setting.database);
+    if setting.is_server_wide {
+        return format!("Run `alter system reset {name}` and `select pg_reload_conf()`.");
+    }
     let scope = match (role, database) {
-        _ if *is_server_wide => {
-            return format!("Run `alter system reset {name}` and `select pg_reload_conf()`.");
-        }
         (Some(_), Some(_)) => "role {role} in database {database}",
         (Some(_), None) => "role {role}",
         (None, Some(_)) => "database {database}",
         (None, None) => "role all",
     };
-    // The operator's own session may be read-only too.
     let scope = sql!(scope, role, database);
+    // The operator's own session may be read-only too.
     run_sql([sql!(
         "begin read write; alter {scope} reset {name}; commit",
         scope,

@@ -10,10 +10,14 @@ use crate::{
 };
 
 pub(super) fn problems(inbox: &Inbox, now: DateTime<Utc>) -> Vec<Problem> {
-    [unknown(inbox), shortened(inbox, now), disputed(inbox)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        unknown(inbox),
+        shortened(inbox, now),
+        replicas_disagree(inbox),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn unknown(inbox: &Inbox) -> Option<Problem> {
@@ -27,7 +31,7 @@ fn unknown(inbox: &Inbox) -> Option<Problem> {
     })
 }
 
-/// It lasts for the removal delay, and for as long as the days that it costs can still be saved.
+/// The warning lasts for the removal delay, and as long as the affected days can still be saved.
 fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
     let (policy, change) = (inbox.policy(), inbox.stored.shortened?);
     let former = Policy {
@@ -64,7 +68,7 @@ fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
     )))
 }
 
-fn disputed(inbox: &Inbox) -> Option<Problem> {
+fn replicas_disagree(inbox: &Inbox) -> Option<Problem> {
     let stored = inbox.policy().retention?;
     let running = inbox.leases.iter().filter(|lease| lease.is_connected);
     let other = running

@@ -9,18 +9,15 @@ use crate::postgres::store::runs::{RunRecord, StepRecord};
 /// A run of the maintenance.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub(crate) struct RunView {
-    /// Its number.
     pub(crate) id: i64,
-    /// Its state.
     pub(crate) state: RunState,
-    /// When it started.
     pub(crate) started_at: DateTime<Utc>,
-    /// When it ended.
+    /// `None` until the run has ended.
     pub(crate) finished_at: Option<DateTime<Utc>>,
-    /// Its steps, each with its outcome.
+    /// The steps, each with its outcome.
     #[schema(value_type = Vec<Object>)]
     pub(crate) steps: Vec<StepRecord>,
-    /// Why it ended before its steps.
+    /// The error that ended the run early.
     pub(crate) error: Option<String>,
 }
 
@@ -28,11 +25,11 @@ pub(crate) struct RunView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RunState {
-    /// It works, waits for another run to end, or was killed.
+    /// The run is in progress, waits for another run to end, or was killed.
     Running,
-    /// It has ended. A step may have failed.
+    /// The run has ended. A step may have failed.
     Finished,
-    /// It ended before its steps.
+    /// An error ended the run early.
     Failed,
 }
 

@@ -22,14 +22,16 @@ use crate::{
 
 pub(crate) const NO_COUNTS: &str = "The server setting track_counts is off.";
 
-/// The fields of an inbox that may be unknown.
-const NUMBERS: [&str; 5] = [
-    "bytes",
-    "dead_rows",
-    "vacuums",
-    "new_per_minute",
-    "duplicates_per_minute",
-];
+/// The numbers of an [`InboxView`] that may be unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, VariantArray)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Measure {
+    Bytes,
+    DeadRows,
+    DuplicatesPerMinute,
+    NewPerMinute,
+    Vacuums,
+}
 
 /// The state of all inboxes.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
@@ -60,10 +62,10 @@ pub(crate) struct Snapshot {
 /// One inbox.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub(crate) struct InboxView {
-    /// Its table.
+    /// The name of the table.
     #[schema(value_type = String)]
     pub(crate) name: QualifiedName,
-    /// Its part of the verdict.
+    /// The verdict on this inbox.
     pub(crate) status: Status,
     /// The column that decides a row's partition.
     #[schema(value_type = String)]
@@ -77,7 +79,7 @@ pub(crate) struct InboxView {
     pub(crate) retention_days: Option<u64>,
     /// The time until the last partition ends. `None` if that is never, or not known.
     pub(crate) runway_seconds: Option<i64>,
-    /// Its size on disk, with the filter.
+    /// The size on disk, with the filter.
     pub(crate) bytes: Option<i64>,
     /// The dead rows in its days. Rollbacks, updates and duplicates of earlier days leave them.
     pub(crate) dead_rows: Option<i64>,
@@ -88,7 +90,7 @@ pub(crate) struct InboxView {
     pub(crate) holds: BTreeMap<Day, String>,
     /// Why a number is `None`, by the name of its field.
     #[schema(value_type = Object)]
-    pub(crate) unknown: BTreeMap<&'static str, &'static str>,
+    pub(crate) unknown: BTreeMap<Measure, &'static str>,
     /// Committed new messages in the last minute.
     pub(crate) new_per_minute: Option<u64>,
     /// Duplicates in the last minute. Those that end in a unique violation are not counted.
@@ -104,7 +106,7 @@ pub(crate) struct InboxView {
     /// The tables at the other end of foreign keys. Creating or removing a partition locks them
     /// too.
     pub(crate) references: Vec<String>,
-    /// Its partitions, by day.
+    /// The partitions, by day.
     pub(crate) partitions: Vec<PartitionView>,
 }
 
@@ -114,9 +116,8 @@ pub(crate) struct PartitionView {
     /// The first day of its range, or the last if it has no lower bound.
     #[schema(value_type = Option<String>)]
     pub(crate) day: Option<Day>,
-    /// Its table.
+    /// The name of the table.
     pub(crate) table: String,
-    /// Its state.
     pub(crate) state: PartitionState,
     /// The inclusive lower bound.
     pub(crate) from: Option<DateTime<Utc>>,
@@ -126,7 +127,7 @@ pub(crate) struct PartitionView {
     pub(crate) rows_estimate: Option<i64>,
     pub(crate) dead_rows: Option<i64>,
     pub(crate) vacuums: Option<i64>,
-    /// Its size on disk.
+    /// The size on disk.
     pub(crate) bytes: Option<i64>,
     /// When a run removes it. `None` if none does.
     pub(crate) removal_at: Option<DateTime<Utc>>,
@@ -147,7 +148,7 @@ pub(crate) enum PartitionState {
     Today,
     /// It remembers messages.
     Past,
-    /// Its retention is over, and it is about to be removed.
+    /// The retention is over, and it is about to be removed.
     Expiring,
     /// An operator keeps it.
     Held,
@@ -159,6 +160,7 @@ pub(crate) enum PartitionState {
 }
 
 impl Snapshot {
+    /// The number of events in a snapshot.
     pub(crate) const EVENTS: u8 = 8;
 
     /// Adds a problem that was found elsewhere.
@@ -230,13 +232,10 @@ impl PartitionView {
 
     /// `Fri 25 Dec: missing`
     pub(crate) fn label(&self) -> String {
-        let hold = self.hold.iter().map(|reason| format!(", {reason}"));
-        format!(
-            "{}: {}{}",
-            self.date(),
-            self.state,
-            hold.collect::<String>()
-        )
+        match &self.hold {
+            Some(reason) => format!("{}: {}, {reason}", self.date(), self.state),
+            None => format!("{}: {}", self.date(), self.state),
+        }
     }
 }
 
@@ -252,9 +251,10 @@ impl InboxView {
             .map(|inbox| Self::new(inbox, statistics, observation));
         let misfits = observation.misfits.iter().map(|misfit| Self {
             name: misfit.name.clone(),
-            unknown: NUMBERS
-                .map(|field| (field, "The table is not a working inbox."))
-                .into(),
+            unknown: Measure::VARIANTS
+                .iter()
+                .map(|measure| (*measure, "The table is not a working inbox."))
+                .collect(),
             ..Self::default()
         });
         let with_status = |view: Self| Self {
@@ -305,19 +305,9 @@ impl InboxView {
         };
         this.explain_unknown(observation);
 
-        partitions.extend(
-            inbox
-                .lost(now)
-                .filter(|day| day.stage != Stage::Attached)
-                .map(view),
-        );
-        for step in plan(inbox, observation.conditions_without_pause()) {
-            if let Action::Create(target) | Action::Attach(target) = step.action
-                && inbox.lost(now).all(|lost| lost.range != target.range)
-            {
-                partitions.push(PartitionView::missing(target));
-            }
-        }
+        let lost = inbox.lost(now).filter(|day| day.stage != Stage::Attached);
+        partitions.extend(lost.map(view));
+        partitions.extend(missing_partitions(inbox, observation));
         partitions.sort_by_key(|partition| partition.from);
         Self { partitions, ..this }
     }
@@ -329,11 +319,12 @@ impl InboxView {
         } else {
             NO_COUNTS
         };
-        self.unknown
-            .extend(self.bytes.is_none().then_some(("bytes", unmeasured)));
+        if self.bytes.is_none() {
+            self.unknown.insert(Measure::Bytes, unmeasured);
+        }
         if self.dead_rows.is_none() {
-            self.unknown
-                .extend([("dead_rows", uncounted), ("vacuums", uncounted)]);
+            self.unknown.insert(Measure::DeadRows, uncounted);
+            self.unknown.insert(Measure::Vacuums, uncounted);
         }
         self.forget_rates("Only `inboxd serve` counts messages.");
     }
@@ -355,13 +346,27 @@ impl InboxView {
         duplicates: Result<u64, &'static str>,
     ) {
         (self.new_per_minute, self.duplicates_per_minute) = (new.ok(), duplicates.ok());
-        for (field, rate) in [
-            ("new_per_minute", new),
-            ("duplicates_per_minute", duplicates),
+        for (measure, rate) in [
+            (Measure::NewPerMinute, new),
+            (Measure::DuplicatesPerMinute, duplicates),
         ] {
-            self.unknown.remove(field);
-            self.unknown
-                .extend(rate.err().map(|reason| (field, reason)));
+            match rate {
+                Ok(_) => self.unknown.remove(&measure),
+                Err(reason) => self.unknown.insert(measure, reason),
+            };
         }
     }
+}
+
+/// The partitions that a run would create or attach, without the lost ones.
+fn missing_partitions(inbox: &Inbox, observation: &Observation) -> Vec<PartitionView> {
+    let (now, mut partitions) = (observation.now, Vec::new());
+    for step in plan(inbox, observation.conditions_without_pause()) {
+        if let Action::Create(target) | Action::Attach(target) = step.action
+            && inbox.lost(now).all(|lost| lost.range != target.range)
+        {
+            partitions.push(PartitionView::missing(target));
+        }
+    }
+    partitions
 }

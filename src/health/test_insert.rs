@@ -15,26 +15,31 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Only the owner tests. An insert runs its triggers, which have no place in a superuser's session.
+pub(super) enum TestOutcome {
+    Passed,
+    /// A lock was not free. `blockers::of_inserts` reports locks that last.
+    Skipped,
+}
+
+/// An insert runs the owner's triggers, so a superuser does not test another role's table.
 pub(super) fn may_test(session: &Session, inbox: &Inbox) -> bool {
     let (owner, login) = (&inbox.table.owner, &session.backend.login);
     owner.is_available && (!login.is_superuser || login.name == owner.name)
 }
 
-/// Returns `false` if a lock was in the way. `blockers::of_inserts` reports locks that last.
 pub(super) async fn test_insert(
     session: &mut Session,
     inbox: &Inbox,
     now: DateTime<Utc>,
-) -> Result<bool, DbError> {
+) -> Result<TestOutcome, DbError> {
     let script = Script {
         lock_timeout: LOCK_TIMEOUT,
         statement_timeout: STATEMENT_TIMEOUT,
         ..Script::transaction(Role::owner(&inbox.table.owner), vec![statement(inbox, now)])
     };
     match session.execute(&script).await {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind == ErrorKind::Busy => Ok(false),
+        Ok(()) => Ok(TestOutcome::Passed),
+        Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
         // The detail would quote the message, which may be confidential.
         Err(error) => Err(DbError {
             detail: None,

@@ -1,4 +1,4 @@
-//! The verdict on what was observed: pure, and the only place that judges.
+//! The verdict on what was observed. It is pure, and its rules are on [`judge`].
 
 use std::{cmp::Reverse, collections::HashMap};
 
@@ -107,12 +107,9 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
             .remedy("Connect to the primary, or reset default_transaction_read_only.");
         found.push(problem);
     }
-    found.extend(
-        evidence
-            .failed_inserts
-            .get(inbox.name())
-            .map(|error| failed_insert(inbox, error)),
-    );
+    if let Some(error) = evidence.failed_inserts.get(inbox.name()) {
+        found.push(failed_insert(inbox, error));
+    }
     found.extend(lock_table::problem(inbox, observation.lock_table));
     found.extend(retention::problems(inbox, observation.now));
     found

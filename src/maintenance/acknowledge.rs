@@ -16,7 +16,8 @@ pub(crate) async fn acknowledge(
     days: &[Day],
     audit: &Audit,
 ) -> Result<(), CommandError> {
-    let (now, name) = (catalog::server_state(session).await?.now, inbox.name());
+    let now = catalog::server_state(session).await?.now;
+    let name = inbox.name();
     let mut statements = Vec::new();
     for day in days {
         if !inbox

@@ -43,7 +43,7 @@ pub(super) async fn apply(
         // Inserts need these.
         Action::Create(_) | Action::Attach(_) => 4,
         Action::RepairGuard | Action::RestoreKey(_) => 10,
-        // Its first half may be committed.
+        // The first of its two transactions may have committed.
         Action::Detach(_) => 0,
         _ => 1,
     };
@@ -89,7 +89,7 @@ async fn prepare(
     Ok(ddl::script(action, inbox))
 }
 
-/// Executes a script that needs locks on an inbox. The last error names who was in the way.
+/// Executes a script that needs locks on an inbox. The last error names the blocking sessions.
 pub(super) async fn execute_with_retries(
     session: &mut Session,
     script: &Script,

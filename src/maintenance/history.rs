@@ -31,7 +31,7 @@ pub(super) fn of_step(step: &Step, inbox: &Inbox, audit: &Audit) -> Option<NewEv
             }
             (EventKind::Policy, format!("Policy of {}", name.short()))
         }
-        // A removal that a hold or a pause has stopped is no damage.
+        // A removal that a hold or a pause has stopped is not a repair.
         Action::Attach(ref target)
             if inbox
                 .partitions
@@ -58,10 +58,10 @@ pub(super) fn of_run(id: i64, steps: &[StepRecord], audit: &Audit) -> Option<New
     let done = steps.iter().filter(|record| record.error().is_none());
     let done = Vec::from_iter(done.map(|record| &record.step));
     let first = done.first()?;
-    let part = |verb: &str, is_meant: fn(&Action) -> bool| {
-        let meant = done.iter().filter(|step| is_meant(&step.action));
+    let part = |verb: &str, is_match: fn(&Action) -> bool| {
+        let steps = done.iter().filter(|step| is_match(&step.action));
         let tables =
-            meant.map(|step| &step.target().map_or(&step.inbox, |day| &day.partition).name);
+            steps.map(|step| &step.target().map_or(&step.inbox, |day| &day.partition).name);
         let tables = Vec::from_iter(BTreeSet::from_iter(tables));
         (!tables.is_empty()).then(|| format!("{verb} {}", format::list(&tables)))
     };

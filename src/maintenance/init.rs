@@ -42,17 +42,13 @@ pub(crate) async fn init(
     let setups = plan(session, replica).await?;
     let tables: Vec<&Table> = setups.iter().map(|setup| &setup.inbox.table).collect();
     Store::install(session, &tables).await?;
-    for Setup {
-        inbox,
-        is_new,
-        scripts,
-    } in setups.iter().take_while(|_| !stop.is_cancelled())
-    {
-        for script in scripts {
+    for setup in setups.iter().take_while(|_| !stop.is_cancelled()) {
+        let inbox = &setup.inbox;
+        for script in &setup.scripts {
             let result = execute_with_retries(session, script, &inbox.table, LOCK_RETRIES).await;
             result.map_err(|error| error.context(format!("set up {}", inbox.name())))?;
         }
-        if *is_new {
+        if setup.is_new {
             let name = inbox.name();
             let event = events::command(&replica.audit, Some(name), &format!("init {name}"));
             Store::open(session)
@@ -96,20 +92,7 @@ pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec
         }
         let inbox = describe_new(session, name, &replica, &existing, today).await?;
         schemas::require_free_names(session, &inbox).await?;
-        if let Some(other) = setups
-            .iter()
-            .find(|other| other.inbox.object_names().prefix == inbox.object_names().prefix)
-        {
-            let message = format!(
-                "{} and {} have the same name",
-                other.inbox.name(),
-                inbox.name()
-            );
-            return Err(DbError::refused(
-                message,
-                "Give each its own partition_schema",
-            ));
-        }
+        require_distinct_names(&inbox, &setups)?;
         let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
         scripts.push(default_table::create(&inbox, today));
         setups.push(Setup {
@@ -119,6 +102,19 @@ pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec
         });
     }
     Ok(setups)
+}
+
+/// The objects of inboxes that are only planned are not in the catalog yet.
+fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<(), DbError> {
+    for other in planned.iter().map(|setup| &setup.inbox) {
+        if other.object_names().prefix == inbox.object_names().prefix {
+            return Err(DbError::refused(
+                format!("{} and {} have the same name", other.name(), inbox.name()),
+                "Give each its own partition_schema",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Creates the control schema again if the database has inboxes, so that they still get their days.
@@ -159,10 +155,9 @@ async fn find_inboxes(
     };
     match observe(session, &replica).await {
         Err(error) if error.kind == ErrorKind::NotInitialized => {
-            own_inboxes(session)
-                .await?
-                .into_iter()
-                .for_each(|table| replica.name(table.name));
+            for table in own_inboxes(session).await? {
+                replica.name(table.name);
+            }
             let now = catalog::server_state(session).await?.now;
             let catalog = catalog::tables(session, &replica.named_tables()).await?;
             Ok(discover(catalog, Memory::default(), &replica, now))

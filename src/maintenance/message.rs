@@ -25,11 +25,8 @@ pub(crate) async fn find(
     observation: Observation,
     search: &Search,
 ) -> Result<Vec<Message>, CommandError> {
-    Ok(locate(session, observation, search)
-        .await?
-        .into_iter()
-        .map(|(_, message)| message)
-        .collect())
+    let found = locate(session, observation, search).await?;
+    Ok(found.into_iter().map(|(_, message)| message).collect())
 }
 
 pub(crate) async fn forget(

@@ -15,7 +15,7 @@ pub(crate) mod preview;
 pub(crate) mod run;
 pub(crate) mod unmanage;
 
-pub(crate) use self::observe::{Definitions, Observation, observe};
+pub(crate) use self::observe::{Metadata, Observation, observe};
 use crate::postgres::DbError;
 
 /// Why an operator's command has changed nothing.

@@ -33,7 +33,7 @@ pub(crate) struct Observation {
 
 /// The costly part of an observation. It changes only with the catalog, a run or a command.
 #[derive(Clone)]
-pub(crate) struct Definitions {
+pub(crate) struct Metadata {
     catalog: Catalog,
     memory: Memory,
 }
@@ -43,13 +43,13 @@ pub(crate) async fn observe(
     replica: &Replica,
 ) -> Result<Observation, DbError> {
     let server = catalog::server_state(session).await?;
-    Definitions::read(session, replica)
+    Metadata::read(session, replica)
         .await?
         .observe(session, replica, server)
         .await
 }
 
-impl Definitions {
+impl Metadata {
     pub(crate) async fn read(session: &mut Session, replica: &Replica) -> Result<Self, DbError> {
         let mut store = Store::open(session).await?;
         let memory = Memory {
@@ -65,7 +65,7 @@ impl Definitions {
         })
     }
 
-    /// The state of the `server` is from before the definitions were read or confirmed.
+    /// The state of the `server` is from before the metadata was read or confirmed.
     pub(crate) async fn observe(
         mut self,
         session: &mut Session,
@@ -103,7 +103,7 @@ impl Observation {
         }
     }
 
-    /// For showing what is due.
+    /// The verdict and `inboxd plan` show the steps that are due, also during a pause.
     pub(crate) fn conditions_without_pause(&self) -> Conditions {
         Conditions {
             clocks_agree: self.clock_difference.is_none(),

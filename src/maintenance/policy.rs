@@ -35,12 +35,8 @@ pub(crate) async fn change(
     if let Some(step) = plan::store_policy(&inbox) {
         let mut statements = comments::store_policy(&inbox);
         statements.extend(history::of_step(&step, &inbox, audit).map(|event| event.insert()));
-        session
-            .execute(&Script::transaction(
-                Role::owner(&inbox.table.owner),
-                statements,
-            ))
-            .await?;
+        let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
+        session.execute(&script).await?;
     }
     Ok(inbox.stored.policy)
 }

@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// One step can call for others: a repair for a new filter, or a detach for an attach if a hold has
-/// come meanwhile.
+/// A step can make others necessary. A repaired guard needs a new filter, and a day that was put
+/// on hold during its detach must be attached again.
 const MAX_PASSES: u32 = 6;
 
 /// A run that is recorded and has yet to do its work.
@@ -100,21 +100,12 @@ impl Run {
     /// Observes, and applies the planned steps that have not failed in this run.
     async fn pass(&mut self, may_remove: bool) -> Result<(), DbError> {
         let observation = observe(&mut self.session, &self.replica).await?;
-        self.remember(&observation).await?;
+        self.save_state(&observation).await?;
 
-        let mut steps = Vec::new();
-        for inbox in &observation.inboxes {
-            let planned = plan::plan(inbox, observation.conditions()).into_iter();
-            steps.extend(
-                planned
-                    .filter(|step| is_duty(&self.replica, inbox, step))
-                    .map(|step| (inbox, step)),
-            );
-        }
-        steps.retain(|(_, step)| may_remove || step.phase != Phase::Remove);
-        steps.sort_by_key(|(_, step)| step.phase);
-
-        for (inbox, step) in steps {
+        for (inbox, step) in due_steps(&observation, &self.replica) {
+            if step.phase == Phase::Remove && !may_remove {
+                continue;
+            }
             let follows_failure = |earlier: &StepRecord| {
                 earlier.error().is_some() && earlier.step.belongs_with(&step)
             };
@@ -153,7 +144,8 @@ impl Run {
             .await
     }
 
-    async fn remember(&mut self, observation: &Observation) -> Result<(), DbError> {
+    /// Updates the control schema: inboxes, leases, partitions and exposures.
+    async fn save_state(&mut self, observation: &Observation) -> Result<(), DbError> {
         // Neither a wrong clock nor a pause counts towards a removal delay.
         let Conditions {
             now,
@@ -181,8 +173,22 @@ impl Run {
     }
 }
 
-/// Whether a step is this replica's to take. One that only reports still stores its settings.
-pub(crate) fn is_duty(replica: &Replica, inbox: &Inbox, step: &Step) -> bool {
+/// The steps of all inboxes, the most urgent first.
+fn due_steps<'a>(observation: &'a Observation, replica: &Replica) -> Vec<(&'a Inbox, Step)> {
+    let mut steps = Vec::new();
+    for inbox in &observation.inboxes {
+        for step in plan::plan(inbox, observation.conditions()) {
+            if is_responsible(replica, inbox, &step) {
+                steps.push((inbox, step));
+            }
+        }
+    }
+    steps.sort_by_key(|(_, step)| step.phase);
+    steps
+}
+
+/// Whether this replica applies a step. A replica that only reports still stores its settings.
+pub(crate) fn is_responsible(replica: &Replica, inbox: &Inbox, step: &Step) -> bool {
     !replica.only_reports(inbox.name(), inbox.policy())
         || (step.action == Action::StorePolicy && inbox.table.owner.is_available)
 }

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Removes our markers, or forgets an inbox whose table is gone. Returns the inbox's name.
+/// Removes our markers, or only the record of an inbox whose table is gone. Returns its name.
 pub(crate) async fn unmanage(
     session: &mut Session,
     replica: &Replica,
@@ -20,7 +20,7 @@ pub(crate) async fn unmanage(
     audit: &Audit,
 ) -> Result<QualifiedName, CommandError> {
     lock::acquire_run_lock(session, &CancellationToken::new()).await?;
-    let forget = |name| {
+    let unregister = |name| {
         vec![
             inboxes::delete(name),
             events::command(audit, Some(name), &format!("unmanage {name}")),
@@ -33,7 +33,7 @@ pub(crate) async fn unmanage(
                 && !matches!(misfit.defect, Defect::UnknownKey | Defect::OldVersion)
         })
     {
-        Store::open(session).await?.write(forget(name)).await?;
+        Store::open(session).await?.write(unregister(name)).await?;
         return Ok(name.clone());
     }
 
@@ -56,12 +56,8 @@ pub(crate) async fn unmanage(
         .map(|partition| comments::unmark(&partition.name))
         .collect();
     statements.push(comments::remove_policy(&inbox.table));
-    statements.extend(forget(inbox.name()));
-    session
-        .execute(&Script::transaction(
-            Role::owner(&inbox.table.owner),
-            statements,
-        ))
-        .await?;
+    statements.extend(unregister(inbox.name()));
+    let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
+    session.execute(&script).await?;
     Ok(inbox.name().clone())
 }

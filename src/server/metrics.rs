@@ -1,9 +1,8 @@
-//! The snapshot as Prometheus metrics. A new recorder for each request leaves no series of the
-//! past.
+//! The snapshot as Prometheus metrics. Each request gets a new recorder, so the series of a
+//! removed inbox disappear.
 
 use metrics::{counter, describe_counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
-
 use strum::VariantArray;
 
 use crate::health::{
@@ -31,7 +30,7 @@ fn describe() {
     describe_gauge!("inboxd_problems", "Problems by severity.");
     describe_gauge!(
         "inboxd_database_up",
-        "Whether the last look at the database succeeded."
+        "Whether the last check of the database succeeded."
     );
     describe_gauge!(
         "inboxd_observed_timestamp_seconds",
@@ -73,11 +72,11 @@ fn record(snapshot: &Snapshot) {
         gauge!("inboxd_status", "status" => status.to_string())
             .set(u8::from(snapshot.status == *status));
     }
-    for severity in &Status::VARIANTS[1..] {
+    for severity in [Status::Warning, Status::Failing] {
         let count = snapshot
             .problems
             .iter()
-            .filter(|problem| problem.severity == *severity)
+            .filter(|problem| problem.severity == severity)
             .count();
         gauge!("inboxd_problems", "severity" => severity.to_string()).set(count as f64);
     }

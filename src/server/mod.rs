@@ -6,6 +6,7 @@ mod observer;
 mod page;
 mod rates;
 mod recorder;
+mod run_reason;
 mod scheduler;
 mod watchdog;
 mod webhook;
@@ -25,7 +26,7 @@ use self::{
 use crate::{config::Config, inbox::Replica, postgres::Database};
 
 /// Longer than any statement of a run, except the one that fills a filter.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(35);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Maintains the inboxes and answers HTTP requests until the shutdown.
 ///
@@ -38,13 +39,7 @@ pub(crate) async fn serve(
     replica: Replica,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let Config {
-        cron,
-        http,
-        webhook_url,
-        observer_interval,
-        ..
-    } = config;
+    let (cron, http) = (config.cron, config.http);
     let access = Access::read(&http)?;
     let listener = TcpListener::bind(http.listen)
         .await
@@ -60,7 +55,7 @@ pub(crate) async fn serve(
         cron.clone(),
         worker.clone(),
     );
-    let place = database.to_string();
+    let database_name = database.to_string();
     let api = Api::new(snapshots.clone(), worker, watchdog, database, replica);
 
     let stop = shutdown.child_token();
@@ -71,14 +66,17 @@ pub(crate) async fn serve(
         listen.await;
         Ok(())
     });
-    tasks.spawn(until(stop.clone(), observer.run(observer_interval)));
-    if let Some(url) = webhook_url {
-        tasks.spawn(until(stop.clone(), webhook::run(url, place, snapshots)));
+    tasks.spawn(until(stop.clone(), observer.run(config.observer_interval)));
+    if let Some(url) = config.webhook_url {
+        tasks.spawn(until(
+            stop.clone(),
+            webhook::run(url, database_name, snapshots),
+        ));
     }
     supervise(tasks, &stop).await
 }
 
-/// A task that may be cut at any moment.
+/// Runs a task that is safe to cancel at any moment.
 async fn until(
     stop: CancellationToken,
     task: impl Future<Output = anyhow::Result<()>>,
@@ -94,7 +92,7 @@ async fn supervise(
     let first = stop.run_until_cancelled(tasks.join_next()).await.flatten();
     let first = first.filter(|_| !stop.is_cancelled());
     stop.cancel();
-    let rest = timeout(SHUTDOWN_PATIENCE, async {
+    let rest = timeout(SHUTDOWN_TIMEOUT, async {
         while tasks.join_next().await.is_some() {}
     });
     if rest.await.is_err() {

@@ -1,6 +1,6 @@
 //! Observes the database, and keeps one snapshot. By default it is at most 15 seconds old.
 //!
-//! What a run can repair is repaired first: a problem is shown only if that did not help.
+//! A problem that a run can repair is shown only after a run has tried to repair it.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -11,7 +11,13 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::{rates::Rates, recorder::Recorder, scheduler::Worker, watchdog};
+use super::{
+    rates::Rates,
+    recorder::Recorder,
+    run_reason::{self, RunReason, Throttle},
+    scheduler::Worker,
+    watchdog,
+};
 use crate::{
     clock,
     config::cron::Cron,
@@ -20,8 +26,7 @@ use crate::{
         check::{Checker, unreadable},
     },
     inbox::Replica,
-    maintenance::{Observation, run::is_duty},
-    plan::{Phase, Step, plan},
+    maintenance::Observation,
     postgres::{
         Database, DbError, ErrorKind, Store,
         store::{inboxes, leases},
@@ -37,32 +42,29 @@ const SECOND_CHECK: Duration = Duration::from_secs(2);
 /// With many inboxes, the test inserts after a run are spread over several checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
 
-/// What a run could not repair is tried again after this time.
-const RETRY: Duration = Duration::from_secs(60);
-
 type CheckResult = Result<(Snapshot, Observation), DbError>;
 
 /// Reads the current snapshot, from any task.
 #[derive(Clone)]
-pub(crate) struct Snapshots {
+pub(super) struct Snapshots {
     receiver: watch::Receiver<Option<Arc<Snapshot>>>,
     refresh: mpsc::Sender<oneshot::Sender<()>>,
 }
 
 impl Snapshots {
     /// The current snapshot. Right after the start it waits for the first one.
-    pub(crate) async fn current(&mut self) -> Option<Arc<Snapshot>> {
+    pub(super) async fn current(&mut self) -> Option<Arc<Snapshot>> {
         self.receiver.wait_for(Option::is_some).await.ok()?.clone()
     }
 
     /// Waits for the next snapshot.
-    pub(crate) async fn next(&mut self) -> Option<Arc<Snapshot>> {
+    pub(super) async fn next(&mut self) -> Option<Arc<Snapshot>> {
         self.receiver.changed().await.ok()?;
         self.receiver.borrow_and_update().clone()
     }
 
     /// Waits for a snapshot that begins after this call.
-    pub(crate) async fn refresh(&self) {
+    pub(super) async fn refresh(&self) {
         let (waiter, dropped) = oneshot::channel();
         if self.refresh.send(waiter).await.is_ok() {
             let _ = dropped.await;
@@ -70,28 +72,25 @@ impl Snapshots {
     }
 }
 
-/// The task that observes.
-pub(crate) struct Observer {
+pub(super) struct Observer {
     database: Database,
     replica: Replica,
     cron: Cron,
     worker: Worker,
     sender: watch::Sender<Option<Arc<Snapshot>>>,
-    /// Who waits for the next snapshot.
+    /// The requests that wait for the next snapshot. Dropping a sender wakes its request.
     refresh: mpsc::Receiver<oneshot::Sender<()>>,
     checker: Option<Checker>,
     recorder: Recorder,
     rates: Rates,
     /// The inboxes that the last check found exact, with its time.
     exact_at: HashMap<Uuid, DateTime<Utc>>,
-    /// What the last run that the observer started was to repair.
-    attempted: Vec<String>,
-    attempted_at: Instant,
+    throttle: Throttle,
 }
 
 impl Observer {
     /// An observer that starts runs through `worker`, and the reader of its snapshots.
-    pub(crate) fn new(
+    pub(super) fn new(
         database: Database,
         replica: Replica,
         cron: Cron,
@@ -110,14 +109,13 @@ impl Observer {
             checker: None,
             recorder: Recorder::new(),
             exact_at: HashMap::new(),
-            attempted: Vec::new(),
-            attempted_at: Instant::now(),
+            throttle: Throttle::new(),
         };
         (observer, Snapshots { receiver, refresh })
     }
 
-    /// Observes for ever.
-    pub(crate) async fn run(mut self, interval: Duration) -> anyhow::Result<()> {
+    /// Publishes a snapshot after each interval, each refresh and each run.
+    pub(super) async fn run(mut self, interval: Duration) -> anyhow::Result<()> {
         let mut waiters = Vec::new();
         loop {
             waiters.extend(std::iter::from_fn(|| self.refresh.try_recv().ok()));
@@ -136,8 +134,8 @@ impl Observer {
     async fn observe(&mut self) -> Snapshot {
         let deadline = Instant::now() + TIMEOUT;
         let mut result = self.check(deadline).await;
-        while self.should_run(self.reasons_to_run(&result)) {
-            let _ = timeout_at(deadline - SECOND_CHECK, self.worker.run()).await;
+        while self.throttle.should_run(self.reasons_to_run(&result)) {
+            let _ = timeout_at(deadline - SECOND_CHECK, self.worker.run_to_end()).await;
             result = self.check(deadline).await.or(result);
         }
         let mut snapshot = match result {
@@ -179,72 +177,33 @@ impl Observer {
         self.rates
             .add(&observation, &checker.statistics, &mut snapshot.inboxes);
         self.checker = (!observation.is_read_only).then_some(checker);
-        // If this fails, the history names a longer time.
-        let _ = timeout_at(deadline, self.note_exposures(&observation)).await;
+        // If this fails, the history reports a longer exposure.
+        let _ = timeout_at(deadline, self.store_last_exact(&observation)).await;
         Ok((snapshot, observation))
     }
 
-    /// What should not wait for the schedule.
-    fn reasons_to_run(&self, result: &CheckResult) -> Vec<String> {
-        let (snapshot, observation) = match result {
-            Ok(checked) if !checked.1.is_read_only => checked,
+    fn reasons_to_run(&self, result: &CheckResult) -> Vec<RunReason> {
+        match result {
+            Ok((snapshot, observation)) if !observation.is_read_only => {
+                let mut reasons = run_reason::of_inboxes(snapshot, observation, &self.replica);
+                reasons.extend(self.overdue(snapshot).map(|_| RunReason::Overdue));
+                reasons.extend(self.worker.last_error().map(|_| RunReason::LastRunFailed));
+                reasons
+            }
             Err(error) if error.kind == ErrorKind::NotInitialized => {
-                return vec![error.to_string()];
+                vec![RunReason::NotInitialized(error.clone())]
             }
-            _ => return Vec::new(),
-        };
-        let mut reasons = Vec::from_iter(self.overdue(snapshot).map(|problem| problem.id));
-        reasons.extend(
-            self.worker
-                .last_error()
-                .map(|_| "the last run failed".into()),
-        );
-        // A step that the rows refuse may have read a whole day. It waits for the schedule.
-        let is_hopeless = |step: &Step| {
-            let mut records = snapshot.last_run.iter().flat_map(|run| &run.steps);
-            records.any(|record| {
-                record.step == *step
-                    && record
-                        .error()
-                        .is_some_and(|error| error.kind == ErrorKind::InvalidData)
-            })
-        };
-        for inbox in &observation.inboxes {
-            let steps = plan(inbox, observation.conditions()).into_iter();
-            let urgent = steps
-                .filter(|step| step.phase != Phase::Remove && is_duty(&self.replica, inbox, step))
-                .filter(|step| !is_hopeless(step));
-            reasons.extend(urgent.map(|step| format!("{step}: {}", step.reason)));
-            let is_exposed = inbox.exposure(observation.now).is_some();
-            if is_exposed != observation.stored_exposure(inbox).is_some() {
-                reasons.push(format!(
-                    "record that {} is exposed: {is_exposed}",
-                    inbox.name()
-                ));
-            }
+            _ => Vec::new(),
         }
-        reasons
-    }
-
-    /// A run starts at once for a new reason, and from time to time for one that remains.
-    fn should_run(&mut self, reasons: Vec<String>) -> bool {
-        let is_new = reasons
-            .iter()
-            .any(|reason| !self.attempted.contains(reason));
-        let is_due = is_new || (!reasons.is_empty() && self.attempted_at.elapsed() >= RETRY);
-        if is_due {
-            self.attempted_at = Instant::now();
-        }
-        self.attempted = reasons;
-        is_due
     }
 
     fn overdue(&self, snapshot: &Snapshot) -> Option<Problem> {
         watchdog::overdue(snapshot, &self.cron, self.worker.last_error())
     }
 
-    /// Tells the run that repairs an inbox when it was last exact, which limits the time in doubt.
-    async fn note_exposures(&mut self, observation: &Observation) -> Result<(), DbError> {
+    /// Stores when an inbox that lets duplicates through was last exact. The run that repairs it
+    /// records the exposure from that time on.
+    async fn store_last_exact(&mut self, observation: &Observation) -> Result<(), DbError> {
         let last_exact = std::mem::take(&mut self.exact_at);
         let mut statements = Vec::new();
         for inbox in &observation.inboxes {

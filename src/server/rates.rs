@@ -27,6 +27,12 @@ struct Sum {
     duplicates: u64,
 }
 
+/// The deliveries between two checks.
+struct Counts {
+    messages: u64,
+    duplicates: u64,
+}
+
 /// How the counters of a table have changed between two checks.
 #[derive(Clone, Copy, Default)]
 struct Growth {
@@ -42,16 +48,16 @@ struct Growth {
 /// 1. The guard reads the filter once for each row. A row that it has seen and that was not
 ///    inserted is a duplicate, if a stored row was found too. Otherwise a check has refused it.
 /// 2. Inserted rows count as far as the live rows have grown, so rollbacks do not.
-/// 3. A duplicate of an earlier day moves a row, which is an insert but no message.
-fn count(days: &[Growth], guard_calls: i64) -> (u64, u64) {
+/// 3. A duplicate of an earlier day moves a row, which is an insert but not a new message.
+fn count(days: &[Growth], guard_calls: i64) -> Counts {
     let sum = |part: fn(&Growth) -> i64| days.iter().map(part).sum::<i64>();
     let duplicates = (guard_calls - sum(|day| day.inserted)).clamp(0, sum(|day| day.fetched));
     let committed = sum(|day| (day.live + day.deleted).clamp(0, day.inserted));
     let moved = sum(|day| (-day.live).clamp(0, day.deleted)).min(duplicates);
-    (
-        (committed - moved).max(0).unsigned_abs(),
-        duplicates.unsigned_abs(),
-    )
+    Counts {
+        messages: (committed - moved).max(0).unsigned_abs(),
+        duplicates: duplicates.unsigned_abs(),
+    }
 }
 
 impl Rates {
@@ -69,7 +75,7 @@ impl Rates {
                 view.forget_rates(reason);
                 continue;
             }
-            let counted = self.count(inbox, statistics);
+            let counted = self.count_inbox(inbox, statistics);
             let sums = self.sums.entry(inbox.name().clone()).or_default();
             let now = append(sums, observation.now, counted);
             let then = sum_at(sums, now.at - TimeDelta::minutes(1)).unwrap_or(sums[0]);
@@ -92,7 +98,7 @@ impl Rates {
         self.before.clone_from(statistics);
     }
 
-    fn count(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> (u64, u64) {
+    fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> Counts {
         let growth = |oid| Some(Growth::between(self.before.get(oid)?, statistics.get(oid)?));
         let days = Vec::from_iter(inbox.attached().filter_map(|day| growth(&day.oid)));
         // A run reads the old filter when it builds a new one, so only the current one counts.
@@ -130,12 +136,12 @@ fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static st
     }
 }
 
-fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, (messages, duplicates): (u64, u64)) -> Sum {
+fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, counts: Counts) -> Sum {
     let last = sums.back().copied().unwrap_or_default();
     let sum = Sum {
         at,
-        messages: last.messages + messages,
-        duplicates: last.duplicates + duplicates,
+        messages: last.messages + counts.messages,
+        duplicates: last.duplicates + counts.duplicates,
     };
     // After a step of the clock, the rates begin again.
     sums.retain(|sum| sum.at < at && sum.at > at - TimeDelta::minutes(62));
@@ -145,11 +151,8 @@ fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, (messages, duplicates): (
 
 /// The last sum until an instant.
 fn sum_at(sums: &VecDeque<Sum>, instant: DateTime<Utc>) -> Option<Sum> {
-    sums.get(
-        sums.partition_point(|sum| sum.at <= instant)
-            .checked_sub(1)?,
-    )
-    .copied()
+    let end = sums.partition_point(|sum| sum.at <= instant);
+    sums.get(end.checked_sub(1)?).copied()
 }
 
 /// New messages in each whole minute of the last hour, the oldest first.

@@ -11,7 +11,7 @@ use crate::{
     clock,
     health::{
         Snapshot,
-        history::{Sighting, backdate},
+        history::{Change, Sighting, backdate},
     },
     inbox::Replica,
     postgres::{
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The changes that wait for a database that takes no writes.
+/// The number of changes that are kept in memory while the database accepts no writes.
 const MAX_UNRECORDED: usize = 100;
 
 /// The events that are logged after one check, at most.
@@ -70,7 +70,7 @@ impl Recorder {
             self.unrecorded.truncate(MAX_UNRECORDED);
             self.unrecorded.push_back(sighting);
         }
-        for (rows, event) in changes {
+        for Change { rows, event } in changes {
             let detail = Some(event.detail).filter(|detail| !detail.is_empty());
             log_at!(event.level, event = %event.kind, detail, "{}", one_line(&event.description));
             if event.kind == EventKind::ProblemBegan {

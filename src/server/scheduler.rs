@@ -1,8 +1,8 @@
 //! Runs the maintenance: on schedule, at the start, and on request. One worker does one run at a
 //! time.
 //!
-//! The scheduler's job only wakes the worker. tokio-cron-scheduler lets runs overlap, and stops a
-//! job that panics for ever.
+//! The scheduler's job only wakes the worker. tokio-cron-scheduler lets runs overlap, and never
+//! starts a job again after a panic.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// Starts runs, from any task.
 #[derive(Clone)]
-pub(crate) struct Worker {
+pub(super) struct Worker {
     wake: mpsc::Sender<()>,
     progress: watch::Receiver<Progress>,
 }
@@ -38,48 +38,36 @@ struct Progress {
 }
 
 impl Worker {
-    /// Starts a run, unless one works already, and returns its number.
-    ///
-    /// # Errors
-    /// If it cannot be recorded.
-    pub(crate) async fn start(&mut self) -> Result<i64, DbError> {
-        let before = self.progress.borrow().clone();
-        let mut progress = before.clone();
-        if !before.is_running {
-            // A full channel has woken it already.
+    /// Starts a run, unless one is in progress, and returns its number.
+    pub(super) async fn start(&mut self) -> Result<i64, DbError> {
+        let mut progress = self.progress.borrow().clone();
+        if !progress.is_running {
+            // If the channel is full, the worker has been woken already.
             let _ = self.wake.try_send(());
-            if let Ok(next) = self
-                .progress
-                .wait_for(|next| next.attempts > before.attempts)
-                .await
-            {
+            let has_begun = |next: &Progress| next.attempts > progress.attempts;
+            if let Ok(next) = self.progress.wait_for(has_begun).await {
                 progress = next.clone();
             }
         }
         progress.id.ok_or_else(|| {
             progress
                 .error
-                .unwrap_or_else(|| DbError::refused("the service shuts down", "Try again later"))
+                .unwrap_or_else(|| DbError::refused("inboxd is shutting down", "Try again later"))
         })
     }
 
-    /// Does a run from its beginning to its end. One that works already may have looked too early.
-    pub(crate) async fn run(&mut self) {
-        let _ = self
-            .progress
-            .wait_for(|progress| !progress.is_running)
-            .await;
+    /// Starts a new run and waits for its end. A run in progress may have observed too early.
+    pub(super) async fn run_to_end(&mut self) {
+        let is_idle = |progress: &Progress| !progress.is_running;
+        let _ = self.progress.wait_for(is_idle).await;
         if self.start().await.is_ok() {
-            let _ = self
-                .progress
-                .wait_for(|progress| !progress.is_running)
-                .await;
+            let _ = self.progress.wait_for(is_idle).await;
         }
         self.progress.mark_unchanged();
     }
 
     /// Waits until the next run has ended.
-    pub(crate) async fn run_ended(&mut self) {
+    pub(super) async fn run_ended(&mut self) {
         loop {
             if self.progress.changed().await.is_err() {
                 return std::future::pending().await;
@@ -91,13 +79,13 @@ impl Worker {
     }
 
     /// Why the last run failed.
-    pub(crate) fn last_error(&self) -> Option<DbError> {
+    pub(super) fn last_error(&self) -> Option<DbError> {
         self.progress.borrow().error.clone()
     }
 }
 
 /// The task that runs the maintenance.
-pub(crate) struct Scheduler {
+pub(super) struct Scheduler {
     database: Database,
     replica: Replica,
     heartbeat: Heartbeat,
@@ -107,8 +95,8 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    /// A scheduler, and the handle that starts runs beside it.
-    pub(crate) fn new(
+    /// A scheduler, and the handle that starts runs outside the schedule.
+    pub(super) fn new(
         database: &Database,
         replica: Replica,
         heartbeat: Heartbeat,
@@ -127,10 +115,7 @@ impl Scheduler {
     }
 
     /// Does a run now and whenever the pattern fires. After `shutdown` the current step still ends.
-    ///
-    /// # Errors
-    /// If the scheduler does not accept the pattern.
-    pub(crate) async fn run(
+    pub(super) async fn run(
         mut self,
         cron: Cron,
         shutdown: CancellationToken,

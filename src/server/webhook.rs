@@ -1,4 +1,4 @@
-//! Posts each change of the verdict as JSON. Slack and its like show the `text` as it is.
+//! Posts each change of the verdict as JSON. Chat services such as Slack show the `text` as it is.
 
 use std::time::Duration;
 
@@ -21,26 +21,22 @@ struct Message<'a> {
     problems: &'a [Problem],
 }
 
-/// Posts for ever, with the `place` of the database. While the receiver is away, only the latest
-/// change is kept.
-///
-/// # Errors
-/// If no HTTP client can be made.
+/// Posts until the shutdown. While the receiver is down, only the latest change is kept.
 pub(super) async fn run(
     url: SecretString,
-    place: String,
+    database_name: String,
     mut snapshots: Snapshots,
 ) -> anyhow::Result<()> {
-    // An error means that there is one already.
+    // An error means that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().timeout(TIMEOUT).build()?;
-    // A start with a healthy database is no news.
+    // A start with a healthy database is not posted.
     let mut posted = Status::Healthy.to_string();
     while let Some(snapshot) = snapshots.next().await {
         let text = text(&snapshot);
         if text != posted {
             let message = Message {
-                text: format!("inboxd, {place}: {text}"),
+                text: format!("inboxd, {database_name}: {text}"),
                 status: snapshot.status,
                 problems: &snapshot.problems,
             };
@@ -66,7 +62,7 @@ async fn post(client: &reqwest::Client, url: &SecretString, message: &Message<'_
     let Err(error) = send.retry(RETRIES).await else {
         return true;
     };
-    tracing::warn!(error = %error.without_url(), "the webhook fails");
+    tracing::warn!(error = %error.without_url(), "could not post to the webhook");
     false
 }
 

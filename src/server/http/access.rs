@@ -1,4 +1,4 @@
-//! Who may read and who may change. Without tokens only this machine has access.
+//! Authentication and authorisation. Without tokens, only this host has access.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -34,7 +34,7 @@ struct Token {
     may_change: bool,
 }
 
-/// The name of the token that a request came with, for the audit.
+/// The name of the token that a request came with, for the audit log.
 #[derive(Clone)]
 pub(super) struct Actor(pub(super) String);
 
@@ -67,6 +67,21 @@ impl Access {
         Ok(Self(tokens))
     }
 
+    /// The most privileged token with this secret. Every token is compared, so that the time does
+    /// not depend on which one matches.
+    fn find(&self, secret: &SecretString) -> Option<&Token> {
+        let given = secret.expose_secret().as_bytes();
+        self.0
+            .iter()
+            .filter(|token| given.ct_eq(token.secret.expose_secret().as_bytes()).into())
+            .max_by_key(|token| token.may_change)
+    }
+
+    /// The rules:
+    ///
+    /// 1. Another web site may change nothing.
+    /// 2. Without tokens, a direct request from this host may do everything, and others nothing.
+    /// 3. With tokens, every request needs one, and a change needs an admin token.
     fn decide(
         &self,
         peer: IpAddr,
@@ -92,19 +107,7 @@ impl Access {
                 )
             };
         }
-        let secret = secret(headers).unwrap_or_default();
-        // Each token is compared, so that the time does not depend on which one matches.
-        let matches = |token: &&Token| {
-            bool::from(
-                token
-                    .secret
-                    .expose_secret()
-                    .as_bytes()
-                    .ct_eq(secret.expose_secret().as_bytes()),
-            )
-        };
-        let matching: Vec<&Token> = self.0.iter().filter(matches).collect();
-        match matching.iter().max_by_key(|token| token.may_change) {
+        match self.find(&secret(headers).unwrap_or_default()) {
             None => Err(ApiError::new(
                 StatusCode::UNAUTHORIZED,
                 "unauthorized",
@@ -176,7 +179,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     };
     match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => site == "same-origin",
-        // Over plain HTTP, browsers send no more than this.
+        // Over plain HTTP, browsers do not send Sec-Fetch-Site.
         (None, Some(origin)) => {
             origin.split_once("://").map(|(_, authority)| authority) == text("host")
         }
@@ -184,8 +187,8 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     }
 }
 
-/// A web site can give its own name the address of this machine, but not change what the browser
-/// sends as `Host`.
+/// Protects against DNS rebinding. A web site can point its own name at this host, but it cannot
+/// change what the browser sends as `Host`.
 fn is_local_host(headers: &HeaderMap) -> bool {
     let host = headers
         .get(header::HOST)

@@ -1,12 +1,7 @@
-//! Errors as RFC 9457 problems, and the extractors that answer with them. The `type` is stable, the
-//! rest is for people.
+//! Errors in the format of RFC 9457. The `type` is stable, and the rest is for people.
 
 use axum::{
     Json,
-    extract::{
-        FromRequest, FromRequestParts,
-        rejection::{JsonRejection, PathRejection, QueryRejection},
-    },
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -20,7 +15,7 @@ use crate::{
 
 /// An error, as `application/problem+json`.
 #[derive(Debug, Serialize, ToSchema)]
-pub(in crate::server) struct ApiError {
+pub(super) struct ApiError {
     /// A stable name, such as `urn:inboxd:not-found`.
     #[serde(rename = "type")]
     kind: String,
@@ -33,11 +28,7 @@ pub(in crate::server) struct ApiError {
 }
 
 impl ApiError {
-    pub(in crate::server) fn new(
-        status: StatusCode,
-        kind: &str,
-        detail: impl Into<String>,
-    ) -> Self {
+    pub(super) fn new(status: StatusCode, kind: &str, detail: impl Into<String>) -> Self {
         Self {
             kind: format!("urn:inboxd:{kind}"),
             title: status.canonical_reason().unwrap_or_default(),
@@ -59,15 +50,15 @@ impl ApiError {
         text
     }
 
-    pub(in crate::server) fn not_found(detail: impl Into<String>) -> Self {
+    pub(super) fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not-found", detail)
     }
 
-    pub(in crate::server) fn invalid(detail: impl Into<String>) -> Self {
+    pub(super) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid-request", detail)
     }
 
-    pub(in crate::server) fn method_not_allowed() -> Self {
+    pub(super) fn method_not_allowed() -> Self {
         Self::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "method-not-allowed",
@@ -75,11 +66,7 @@ impl ApiError {
         )
     }
 
-    pub(in crate::server) fn conflict(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::CONFLICT, "in-progress", detail)
-    }
-
-    pub(in crate::server) fn unavailable(detail: impl Into<String>) -> Self {
+    pub(super) fn unavailable(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
     }
 }
@@ -93,19 +80,12 @@ impl IntoResponse for ApiError {
 
 impl From<DbError> for ApiError {
     fn from(error: DbError) -> Self {
+        let detail = error.to_string();
         match error.kind {
-            ErrorKind::Busy => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error.to_string())
-            }
-            ErrorKind::InvalidData => Self::invalid(error.to_string()),
-            ErrorKind::Unreachable | ErrorKind::NotInitialized => {
-                Self::unavailable(error.to_string())
-            }
-            _ => Self::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "database",
-                error.to_string(),
-            ),
+            ErrorKind::Busy => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail),
+            ErrorKind::InvalidData => Self::invalid(detail),
+            ErrorKind::Unreachable | ErrorKind::NotInitialized => Self::unavailable(detail),
+            _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "database", detail),
         }
     }
 }
@@ -115,41 +95,10 @@ impl From<CommandError> for ApiError {
         match error {
             CommandError::NotFound(detail) => Self::not_found(detail),
             CommandError::Invalid(detail) => Self::invalid(detail),
-            CommandError::InProgress => Self::conflict(error.to_string()),
+            CommandError::InProgress => {
+                Self::new(StatusCode::CONFLICT, "in-progress", error.to_string())
+            }
             CommandError::Database(error) => error.into(),
         }
-    }
-}
-
-/// Parts of the request's path.
-#[derive(FromRequestParts)]
-#[from_request(via(axum::extract::Path), rejection(ApiError))]
-pub(super) struct Path<T>(pub(super) T);
-
-/// The request's query.
-#[derive(FromRequestParts)]
-#[from_request(via(axum::extract::Query), rejection(ApiError))]
-pub(super) struct Query<T>(pub(super) T);
-
-/// The request's body, in JSON.
-#[derive(FromRequest)]
-#[from_request(via(Json), rejection(ApiError))]
-pub(super) struct Body<T>(pub(super) T);
-
-impl From<JsonRejection> for ApiError {
-    fn from(rejection: JsonRejection) -> Self {
-        Self::new(rejection.status(), "invalid-request", rejection.body_text())
-    }
-}
-
-impl From<PathRejection> for ApiError {
-    fn from(rejection: PathRejection) -> Self {
-        Self::invalid(rejection.body_text())
-    }
-}
-
-impl From<QueryRejection> for ApiError {
-    fn from(rejection: QueryRejection) -> Self {
-        Self::invalid(rejection.body_text())
     }
 }

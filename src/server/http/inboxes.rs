@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 use super::{
     Api, ApiError,
     access::Actor,
-    error::{Body, Path, Query},
+    extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::{
     health::snapshot::{InboxView, PartitionView, Snapshot},
@@ -27,15 +27,6 @@ pub(super) struct Items<T> {
 #[derive(Deserialize, Serialize, ToSchema)]
 pub(super) struct Reason {
     reason: String,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct Why {
-    /// Recorded in the history.
-    #[serde(default)]
-    #[param(required = false)]
-    pub(super) reason: String,
 }
 
 /// The state of everything.
@@ -104,16 +95,16 @@ pub(super) async fn hold_day(
 /// Lets a day's partition be removed again.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}/partitions/{day}/hold",
-    params(("name" = String, Path), ("day" = String, Path), Why), responses((status = 204))
+    params(("name" = String, Path), ("day" = String, Path), ReasonQuery), responses((status = 204))
 )]
 pub(super) async fn release_day(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
     Path((name, day)): Path<(QualifiedName, Day)>,
-    Query(why): Query<Why>,
+    Query(query): Query<ReasonQuery>,
 ) -> Result<StatusCode, ApiError> {
     let (mut slot, inbox) = api.inbox(&name).await?;
-    hold::release(&mut slot.session, &inbox, day, &actor.audit(&why.reason)).await?;
+    hold::release(&mut slot.session, &inbox, day, &actor.audit(&query.reason)).await?;
     api.snapshots.refresh().await;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -131,27 +122,22 @@ pub(super) async fn acknowledge_day(
     Body(body): Body<Reason>,
 ) -> Result<StatusCode, ApiError> {
     let (mut slot, inbox) = api.inbox(&name).await?;
-    acknowledge(
-        &mut slot.session,
-        &inbox,
-        &[day],
-        &actor.audit(&body.reason),
-    )
-    .await?;
+    let audit = actor.audit(&body.reason);
+    acknowledge(&mut slot.session, &inbox, &[day], &audit).await?;
     api.snapshots.refresh().await;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Changes the settings in the body, such as `{"retention": "30d"}`, and returns the policy.
 #[utoipa::path(
-    patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), Why),
+    patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
     request_body = Object, responses((status = 200, body = Object))
 )]
 pub(super) async fn change_policy(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
     Path(name): Path<QualifiedName>,
-    Query(why): Query<Why>,
+    Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
 ) -> Result<Json<Policy>, ApiError> {
     // A token must not be enough to run any SQL as the owner.
@@ -169,7 +155,7 @@ pub(super) async fn change_policy(
             "partition_by and partition_schema are for new inboxes",
         ));
     }
-    let (mut slot, audit) = (api.connect().await?, actor.audit(&why.reason));
+    let (mut slot, audit) = (api.connect().await?, actor.audit(&query.reason));
     let policy = policy::change(&mut slot.session, &name, settings, &audit).await?;
     api.snapshots.refresh().await;
     Ok(Json(policy))
@@ -177,18 +163,18 @@ pub(super) async fn change_policy(
 
 /// Stops managing an inbox. Its table, its messages and its guard stay.
 #[utoipa::path(
-    delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), Why),
+    delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), ReasonQuery),
     responses((status = 204))
 )]
 pub(super) async fn unmanage(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
     Path(name): Path<QualifiedName>,
-    Query(why): Query<Why>,
+    Query(query): Query<ReasonQuery>,
 ) -> Result<StatusCode, ApiError> {
-    let (mut slot, audit) = (api.connect().await?, actor.audit(&why.reason));
+    let (mut slot, audit) = (api.connect().await?, actor.audit(&query.reason));
     maintenance::unmanage::unmanage(&mut slot.session, &api.replica, Some(&name), &audit).await?;
-    // The session has the run lock.
+    // The session holds the run lock, and the refresh may need a run.
     drop(slot);
     api.snapshots.refresh().await;
     Ok(StatusCode::NO_CONTENT)

@@ -11,8 +11,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::{
     Api, ApiError,
     access::Actor,
-    error::{Body, Path, Query},
-    inboxes::Why,
+    extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::{
     health::RunView,
@@ -56,8 +55,8 @@ pub(super) async fn plan(
         )));
     }
     let (slot, observation) = api.observe().await?;
-    // A long forecast must not occupy a thread that maintenance needs. The slot limits their
-    // number.
+    // A long forecast must not occupy a thread that maintenance needs. It keeps the slot, which
+    // limits the number of forecasts.
     let forecast = tokio::task::spawn_blocking(move || (preview(&observation, days, None), slot));
     let (steps, _) = forecast
         .await
@@ -142,25 +141,20 @@ pub(super) async fn pause(
     Body(pause): Body<Pause>,
 ) -> Result<Json<Pause>, ApiError> {
     let (mut slot, observation) = api.observe().await?;
-    maintenance::pause::pause(
-        &mut slot.session,
-        &observation,
-        pause.until,
-        &actor.audit(&pause.reason),
-    )
-    .await?;
+    let audit = actor.audit(&pause.reason);
+    maintenance::pause::pause(&mut slot.session, &observation, pause.until, &audit).await?;
     api.snapshots.refresh().await;
     Ok(Json(pause))
 }
 
 /// Ends the pause.
-#[utoipa::path(delete, path = "/v1/pause", params(Why), responses((status = 204)))]
+#[utoipa::path(delete, path = "/v1/pause", params(ReasonQuery), responses((status = 204)))]
 pub(super) async fn resume(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
-    Query(why): Query<Why>,
+    Query(query): Query<ReasonQuery>,
 ) -> Result<StatusCode, ApiError> {
-    let audit = actor.audit(&why.reason);
+    let audit = actor.audit(&query.reason);
     if !maintenance::pause::resume(&mut api.connect().await?.session, &audit).await? {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }

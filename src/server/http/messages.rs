@@ -2,8 +2,9 @@
 
 use axum::{Extension, Json, extract::State, http::StatusCode};
 
-use super::{Api, ApiError, access::Actor, error::Query, inboxes::Items};
+use super::{Api, ApiError, access::Actor, extract::Query, inboxes::Items};
 use crate::{
+    inbox::QualifiedName,
     maintenance::message::{self, Search},
     postgres::messages::Message,
 };
@@ -46,13 +47,8 @@ pub(super) async fn forget_message(
         .pop()
         .ok_or_else(|| ApiError::invalid("Add a reason"))?;
     let (mut slot, observation) = api.observe().await?;
-    message::forget(
-        &mut slot.session,
-        observation,
-        &search,
-        &actor.audit(&reason),
-    )
-    .await?;
+    let audit = actor.audit(&reason);
+    message::forget(&mut slot.session, observation, &search, &audit).await?;
     api.snapshots.refresh().await;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -60,10 +56,9 @@ pub(super) async fn forget_message(
 pub(super) fn search(query: &Pairs) -> Result<Search, ApiError> {
     let inbox = values(query, "inbox")
         .pop()
-        .map(|name| name.parse())
-        .transpose();
-    let inbox =
-        inbox.map_err(|error: crate::name::InvalidTable| ApiError::invalid(error.to_string()))?;
+        .map(|name| name.parse::<QualifiedName>())
+        .transpose()
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
     Ok(Search {
         key: values(query, "key"),
         inbox,

@@ -3,6 +3,7 @@
 mod access;
 mod error;
 mod events;
+mod extract;
 mod inboxes;
 mod listener;
 mod maintenance;
@@ -18,10 +19,10 @@ use tower_http::{catch_panic::CatchPanicLayer, timeout::TimeoutLayer};
 use utoipa::{OpenApi, openapi};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-pub(crate) use access::Access;
-pub(super) use error::ApiError;
-pub(crate) use listener::listen;
+pub(super) use access::Access;
+pub(super) use listener::listen;
 
+use self::error::ApiError;
 use super::{observer::Snapshots, scheduler::Worker, watchdog::Watchdog};
 use crate::{
     health::Snapshot,
@@ -47,7 +48,7 @@ pub(super) struct Api {
     sessions: Arc<Semaphore>,
 }
 
-/// One of [`MAX_SESSIONS`].
+/// A session that counts towards [`MAX_SESSIONS`] until it is dropped.
 struct Slot {
     session: Session,
     _permit: Option<OwnedSemaphorePermit>,
@@ -73,7 +74,7 @@ impl Api {
 
     async fn snapshot(&self) -> Result<Arc<Snapshot>, ApiError> {
         let snapshot = self.snapshots.clone().current().await;
-        snapshot.ok_or_else(|| ApiError::unavailable("The service shuts down"))
+        snapshot.ok_or_else(|| ApiError::unavailable("The service is shutting down"))
     }
 
     async fn connect(&self) -> Result<Slot, ApiError> {
@@ -132,9 +133,8 @@ fn describe_errors(document: &mut openapi::OpenApi) {
     }
 }
 
-/// The router. Probes, health and metrics answer without a token.
-pub(super) fn router(api: Api, access: Access) -> Router {
-    let (protected, mut document) = OpenApiRouter::with_openapi(Document::openapi())
+fn endpoints() -> OpenApiRouter<Api> {
+    OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(inboxes::status))
         .routes(routes!(inboxes::list))
         .routes(routes!(inboxes::read, inboxes::unmanage))
@@ -148,7 +148,11 @@ pub(super) fn router(api: Api, access: Access) -> Router {
         .routes(routes!(maintenance::runs, maintenance::start_run))
         .routes(routes!(maintenance::read_run))
         .routes(routes!(maintenance::pause, maintenance::resume))
-        .split_for_parts();
+}
+
+/// Probes, health and metrics answer without a token.
+pub(super) fn router(api: Api, access: Access) -> Router {
+    let (protected, mut document) = endpoints().split_for_parts();
     let protected = protected
         .route("/", get(page::overview))
         .route("/inbox", get(page::inbox))
@@ -161,15 +165,10 @@ pub(super) fn router(api: Api, access: Access) -> Router {
         ));
     describe_errors(&mut document);
     let document = Json(document);
+    let alive = get(probes::alive).with_state(api.watchdog.clone());
     Router::new()
-        .route(
-            "/livez",
-            get(probes::alive).with_state(api.watchdog.clone()),
-        )
-        .route(
-            "/readyz",
-            get(probes::alive).with_state(api.watchdog.clone()),
-        )
+        .route("/livez", alive.clone())
+        .route("/readyz", alive)
         .route("/healthz", get(probes::health))
         .route("/metrics", get(probes::metrics))
         .route("/page.css", get(page::style))

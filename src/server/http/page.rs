@@ -4,20 +4,20 @@ use askama::Template;
 use axum::{
     Json,
     extract::State,
-    http::{HeaderName, StatusCode, header},
+    http::{StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
 use serde::Deserialize;
 
 use super::{
-    Api, ApiError,
-    error::{Path, Query},
-    events, inboxes, maintenance, messages,
+    Api, ApiError, events,
+    extract::{Path, Query},
+    inboxes, maintenance, messages,
 };
 use crate::{
     inbox::QualifiedName,
     server::page::{
-        self, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage, Overview, RunPage,
+        self, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage, OverviewPage, RunPage,
     },
 };
 
@@ -25,7 +25,6 @@ use crate::{
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     connect-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-type File = ([(HeaderName, &'static str); 1], &'static str);
 type View = Result<Response, ApiError>;
 
 #[derive(Deserialize)]
@@ -40,7 +39,7 @@ pub(super) struct ById {
 
 pub(super) async fn overview(api: State<Api>) -> View {
     let frame = &frame(&api).await?;
-    show(frame, Ok(Overview { frame }))
+    show(frame, Ok(OverviewPage { frame }))
 }
 
 pub(super) async fn inbox(api: State<Api>, Query(ByName { name }): Query<ByName>) -> View {
@@ -50,21 +49,19 @@ pub(super) async fn inbox(api: State<Api>, Query(ByName { name }): Query<ByName>
 }
 
 pub(super) async fn message(api: State<Api>, Query(mut query): Query<messages::Pairs>) -> View {
-    // The form has as many fields as the longest key.
+    // The form has as many fields as the longest key, so a shorter key leaves some empty.
     while query.pop_if(|(_, value)| value.is_empty()).is_some() {}
     let (frame, search) = (&frame(&api).await?, messages::search(&query)?);
     let found = messages::find_message(api, Query(query)).await;
     let result = found
         .map(|Json(found)| found.items)
         .map_err(|error| error.sentence());
-    show(
+    let page = MessagePage {
         frame,
-        Ok(MessagePage {
-            frame,
-            search,
-            result,
-        }),
-    )
+        search,
+        result,
+    };
+    show(frame, Ok(page))
 }
 
 pub(super) async fn history(api: State<Api>, filter: Query<events::Filter>) -> View {
@@ -89,41 +86,29 @@ pub(super) async fn run(api: State<Api>, Query(ById { id }): Query<ById>) -> Vie
 async fn frame(api: &Api) -> Result<Frame, ApiError> {
     Ok(Frame {
         snapshot: api.snapshot().await?,
-        place: api.database.to_string(),
+        database: api.database.to_string(),
     })
 }
 
 fn show(frame: &Frame, view: Result<impl Template, ApiError>) -> View {
     let (status, html) = match view {
         Ok(view) => (StatusCode::OK, view.render()),
-        Err(error) => (
-            error.status(),
-            ErrorPage {
-                frame,
-                text: error.sentence(),
-            }
-            .render(),
-        ),
+        Err(error) => {
+            let text = error.sentence();
+            (error.status(), ErrorPage { frame, text }.render())
+        }
     };
     let html = html.map_err(|error| ApiError::unavailable(error.to_string()))?;
-    Ok((
-        status,
-        [(header::CONTENT_SECURITY_POLICY, SECURITY_POLICY)],
-        Html(html),
-    )
-        .into_response())
+    let headers = [(header::CONTENT_SECURITY_POLICY, SECURITY_POLICY)];
+    Ok((status, headers, Html(html)).into_response())
 }
 
-pub(super) async fn style() -> File {
-    (
-        [(header::CONTENT_TYPE, "text/css; charset=utf-8")],
-        page::STYLE,
-    )
+pub(super) async fn style() -> impl IntoResponse {
+    let headers = [(header::CONTENT_TYPE, "text/css; charset=utf-8")];
+    (headers, page::STYLE)
 }
 
-pub(super) async fn script() -> File {
-    (
-        [(header::CONTENT_TYPE, "text/javascript; charset=utf-8")],
-        page::SCRIPT,
-    )
+pub(super) async fn script() -> impl IntoResponse {
+    let headers = [(header::CONTENT_TYPE, "text/javascript; charset=utf-8")];
+    (headers, page::SCRIPT)
 }

@@ -11,7 +11,7 @@ use chrono::{DateTime, Utc};
 use strum::VariantArray;
 
 use self::{
-    text::{escape, line, number, plain, size},
+    text::{number, polyline, size, unquoted, url_encode},
     tiles::{Tile, tiles},
 };
 use crate::{
@@ -30,16 +30,16 @@ pub(super) const SCRIPT: &str = include_str!("page.js");
 /// Past days that the overview draws for an inbox. A retention may be years.
 const PAST_DAYS: usize = 14;
 
-/// What all views share.
+/// The data of `layout.html`, which all views share.
 pub(super) struct Frame {
     pub(super) snapshot: Arc<Snapshot>,
     /// The database and its host.
-    pub(super) place: String,
+    pub(super) database: String,
 }
 
 #[derive(Template)]
 #[template(path = "overview.html", config = "src/server/page/askama.toml")]
-pub(super) struct Overview<'a> {
+pub(super) struct OverviewPage<'a> {
     pub(super) frame: &'a Frame,
 }
 
@@ -83,8 +83,13 @@ pub(super) struct ErrorPage<'a> {
 
 struct SearchForm {
     inbox: Option<QualifiedName>,
-    /// The label and the value of a field for each column of the longest key.
-    fields: Vec<(String, String)>,
+    /// A field for each column of the longest key.
+    fields: Vec<Field>,
+}
+
+struct Field {
+    label: String,
+    value: String,
 }
 
 impl Frame {
@@ -129,7 +134,8 @@ impl Frame {
                 (_, 0) => "key".into(),
                 _ => format!("part {}, if it has one", index + 1),
             };
-            (label, values.get(index).cloned().unwrap_or_default())
+            let value = values.get(index).cloned().unwrap_or_default();
+            Field { label, value }
         };
         let length = keys.iter().map(|key| key.len()).max().unwrap_or(1);
         SearchForm {
@@ -139,7 +145,7 @@ impl Frame {
     }
 }
 
-impl Overview<'_> {
+impl OverviewPage<'_> {
     fn summary(&self) -> String {
         let inboxes = &self.frame.snapshot.inboxes;
         let affected = inboxes
@@ -210,7 +216,7 @@ impl InboxPage<'_> {
         policy["partition_by"] = self.inbox.partition_by.to_string().into();
         let settings = policy.as_object().into_iter().flatten();
         settings
-            .map(|(key, value)| (key.clone(), plain(value)))
+            .map(|(key, value)| (key.clone(), unquoted(value)))
             .collect()
     }
 }
@@ -227,26 +233,20 @@ impl MessagePage<'_> {
             .search
             .key
             .iter()
-            .map(|part| format!("&key={}", escape(part)));
-        format!("inbox={}{}", escape(&message.inbox), String::from_iter(key))
+            .map(|part| format!("&key={}", url_encode(part)));
+        format!(
+            "inbox={}{}",
+            url_encode(&message.inbox),
+            String::from_iter(key)
+        )
     }
 }
 
-/// The partitions that are drawn, and how many older ones are not.
-fn strip(inbox: &InboxView) -> (usize, &[PartitionView]) {
-    let is_past = |partition: &&PartitionView| partition.state == PartitionState::Past;
-    let hidden = inbox
-        .partitions
-        .iter()
-        .filter(is_past)
-        .count()
-        .saturating_sub(PAST_DAYS);
-    // Whatever is not simply past comes into view with its neighbours.
-    let first = inbox
-        .partitions
-        .iter()
-        .position(|partition| !is_past(&partition))
-        .unwrap_or_default();
-    let hidden = hidden.min(first);
-    (hidden, &inbox.partitions[hidden..])
+/// The number of old partitions that the overview leaves out. It draws all partitions from the
+/// first one that is held, lost or expiring.
+fn hidden_days(inbox: &InboxView) -> usize {
+    let is_past = |day: &PartitionView| day.state == PartitionState::Past;
+    let past = inbox.partitions.iter().filter(|day| is_past(day)).count();
+    let first_other = inbox.partitions.iter().position(|day| !is_past(day));
+    past.saturating_sub(PAST_DAYS).min(first_other.unwrap_or(0))
 }

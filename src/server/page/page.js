@@ -1,21 +1,28 @@
 // Keeps the page current, and sends the request that a button names. The server renders all views.
+//
+// A view is refreshed if it has an element with data-live. A button has these attributes:
+//   data-request  the method and the path
+//   data-title    the heading of a dialog that asks for a reason first
+//   data-effect   the text of that dialog
+//   data-hours    the dialog also asks for a duration
+//   data-done     the text after a success. Without it, the outcome of the started run is shown
 const REFRESH_MS = 3000;
-const ANSWER_MS = 15000;
+const RESULT_MS = 15000;
 const NO_ANSWER = 'inboxd does not answer. This is its last known state.';
 
 const byId = (id) => document.getElementById(id);
 const message = byId('message');
 const dialog = document.querySelector('dialog');
-let shown = content(document);
-let hideAnswer;
+let currentContent = content(document);
+let resultTimer;
 
 // A view without the time of its observation, which changes even if nothing else does.
 function content(page) {
   return page.getElementById('state').outerHTML.replace(page.getElementById('age')?.outerHTML, '');
 }
 
-function say(text) {
-  clearTimeout(hideAnswer);
+function show(text) {
+  clearTimeout(resultTimer);
   message.textContent = text;
 }
 
@@ -32,10 +39,14 @@ async function refresh() {
   const page = new DOMParser().parseFromString(html, 'text/html');
   const isInUse = document.activeElement?.closest('form') || !getSelection().isCollapsed;
   document.title = page.title;
-  if (content(page) === shown) return byId('age')?.replaceWith(page.getElementById('age'));
+  if (content(page) === currentContent) {
+    byId('age')?.replaceWith(page.getElementById('age'));
+    return;
+  }
+  // Only a new verdict interrupts an operator who is typing or has selected text.
   if (isInUse && byId('state').className === page.getElementById('state').className) return;
 
-  shown = content(page);
+  currentContent = content(page);
   const controls = () => [...document.querySelectorAll('#state :is(a, button, input)')];
   const focused = controls().indexOf(document.activeElement);
   for (const input of page.querySelectorAll('[name=key]')) {
@@ -56,7 +67,7 @@ async function confirmWithReason(button) {
   byId('hours').hidden = !hasHours;
   dialog.returnValue = '';
   dialog.showModal();
-  await new Promise((closed) => dialog.addEventListener('close', closed, { once: true }));
+  await new Promise((resolve) => dialog.addEventListener('close', resolve, { once: true }));
   if (dialog.returnValue !== 'confirm') return;
   const { hours, reason } = Object.fromEntries(new FormData(form));
   // The database's clock decides, and the browser's may differ.
@@ -71,7 +82,7 @@ async function outcomeOfRun(path) {
     if (error) return `Run ${id} has failed: ${error}`;
     if (steps.length) return `Run ${id}: ${steps.length - failed} steps done, ${failed} failed.`;
     if (state !== 'running') return `Run ${id} had nothing to do.`;
-    await new Promise((later) => setTimeout(later, 500));
+    await new Promise((resolve) => setTimeout(resolve, 500));
   }
 }
 
@@ -81,24 +92,24 @@ async function act(button) {
   const body = button.dataset.title && (await confirmWithReason(button));
   if (button.dataset.title && !body) return;
   if (body && method === 'DELETE') url.searchParams.set('reason', body.reason);
-  say('Working…');
+  show('Working…');
   const response = await call(method, url, method === 'DELETE' ? undefined : body);
-  const answer = button.dataset.done ?? (await outcomeOfRun(response.headers.get('location')));
+  const result = button.dataset.done ?? (await outcomeOfRun(response.headers.get('location')));
   getSelection().removeAllRanges();
   await refresh();
-  say(answer);
-  hideAnswer = setTimeout(() => say(''), ANSWER_MS);
+  show(result);
+  resultTimer = setTimeout(() => show(''), RESULT_MS);
 }
 
 document.addEventListener('click', ({ target }) => {
-  if (target === message) say('');
+  if (target === message) show('');
   if (!target.dataset?.request) return;
-  act(target).catch((error) => say(error instanceof TypeError ? NO_ANSWER : error.message));
+  act(target).catch((error) => show(error instanceof TypeError ? NO_ANSWER : error.message));
 });
 
 setInterval(() => {
   if (document.hidden || !document.querySelector('[data-live]')) return;
-  refresh().then(() => message.textContent === NO_ANSWER && say(''), () => say(NO_ANSWER));
+  refresh().then(() => message.textContent === NO_ANSWER && show(''), () => show(NO_ANSWER));
 }, REFRESH_MS);
 
 document.documentElement.classList.add('script');

@@ -5,7 +5,8 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::text::{number, size};
 use crate::{
     format::{self, date},
-    health::snapshot::{InboxView, PartitionState, PartitionView},
+    health::snapshot::{InboxView, Measure, PartitionState, PartitionView},
+    inbox::Day,
 };
 
 #[derive(Default)]
@@ -18,41 +19,36 @@ pub(super) struct Tile {
 }
 
 pub(super) fn tiles(inboxes: &[InboxView], now: &Option<DateTime<Utc>>) -> [Tile; 5] {
-    let tile = |field: &str, value, label: &str| Tile {
+    let tile = |measure: Measure, value, label: &str| Tile {
         value,
         label: label.into(),
         unknown: inboxes
             .iter()
-            .find_map(|inbox| inbox.unknown.get(field).copied()),
+            .find_map(|inbox| inbox.unknown.get(&measure).copied()),
         minutes: Vec::new(),
     };
     let new = number(&sum(inboxes, |inbox| inbox.new_per_minute));
     let duplicates = number(&sum(inboxes, |inbox| inbox.duplicates_per_minute));
     let vacuums = sum(inboxes, |inbox| inbox.vacuums);
     let vacuums = vacuums.map(|count| format!("dead rows; {}", format::count(count, "vacuum")));
+    let bytes = size(&sum(inboxes, |inbox| inbox.bytes));
+    let dead_rows = number(&sum(inboxes, |inbox| inbox.dead_rows));
+    let runway = now.and_then(|now| runway(inboxes, now));
     [
         Tile {
             minutes: last_hour(inboxes),
-            ..tile("new_per_minute", new, "new messages / min")
+            ..tile(Measure::NewPerMinute, new, "new messages / min")
         },
         tile(
-            "duplicates_per_minute",
+            Measure::DuplicatesPerMinute,
             duplicates,
             "duplicates skipped / min",
         ),
-        now.and_then(|now| runway(inboxes, now)).unwrap_or(tile(
-            "bytes",
-            "–".into(),
-            "partitions ready",
-        )),
+        runway.unwrap_or(tile(Measure::Bytes, "–".into(), "partitions ready")),
+        tile(Measure::Bytes, bytes, &next_removal(inboxes)),
         tile(
-            "bytes",
-            size(&sum(inboxes, |inbox| inbox.bytes)),
-            &next_removal(inboxes),
-        ),
-        tile(
-            "dead_rows",
-            number(&sum(inboxes, |inbox| inbox.dead_rows)),
+            Measure::DeadRows,
+            dead_rows,
             vacuums.as_deref().unwrap_or("dead rows"),
         ),
     ]
@@ -104,14 +100,11 @@ fn runway(inboxes: &[InboxView], now: DateTime<Utc>) -> Option<Tile> {
 }
 
 fn next_removal(inboxes: &[InboxView]) -> String {
-    let Some(next) = days(inboxes)
-        .filter_map(|day| day.removal_at)
-        .min()
-        .map(date)
-    else {
+    let removal_day = |day: &PartitionView| day.removal_at.map(Day::containing);
+    let Some(next) = days(inboxes).filter_map(removal_day).min() else {
         return "on disk".into();
     };
-    let removed = days(inboxes).filter(|day| day.removal_at.is_some_and(|at| date(at) == next));
+    let removed = days(inboxes).filter(|day| removal_day(day) == Some(next));
     let freed = format::bytes(removed.filter_map(|day| day.bytes).sum());
-    format!("on disk; next removal {next}, {freed}")
+    format!("on disk; next removal {}, {freed}", date(next.start()))
 }

@@ -1,0 +1,86 @@
+//! Decides when the observer starts a run, instead of waiting for the schedule.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::{
+    health::Snapshot,
+    inbox::{QualifiedName, Replica},
+    maintenance::{Observation, run::is_responsible},
+    plan::{Phase, Step, plan},
+    postgres::{DbError, ErrorKind},
+};
+
+/// The time between runs for a reason that the first run did not remove.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+#[derive(PartialEq, Eq)]
+pub(super) enum RunReason {
+    /// The control schema is missing or incomplete.
+    NotInitialized(DbError),
+    Overdue,
+    LastRunFailed,
+    UrgentStep(Step),
+    /// This inbox lets duplicates through, and no run has recorded that yet.
+    ExposureBegan(QualifiedName),
+    ExposureEnded(QualifiedName),
+}
+
+/// Every step is urgent, except for:
+///
+/// 1. A removal.
+/// 2. A step that has failed because of the stored rows. Each attempt may read a whole day.
+pub(super) fn of_inboxes(
+    snapshot: &Snapshot,
+    observation: &Observation,
+    replica: &Replica,
+) -> Vec<RunReason> {
+    let has_failed_on_rows = |step: &Step| {
+        let records = snapshot.last_run.iter().flat_map(|run| &run.steps);
+        records
+            .filter(|record| record.step == *step)
+            .filter_map(|record| record.error())
+            .any(|error| error.kind == ErrorKind::InvalidData)
+    };
+    let mut reasons = Vec::new();
+    for inbox in &observation.inboxes {
+        let urgent = plan(inbox, observation.conditions())
+            .into_iter()
+            .filter(|step| is_responsible(replica, inbox, step))
+            .filter(|step| step.phase != Phase::Remove && !has_failed_on_rows(step));
+        reasons.extend(urgent.map(RunReason::UrgentStep));
+        let exposure = inbox.exposure(observation.now);
+        match (exposure, observation.stored_exposure(inbox)) {
+            (Some(_), None) => reasons.push(RunReason::ExposureBegan(inbox.name().clone())),
+            (None, Some(_)) => reasons.push(RunReason::ExposureEnded(inbox.name().clone())),
+            _ => {}
+        }
+    }
+    reasons
+}
+
+/// Allows a run at once for a new reason, and after [`RETRY_DELAY`] for one that remains.
+pub(super) struct Throttle {
+    known: Vec<RunReason>,
+    last_run_at: Instant,
+}
+
+impl Throttle {
+    pub(super) fn new() -> Self {
+        Self {
+            known: Vec::new(),
+            last_run_at: Instant::now(),
+        }
+    }
+
+    pub(super) fn should_run(&mut self, reasons: Vec<RunReason>) -> bool {
+        let is_new = reasons.iter().any(|reason| !self.known.contains(reason));
+        let is_due = is_new || (!reasons.is_empty() && self.last_run_at.elapsed() >= RETRY_DELAY);
+        if is_due {
+            self.last_run_at = Instant::now();
+        }
+        self.known = reasons;
+        is_due
+    }
+}
