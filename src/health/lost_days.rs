@@ -24,7 +24,8 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
         problems.push(
             Problem::failing(ProblemKind::LostPartition, summary)
                 .detail(format!(
-                    "Somebody has dropped or truncated {tables}. {FORGOTTEN}"
+                    "Somebody has dropped or truncated {tables}, or detached it without our \
+                     comment. {FORGOTTEN}"
                 ))
                 .remedy(format!(
                     "If you have a backup, insert its messages into the inbox as a consumer does. \

@@ -77,8 +77,8 @@ async fn a_renamed_inbox_searches_its_own_days_and_not_those_of_its_successor() 
 #[tokio::test]
 async fn a_table_with_the_name_of_a_filter_is_left_alone() {
     let scenario = Scenario::empty().await;
-    let tables = "create schema inboxd_partitions create table inbox_filter_1 () create table \
-     inbox_filter_3 ()";
+    let tables = "create schema inboxd_partitions
+        create table inbox_filter_1 () create table inbox_filter_3 ()";
     scenario.app.execute(tables).await;
     scenario.ok(&["init"]).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
@@ -116,4 +116,21 @@ async fn a_message_in_a_later_day_that_was_attached_by_hand_is_found_after_a_run
     scenario.app.execute(&day).await;
     scenario.run().await;
     assert_eq!(scenario.deliver(2).await, Ok(0));
+}
+
+#[tokio::test]
+async fn today_comes_back_with_its_messages_after_it_was_detached_without_its_marker() {
+    let scenario = Scenario::inbox().await;
+    let take = format!(
+        "alter table inbox detach partition {FIRST_PARTITION};
+         comment on table {FIRST_PARTITION} is null"
+    );
+    scenario.app.execute(&take).await;
+    let run = scenario.inboxd(&["run", "--json"]).run().await;
+    assert_eq!((run.code, run.done("open").len()), (Some(1), 0), "{run:?}");
+
+    scenario.follow_remedy().await;
+    scenario.run().await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    assert_eq!(scenario.problems().await, [""; 0]);
 }

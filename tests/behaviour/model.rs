@@ -16,6 +16,7 @@ use crate::support::{Database, Proxy, Server, inboxd};
 /// Longer than the default, and given to `init` alone.
 const RETENTION: TimeDelta = TimeDelta::days(10);
 const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
+const DETACH: &str = "alter table inbox detach partition {}";
 
 #[derive(Debug, Clone)]
 enum Action {
@@ -107,7 +108,7 @@ struct World<'a> {
     /// Messages whose partition somebody removed.
     lost: BTreeSet<Uuid>,
     /// The latest time at which a run worked. It may have removed what had expired by then.
-    latest_run: DateTime<Utc>,
+    furthest_run: DateTime<Utc>,
     last_run: DateTime<Utc>,
     held: BTreeSet<NaiveDate>,
     /// The messages of held days that were there when their hold began.
@@ -140,7 +141,7 @@ impl<'a> World<'a> {
             database,
             processed,
             lost,
-            latest_run: start,
+            furthest_run: start,
             last_run: start,
             held: BTreeSet::new(),
             protected: BTreeMap::new(),
@@ -200,28 +201,24 @@ impl<'a> World<'a> {
                 self.server.crash();
                 self.server.resume();
             }
-            Action::DropPartition(index) => {
-                drop(self.remove_partition(index, "drop table {}").await)
-            }
-            Action::DetachPartition(index) => {
-                self.remove_partition(index, "alter table inbox detach partition {}")
-                    .await;
-            }
+            Action::DropPartition(index) => self.remove_partition(index, "drop table {}").await,
+            Action::DetachPartition(index) => self.remove_partition(index, DETACH).await,
             Action::TakePartition(index) => {
-                let take = "alter table inbox detach partition {}; comment on table {} is null";
-                let taken = self.remove_partition(index, take).await;
-                self.taken.push(taken);
+                let take = format!("{DETACH}; comment on table {{}} is null");
+                self.remove_partition(index, &take).await;
             }
-            Action::ReturnPartitions => {
-                for (partition, bound) in self.taken.drain(..) {
-                    // Fails if another partition holds these days by now.
-                    let attach = format!("alter table inbox attach partition {partition} {bound}");
-                    let result = sqlx::query(AssertSqlSafe(attach))
-                        .execute(&self.database.pool)
-                        .await;
-                    self.partition_returned |= result.is_ok();
-                }
-            }
+            Action::ReturnPartitions => self.return_partitions().await,
+        }
+    }
+
+    async fn return_partitions(&mut self) {
+        for (partition, bound) in self.taken.drain(..) {
+            // Fails if another partition holds these days by now.
+            let attach = format!("alter table inbox attach partition {partition} {bound}");
+            let result = sqlx::query(AssertSqlSafe(attach))
+                .execute(&self.database.pool)
+                .await;
+            self.partition_returned |= result.is_ok();
         }
     }
 
@@ -291,20 +288,20 @@ impl<'a> World<'a> {
     /// Runs maintenance. It may forget messages only after their retention and the removal delay.
     async fn run(&mut self, role: &str) {
         self.last_run = self.server.clock.now();
-        self.latest_run = self.latest_run.max(self.last_run);
+        self.furthest_run = self.furthest_run.max(self.last_run);
         let output = inboxd(&self.database.as_role(role), &["run"])
             .clock(&self.server.clock)
             .run()
             .await;
         assert!(
-            output.code.is_some() && !output.stderr.contains("panicked"),
+            matches!(output.code, Some(0 | 1)) && !output.stderr.contains("panicked"),
             "{output:?}"
         );
         // The name of a day that somebody has taken away is not free.
         (self.partition_removed, self.partition_returned) = (!self.taken.is_empty(), false);
         let remembered = self.remembered().await;
         let retained =
-            |processed: &DateTime<Utc>| *processed + RETENTION + REMOVAL_DELAY > self.latest_run;
+            |processed: &DateTime<Utc>| *processed + RETENTION + REMOVAL_DELAY > self.furthest_run;
         for (id, processed) in self
             .processed
             .iter()
@@ -330,8 +327,7 @@ impl<'a> World<'a> {
             .collect()
     }
 
-    /// Returns the partition with its bounds.
-    async fn remove_partition(&mut self, index: Index, statement: &str) -> (String, String) {
+    async fn remove_partition(&mut self, index: Index, statement: &str) {
         let partitions = "select oid::regclass::text, pg_get_expr(relpartbound, oid)
              from pg_class join pg_inherits on oid = inhrelid
              where inhparent = 'inbox'::regclass order by 1";
@@ -347,6 +343,14 @@ impl<'a> World<'a> {
         self.lost
             .extend(before.difference(&self.remembered().await));
         self.partition_removed = true;
-        partition.clone()
+        // A partition that was taken once has no marker, so a plain detach takes it again.
+        let is_taken = format!(
+            "select day is not null and obj_description(day, 'pg_class') is null
+             from to_regclass('{}') as day",
+            partition.0
+        );
+        if self.database.value(&is_taken).await {
+            self.taken.push(partition.clone());
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Opens the days that are attached now. It is an error if they end before the planned ones.
+/// Opens the days that are attached now. It is an error if some of the planned ones are missing.
 pub(crate) async fn open(
     session: &mut Session,
     inbox: &QualifiedName,
@@ -26,13 +26,15 @@ pub(crate) async fn open(
     let days = guard.state.days_to_open(&attached, today);
     let statements = guard.open(days);
     guard.execute(session, statements).await?;
-    if days.last_day < planned.last_day {
-        return Err(DbError::new(
-            ErrorKind::Refused,
-            format!("there is no partition after {}", days.last_day),
-        ));
-    }
-    Ok(())
+    let current = days.current(today);
+    let message = if days.last_day < planned.last_day {
+        format!("there is no partition after {}", days.last_day)
+    } else if !attached.contains(&current) {
+        format!("there is no partition for {current}")
+    } else {
+        return Ok(());
+    };
+    Err(DbError::new(ErrorKind::Refused, message))
 }
 
 /// The same as a script for a person. It stops if the state has changed since it was printed.
