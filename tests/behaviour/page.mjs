@@ -69,6 +69,9 @@ try {
   assert.ok(await still.isVisible('tbody .strip .today'));
   assert.ok(!(await still.isVisible('button')), 'a button without a script');
 
+  const unanswered = await open({});
+  await unanswered.route('**/*', () => {});
+
   const page = await open({});
   await press(page, '#run', 'had nothing to do');
   await press(page, '#pause', 'is paused', 'upgrade');
@@ -104,6 +107,8 @@ try {
   await follow(page, 'li:has-text("Repaired") a', '/run');
   await page.waitForSelector('td:has-text("repair the guard")');
   await inspect(page, 'run');
+
+  await unanswered.waitForSelector('#message:has-text("does not answer")');
 } finally {
   await browser.close();
 }

@@ -7,6 +7,7 @@
 //   data-hours    the dialog also asks for a duration
 //   data-done     the text after a success. Without it, the outcome of the started run is shown
 const REFRESH_MS = 3000;
+const TIMEOUT_MS = 10000;
 const RESULT_MS = 15000;
 const NO_ANSWER = 'inboxd does not answer. This is its last known state.';
 
@@ -35,7 +36,8 @@ async function call(method, url, body) {
 }
 
 async function refresh() {
-  const html = await (await fetch(location.href)).text();
+  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  const html = await (await fetch(location.href, { signal })).text();
   const page = new DOMParser().parseFromString(html, 'text/html');
   const isInUse = document.activeElement?.closest('form') || !getSelection().isCollapsed;
   document.title = page.title;
