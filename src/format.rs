@@ -71,3 +71,11 @@ pub(crate) fn tuple(items: &[impl Display]) -> String {
     let items = Vec::from_iter(items.iter().map(ToString::to_string));
     format!("({})", items.join(", "))
 }
+
+/// `--inbox public.inbox`, as a shell takes it.
+pub(crate) fn inbox_flag(inbox: impl Display) -> String {
+    match inbox.to_string() {
+        name if name.contains(['"', '$']) => format!("--inbox '{}'", name.replace('\'', r"'\''")),
+        name => format!("--inbox {name}"),
+    }
+}

@@ -121,7 +121,11 @@ pub(super) fn history(events: &[Event]) -> String {
     if events.is_empty() {
         "No events.".into()
     } else {
-        text
+        // Keys and reasons come from other people, and must not control the terminal.
+        text.replace(
+            |character: char| character.is_control() && character != '\n',
+            " ",
+        )
     }
 }
 

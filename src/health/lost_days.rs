@@ -76,7 +76,7 @@ fn describe(lost: &[&Partition]) -> Option<String> {
 
 fn acknowledge_command(inbox: &Inbox, lost: &[&Partition]) -> String {
     let days = Vec::from_iter(days(lost).iter().map(Day::to_string)).join(" ");
-    let flag = remedies::flag(inbox.name());
+    let flag = format::inbox_flag(inbox.name());
     format!("`inboxd acknowledge {days} {flag}`")
 }
 

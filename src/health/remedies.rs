@@ -17,7 +17,7 @@ const LEFT_ALONE: &str = "inboxd leaves the table alone.";
 
 pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
     let failing = |kind| Problem::failing(kind, defect);
-    let flag = flag(inbox);
+    let flag = format::inbox_flag(inbox);
     match defect {
         Defect::NoTable => failing(Kind::MissingTable).detail(FAIL).remedy(format!(
             "Run `inboxd init {flag}`. If the table was renamed, give it its old name again or \
@@ -237,12 +237,4 @@ fn reset(setting: &SessionSetting) -> String {
 /// A remedy that consists of statements.
 pub(super) fn run_sql(statements: impl IntoIterator<Item = Sql>) -> String {
     format!("Run `{}`.", Sql::join(statements, "; "))
-}
-
-/// `--inbox public.inbox`, as a shell takes it.
-pub(super) fn flag(inbox: &QualifiedName) -> String {
-    match inbox.to_string() {
-        name if name.contains(['"', '$']) => format!("--inbox '{}'", name.replace('\'', r"'\''")),
-        name => format!("--inbox {name}"),
-    }
 }

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{Problem, ProblemKind, remedies::flag};
+use super::{Problem, ProblemKind};
 use crate::{
     format,
     inbox::{Inbox, Partition, Policy},
@@ -26,7 +26,7 @@ fn unknown(inbox: &Inbox) -> Option<Problem> {
             .detail("No policy is stored with the table, so no day is removed.")
             .remedy(format!(
                 "Store yours, as in `inboxd init {} --retention 30d --on-expiry drop`.",
-                flag(inbox.name())
+                format::inbox_flag(inbox.name())
             ))
     })
 }
@@ -59,7 +59,7 @@ fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
     );
     let undo = format!(
         "inboxd run {} --retention {}",
-        flag(inbox.name()),
+        format::inbox_flag(inbox.name()),
         format::duration(change.from).replace(' ', "")
     );
     let problem = Problem::warning(ProblemKind::ShortenedRetention, summary).detail(detail);

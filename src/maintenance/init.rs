@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::{apply::execute_with_retries, default_table, observe};
 use crate::{
+    format,
     inbox::{
         Damage, Day, Defect, Identifier, Inbox, Memory, Misfit, Partition, Policy, QualifiedName,
         Replica, StoredPolicy, Table, discover,
@@ -87,7 +88,7 @@ pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec
         if defect != Defect::NoTable {
             return Err(DbError::refused(
                 format!("{name}: {defect}"),
-                format!("See `inboxd adopt --dry-run --inbox {name}`"),
+                format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(&name)),
             ));
         }
         let inbox = describe_new(session, name, &replica, &existing, today).await?;

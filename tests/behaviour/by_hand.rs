@@ -134,3 +134,11 @@ async fn today_comes_back_with_its_messages_after_it_was_detached_without_its_ma
     assert_eq!(scenario.deliver(1).await, Ok(0));
     assert_eq!(scenario.problems().await, [""; 0]);
 }
+
+#[tokio::test]
+async fn a_restored_audit_log_of_version_0_2_stops_no_run() {
+    let scenario = Scenario::inbox().await;
+    scenario.app.execute("create table inboxd.audit ()").await;
+    scenario.live_days(1).await;
+    assert!(scenario.is_attached("inbox_2027_03_09").await);
+}

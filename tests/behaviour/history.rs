@@ -208,3 +208,13 @@ async fn the_api_changes_a_policy_and_unmanages_and_shows_who_did() {
         ]
     );
 }
+
+#[tokio::test]
+async fn a_reason_cannot_control_the_terminal() {
+    let scenario = Scenario::inbox().await;
+    scenario
+        .ok(&["pause", "--for=1h", "--reason=a\x1b[2J"])
+        .await;
+    let history = scenario.ok(&["history"]).await.stdout;
+    assert!(history.contains("a [2J"), "{history:?}");
+}

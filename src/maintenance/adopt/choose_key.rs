@@ -21,7 +21,7 @@ pub(super) fn choose_key(
         let columns = Vec::from_iter(table.columns.iter().map(|column| &column.name.0));
         let (part, columns) = (index + 1, format::tuple(&columns));
         return Err(format!(
-            "part {part} of --key is none of its columns {columns}"
+            "part {part} of --key is not one of its columns {columns}"
         ));
     }
     let candidates = best_candidates(source, wanted);

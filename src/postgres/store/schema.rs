@@ -59,11 +59,15 @@ impl ControlSchema {
     }
 
     fn is_of_0_2(&self) -> bool {
-        self.version.is_none() && self.tables.iter().any(|name| name == TABLE_OF_0_2)
+        self.version.is_none() && self.has(TABLE_OF_0_2)
     }
 
     fn is_complete(&self) -> bool {
-        self.version == Some(latest_version()) && self.tables.len() == TABLES.len()
+        self.version == Some(latest_version()) && TABLES.iter().all(|table| self.has(table))
+    }
+
+    fn has(&self, table: &str) -> bool {
+        self.tables.iter().any(|name| name == table)
     }
 }
 

@@ -123,7 +123,7 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
     scenario.inboxd(&["adopt"]).run().await.fails(1, "--yes");
     for (flag, error) in [
         ("--key=topic", "no unique key on (topic)"),
-        ("--key=typo", "none of its columns"),
+        ("--key=typo", "not one of its columns"),
         ("--keep-while=typo is null", "keep_while"),
         ("--consumer-roles=typo", "consumer_roles"),
         ("--undo", "no adoption"),
