@@ -89,10 +89,10 @@ impl Partition {
     pub(super) fn list(
         table: &Table,
         detached: &[Relation],
-        mut seen: Vec<SeenPartition>,
+        mut unmatched: Vec<SeenPartition>,
     ) -> Vec<Self> {
         let mut partitions = Vec::new();
-        let is_seen = |day: &Relation| seen.iter().any(|seen| seen.is_table(day));
+        let is_seen = |day: &Relation| unmatched.iter().any(|seen| seen.is_table(day));
         let is_restored = !table.partitions.iter().any(is_seen);
         for relation in &table.partitions {
             let Some(range) = relation.range() else {
@@ -105,44 +105,37 @@ impl Partition {
                     || (seen.name == relation.name || seen.range == range)
                         && (relation.is_marked() || is_restored)
             };
-            let seen = seen.extract_if(.., is_same).last();
-            let stage = if relation.is_detach_pending {
-                Stage::Detaching(
-                    seen.as_ref()
-                        .map_or(DetachedBy::Person, SeenPartition::detached_by),
-                )
-            } else {
-                Stage::Attached
-            };
-            partitions.push(Self::found(
-                relation,
-                range,
-                stage,
-                seen.and_then(|seen| seen.expiry),
-            ));
+            let seen = unmatched.extract_if(.., is_same).last();
+            partitions.push(Self::in_table(relation, range, seen.as_ref()));
         }
-        for seen in seen {
-            let found = detached
-                .iter()
-                .filter(|relation| relation.owner == table.owner.name)
-                .find(|relation| {
-                    relation.name == seen.name
-                        || relation.oid == seen.table_oid && !is_restored && !seen.is_removing
-                })
-                .map(|found| {
-                    Self::found(
-                        found,
-                        seen.range,
-                        Stage::Detached(seen.detached_by()),
-                        seen.expiry,
-                    )
-                })
-                .filter(|partition| partition.marker.is_some());
-            let gone = Self::gone(seen.name, seen.range);
-            partitions.extend(found.or((!seen.is_removing).then_some(gone)));
+        for seen in unmatched {
+            let is_same = |relation: &&Relation| {
+                relation.owner == table.owner.name
+                    && (relation.name == seen.name
+                        || relation.oid == seen.table_oid && !is_restored && !seen.is_removing)
+            };
+            partitions.extend(Self::outside_table(detached.iter().find(is_same), seen));
         }
         partitions.sort_by_key(|partition| partition.range);
         partitions
+    }
+
+    fn in_table(relation: &Relation, range: Range, seen: Option<&SeenPartition>) -> Self {
+        let stage = if relation.is_detach_pending {
+            Stage::Detaching(seen.map_or(DetachedBy::Person, SeenPartition::detached_by))
+        } else {
+            Stage::Attached
+        };
+        Self::found(relation, range, stage, seen.and_then(|seen| seen.expiry))
+    }
+
+    /// `None` if a run has completed its removal.
+    fn outside_table(relation: Option<&Relation>, seen: SeenPartition) -> Option<Self> {
+        let stage = Stage::Detached(seen.detached_by());
+        relation
+            .map(|relation| Self::found(relation, seen.range, stage, seen.expiry))
+            .filter(|partition| partition.marker.is_some())
+            .or_else(|| (!seen.is_removing).then(|| Self::gone(seen.name, seen.range)))
     }
 
     fn found(relation: &Relation, range: Range, stage: Stage, expiry: Option<Expiry>) -> Self {

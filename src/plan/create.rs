@@ -9,16 +9,18 @@ use crate::inbox::{Bound, Day, Inbox, Partition, PartitionBy, QualifiedName, Ran
 pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let now = conditions.now;
     let (first, end) = needed(inbox, conditions);
-    let will_be_attached = |partition: &&Partition| {
+    let covers_its_range = |partition: &&Partition| {
+        // A past day stays missing until it is restored, or its loss is acknowledged.
+        let is_lost =
+            partition.stage == Stage::Gone && partition.range.ends_by(inbox.insert_time(now));
         matches!(partition.stage, Stage::Attached | Stage::Detaching(_))
-            // A past day stays missing until it is restored, or its loss is acknowledged.
- || partition.stage == Stage::Gone && partition.range.ends_by(inbox.insert_time(now))
+            || is_lost
             || reason_to_attach(partition, inbox, conditions).is_some()
     };
     let present: Vec<Range> = inbox
         .partitions
         .iter()
-        .filter(will_be_attached)
+        .filter(covers_its_range)
         .map(|day| day.range)
         .collect();
     let mut steps = Vec::new();

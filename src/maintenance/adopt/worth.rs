@@ -58,12 +58,12 @@ pub(super) async fn assess(session: &mut Session, inbox: &Inbox) -> Result<Worth
     let usage = session.fetch_one(&Role::Login, query).await?;
     let retention = inbox.policy().retention.unwrap_or_default();
     let days = retention.as_secs().div_ceil(86_400).max(1).cast_signed();
-    Ok(judge(usage, days, inbox.partition_by))
+    Ok(weigh(usage, days, inbox.partition_by))
 }
 
 /// An adoption is worth it with many rows a day, or with many rows within the retention. Older
 /// rows do not count, because one `delete` would remove them for good.
-fn judge(usage: Usage, retention_days: i64, partition_by: PartitionBy) -> Worth {
+fn weigh(usage: Usage, retention_days: i64, partition_by: PartitionBy) -> Worth {
     let per_day = usage.rows_per_day.unwrap_or(usage.rows / retention_days);
     let mut reasons = describe(&usage, per_day, retention_days);
     let answer = if per_day >= MANY_ROWS_PER_DAY || per_day * retention_days >= MANY_ROWS {
@@ -73,8 +73,8 @@ fn judge(usage: Usage, retention_days: i64, partition_by: PartitionBy) -> Worth 
         reasons.push(format!(
             "Below {} rows a day and {} within the retention, a nightly DELETE is simpler, and \
              inserts are faster: see docs/alternatives.md.",
-            rounded(MANY_ROWS_PER_DAY),
-            rounded(MANY_ROWS)
+            round_number(MANY_ROWS_PER_DAY),
+            round_number(MANY_ROWS)
         ));
         Answer::No
     } else {
@@ -99,12 +99,12 @@ fn describe(usage: &Usage, per_day: i64, retention_days: i64) -> Vec<String> {
     vec![
         format!(
             "The table has about {}. That is {} a day, {basis}.",
-            format::count(rounded(usage.rows), "row"),
-            rounded(per_day)
+            format::count(round_number(usage.rows), "row"),
+            round_number(per_day)
         ),
         format!(
             "It has {} now, and its statistics count {}.",
-            format::count(rounded(usage.dead_rows), "dead row"),
+            format::count(round_number(usage.dead_rows), "dead row"),
             format::count(usage.vacuums, "vacuum")
         ),
     ]
@@ -145,7 +145,7 @@ fn expectations(usage: &Usage, partition_by: PartitionBy) -> Vec<String> {
 }
 
 /// `950`, `12,000`, `1.5 million` or `70 million`
-fn rounded(number: i64) -> String {
+fn round_number(number: i64) -> String {
     match number {
         ..10_000 => number.to_string(),
         10_000..999_500 => format!("{},000", (number + 500) / 1_000),
@@ -182,7 +182,7 @@ mod tests {
             (7_000_000, None, 7, Answer::Yes),
             (7_000_000, None, 30, Answer::No),
         ] {
-            let worth = judge(usage(rows, per_day), days, PartitionBy::InboxDay);
+            let worth = weigh(usage(rows, per_day), days, PartitionBy::InboxDay);
             assert_eq!(worth.answer, answer, "{:?}", worth.reasons);
         }
     }
@@ -195,7 +195,7 @@ mod tests {
             ..usage(70_000_000, None)
         };
         assert_eq!(
-            judge(usage, 7, PartitionBy::InboxDay).answer,
+            weigh(usage, 7, PartitionBy::InboxDay).answer,
             Answer::Unknown
         );
     }
