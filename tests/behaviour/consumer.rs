@@ -8,6 +8,7 @@ mod tables;
 use std::{
     collections::HashMap,
     sync::atomic::{AtomicU32, Ordering},
+    task::Poll,
     time::Duration,
 };
 
@@ -253,22 +254,30 @@ async fn a_lost_answer_to_commit_is_an_unknown_outcome_that_the_next_delivery_se
     );
 }
 
+async fn drop_after(mut polls: u32, call: impl Future) {
+    let mut call = std::pin::pin!(call);
+    let limited = std::future::poll_fn(|context| {
+        polls -= 1;
+        match call.as_mut().poll(context) {
+            Poll::Pending if polls > 0 => Poll::Pending,
+            _ => Poll::Ready(()),
+        }
+    });
+    limited.await;
+}
+
 #[tokio::test]
 async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
     let database = database().await;
     let inbox = create_tables(&database).await;
     let pool = pool(&database, 1).await;
-    for micros in (0..2_000).step_by(10) {
-        let message = message(&micros.to_string());
-        let _ = tokio::time::timeout(
-            Duration::from_micros(micros),
-            process(&inbox, &pool, &message),
-        )
-        .await;
+    for round in 0..200 {
+        let (message, polls) = (message(&round.to_string()), round % 20 + 1);
+        drop_after(polls, process(&inbox, &pool, &message)).await;
         // A simple query, because only that has one timestamp if it is a transaction of its own.
         let query = sqlx::raw_sql("select transaction_timestamp() <> statement_timestamp()");
         let in_transaction: bool = query.fetch_one(&pool).await.unwrap().get(0);
-        assert!(!in_transaction, "after {micros} µs");
+        assert!(!in_transaction, "after {polls} polls");
     }
     let unequal = "select count(*) from inbox full join work using (message_id)
         where inbox.topic is null or work.message_id is null and inbox.topic = 'orders'";

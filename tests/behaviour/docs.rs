@@ -160,7 +160,8 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
         database
             .execute(
                 "create table inbox (
-                    message_id uuid primary key, topic text, processed_at timestamptz)",
+                    message_id uuid primary key, topic text, processed_at timestamptz);
+                 create table processed_events (event_id text primary key)",
             )
             .await;
     } else if ["sh", "sql", "toml"].contains(&language)

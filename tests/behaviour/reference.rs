@@ -88,13 +88,7 @@ async fn commands(database: &Database) -> String {
             continue;
         };
         let description = description.split_whitespace().collect::<Vec<_>>().join(" ");
-        let options = usage.lines().map(str::trim).filter(|line| {
-            line.starts_with("--") && !line.starts_with("--json") && !line.starts_with("--reason")
-        });
-        let options = options
-            .map(|line| format!("`{}`", line.split("  ").next().unwrap()))
-            .collect::<Vec<_>>()
-            .join(", ");
+        let options = options(usage);
         let usage = usage.lines().next().unwrap().replace(" [OPTIONS]", "");
         rows += &format!(
             "| `{usage}` | {} | {options} |\n",
@@ -102,6 +96,20 @@ async fn commands(database: &Database) -> String {
         );
     }
     rows
+}
+
+/// The options of a command, without those that the page describes once for all.
+fn options(usage: &str) -> String {
+    const COMMON: [&str; 4] = ["config", "help", "json", "reason"];
+    let own = usage.split("\nPolicy").next().unwrap();
+    let lines = own.lines().filter(|line| line.trim().starts_with('-'));
+    let mut options: Vec<_> = lines
+        .filter_map(|line| line.split_once("--")?.1.split("  ").next())
+        .filter(|option| !COMMON.iter().any(|common| option.starts_with(common)))
+        .map(|option| format!("`--{option}`"))
+        .collect();
+    options.extend((own != usage).then(|| "the policy".to_owned()));
+    options.join(", ")
 }
 
 fn metrics(text: &str) -> String {

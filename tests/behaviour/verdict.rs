@@ -37,6 +37,14 @@ impl Views {
         views
     }
 
+    /// The program has the clock of the shared server, which is far from midnight.
+    async fn on(server: &Server) -> Self {
+        let mut own = server.database().await;
+        own.clock = database().await.clock;
+        server.clock.set(own.clock.unwrap().now());
+        Self::start(own).await
+    }
+
     /// Waits for a verdict with this problem alone, compares all views, and returns the problem.
     async fn agree(&self, verdict: &str, title: Option<&str>) -> Value {
         let expected = format!("{verdict}: {title:?}");
@@ -219,7 +227,7 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_remedy_is_followe
 #[tokio::test]
 async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_stays() {
     let server = Server::start(&[]);
-    let views = Views::start(server.database().await).await;
+    let views = Views::on(&server).await;
     let database = &views.database;
 
     let name = database.name();
@@ -262,7 +270,7 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
 #[tokio::test]
 async fn different_clocks_are_a_warning() {
     let server = Server::start(&[]);
-    let views = Views::start(server.database().await).await;
+    let views = Views::on(&server).await;
     server.clock.step(TimeDelta::minutes(10));
     views
         .agree(

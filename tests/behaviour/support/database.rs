@@ -13,7 +13,7 @@ pub(crate) struct Database {
     /// For the test's own statements. Opens its connections when they are needed.
     pub(crate) pool: PgPool,
     /// The clock of the shared server, under which the program runs too.
-    pub(super) clock: Option<&'static Clock>,
+    pub(crate) clock: Option<&'static Clock>,
 }
 
 impl Database {
