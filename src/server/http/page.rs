@@ -27,6 +27,9 @@ const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 
 
 type View = Result<Response, ApiError>;
 
+/// The query of a view. An invalid one is shown as a page too.
+type Input<T> = Result<Query<T>, ApiError>;
+
 #[derive(Deserialize)]
 pub(super) struct ByName {
     name: QualifiedName,
@@ -42,45 +45,61 @@ pub(super) async fn overview(api: State<Api>) -> View {
     show(frame, Ok(OverviewPage { frame }))
 }
 
-pub(super) async fn inbox(api: State<Api>, Query(ByName { name }): Query<ByName>) -> View {
+pub(super) async fn inbox(api: State<Api>, input: Input<ByName>) -> View {
     let frame = &frame(&api).await?;
-    let found = inboxes::read(api, Path(name)).await;
-    show(frame, found.map(|Json(inbox)| InboxPage { frame, inbox }))
+    let page = async {
+        let Json(inbox) = inboxes::read(api, Path(input?.0.name)).await?;
+        Ok(InboxPage { frame, inbox })
+    };
+    show(frame, page.await)
 }
 
+/// A search that fails keeps its form.
 pub(super) async fn message(api: State<Api>, Query(mut query): Query<messages::Pairs>) -> View {
     // The form has as many fields as the longest key, so a shorter key leaves some empty.
     while query.pop_if(|(_, value)| value.is_empty()).is_some() {}
-    let (frame, search) = (&frame(&api).await?, messages::search(&query)?);
-    let found = messages::find_message(api, Query(query)).await;
-    let result = found
-        .map(|Json(found)| found.items)
-        .map_err(|error| error.sentence());
-    let page = MessagePage {
-        frame,
-        search,
-        result,
+    let frame = &frame(&api).await?;
+    let search = match messages::search(&query) {
+        Ok(search) => search,
+        Err(error) => return show_error(frame, &error),
     };
-    show(frame, Ok(page))
+    let (status, result) = match messages::find_message(api, Query(query)).await {
+        Ok(Json(found)) => (StatusCode::OK, Ok(found.items)),
+        Err(error) => (error.status(), Err(error.sentence())),
+    };
+    render(
+        status,
+        &MessagePage {
+            frame,
+            search,
+            result,
+        },
+    )
 }
 
-pub(super) async fn history(api: State<Api>, filter: Query<events::Filter>) -> View {
-    let (frame, inbox) = (&frame(&api).await?, filter.0.inbox.clone());
-    let page = events::events(api, filter)
-        .await
-        .map(|Json(found)| HistoryPage {
+pub(super) async fn history(api: State<Api>, input: Input<events::Filter>) -> View {
+    let frame = &frame(&api).await?;
+    let page = async {
+        let filter = input?;
+        let inbox = filter.0.inbox.clone();
+        let Json(found) = events::events(api, filter).await?;
+        Ok(HistoryPage {
             frame,
             inbox,
             events: found.items,
             older: found.next_cursor,
-        });
-    show(frame, page)
+        })
+    };
+    show(frame, page.await)
 }
 
-pub(super) async fn run(api: State<Api>, Query(ById { id }): Query<ById>) -> View {
+pub(super) async fn run(api: State<Api>, input: Input<ById>) -> View {
     let frame = &frame(&api).await?;
-    let found = maintenance::read_run(api, Path(id)).await;
-    show(frame, found.map(|Json(run)| RunPage { frame, run }))
+    let page = async {
+        let Json(run) = maintenance::read_run(api, Path(input?.0.id)).await?;
+        Ok(RunPage { frame, run })
+    };
+    show(frame, page.await)
 }
 
 async fn frame(api: &Api) -> Result<Frame, ApiError> {
@@ -90,15 +109,22 @@ async fn frame(api: &Api) -> Result<Frame, ApiError> {
     })
 }
 
-fn show(frame: &Frame, view: Result<impl Template, ApiError>) -> View {
-    let (status, html) = match view {
-        Ok(view) => (StatusCode::OK, view.render()),
-        Err(error) => {
-            let text = error.sentence();
-            (error.status(), ErrorPage { frame, text }.render())
-        }
-    };
-    let html = html.map_err(|error| ApiError::unavailable(error.to_string()))?;
+fn show(frame: &Frame, page: Result<impl Template, ApiError>) -> View {
+    match page {
+        Ok(page) => render(StatusCode::OK, &page),
+        Err(error) => show_error(frame, &error),
+    }
+}
+
+fn show_error(frame: &Frame, error: &ApiError) -> View {
+    let text = error.sentence();
+    render(error.status(), &ErrorPage { frame, text })
+}
+
+fn render(status: StatusCode, page: &impl Template) -> View {
+    let html = page
+        .render()
+        .map_err(|error| ApiError::unavailable(error.to_string()))?;
     let headers = [(header::CONTENT_SECURITY_POLICY, SECURITY_POLICY)];
     Ok((status, headers, Html(html)).into_response())
 }
