@@ -50,7 +50,11 @@ impl Consumer {
             && let Err(error) = held.message.clone()
         {
             drop(lease);
-            return self.dead_letter(held, error).await;
+            return if self.store_dead_letter(held, error).await {
+                Ending::Settled(None)
+            } else {
+                Ending::Again
+            };
         }
         let lease = match lease {
             Some(lease) => Ok(lease),

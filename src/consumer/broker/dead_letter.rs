@@ -3,9 +3,7 @@
 
 use tokio::time::timeout;
 
-use super::{
-    ANSWER_TIMEOUT, Consumer, Delivery, Receipt, attempt::Ending, health::Activity, queue::Held,
-};
+use super::{ANSWER_TIMEOUT, Consumer, Delivery, Receipt, health::Activity, queue::Held};
 use crate::consumer::{Error, backoff::Backoff, metrics};
 
 /// The header of a dead letter that contains the reason.
@@ -19,14 +17,14 @@ const TIMESTAMP: &str = "inboxd-timestamp";
 const MAX_HEADER_BYTES: usize = 1_000;
 
 impl Consumer {
-    /// Stores a dead letter. If the broker does not confirm it, the message waits for a retry.
-    pub(super) async fn dead_letter<R: Receipt>(
+    /// Returns whether the broker has confirmed the dead letter. If not, the message is retried.
+    pub(super) async fn store_dead_letter<R: Receipt>(
         &self,
         held: &mut Held<R>,
         reason: Error,
-    ) -> Ending {
+    ) -> bool {
         if held.receipt.is_revoked() {
-            return Ending::Again;
+            return false;
         }
         let Delivery { id, topic, .. } = &held.delivery;
         let headers = headers(&held.delivery, &reason.to_string());
@@ -39,11 +37,11 @@ impl Consumer {
             self.health.pause(Activity::Processing, problem);
             held.history.retries += 1;
             held.delay(Backoff::DEFAULT.after(held.history.retries));
-            return Ending::Again;
+            return false;
         }
         tracing::error!(id, topic, %reason, "a message was dead-lettered");
         metrics::dead_lettered(&self.inbox, reason.kind());
-        Ending::Settled(None)
+        true
     }
 }
 
