@@ -77,9 +77,15 @@ member (oid, parent, purpose) as (
     offset 0  -- keeps the index scan
   ) as object
   union all
+  -- A detached day keeps our marker and our trigger. Either is enough.
   select oid, null, 'detached'
-  from marked join pg_class using (oid)
-  where {with_marked} and objsubid = 0 and not relispartition and relkind in ('r', 'p')
+  from (
+    select oid from marked where objsubid = 0
+    union
+    select tgrelid from pg_trigger where tgname = 'inboxd_change'
+  ) as ours
+  join pg_class using (oid)
+  where {with_marked} and not relispartition and relkind in ('r', 'p')
     and relname !~ '_filter_[0-9]+$'
 ),
 

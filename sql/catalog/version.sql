@@ -16,6 +16,8 @@ ours as materialized (
   select oid from relation
   union
   select inhrelid from pg_inherits where inhparent in (select oid from relation)
+  union
+  select tgrelid from pg_trigger where tgname = 'inboxd_change'
 ),
 locked as materialized ({locked}),
 namespace as materialized (select oid, xmin from pg_namespace where nspname !~ '^pg_.*temp_'),

@@ -5,7 +5,7 @@ use chrono::TimeDelta;
 use super::{Problem, ProblemKind, remedies};
 use crate::{
     format::{count, date, rounded},
-    inbox::{Day, Identifier, Inbox, MARKER, Maintenance, Stage},
+    inbox::{Day, Identifier, Inbox, Maintenance, Stage},
     maintenance::{Observation, preview::script_by_hand},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
@@ -230,35 +230,9 @@ impl<'a> DueSteps<'a> {
                     schema,
                     owner
                 )])
-            } else if let Some(day) = self.lost_day_with_name_in_use(phase) {
-                let mark = sql!(
-                    "comment on table {day} is {MARKER}",
-                    day = day.partition,
-                    MARKER
-                );
-                format!(
-                    "If that table is the detached day, run `{mark}`, and the next run attaches \
-                     it. Otherwise rename the table."
-                )
             } else {
                 REMOVE_CAUSE.into()
             })
-    }
-
-    /// A detached day without our marker counts as gone, although its table has the messages.
-    fn lost_day_with_name_in_use(&self, phase: Phase) -> Option<&Target> {
-        let is_name_in_use = |record: &&StepRecord| {
-            let kind = record.error().map(|error| error.kind);
-            record.step.phase == phase && kind == Some(ErrorKind::NameInUse)
-        };
-        let is_lost = |day: &&Target| {
-            let mut lost = self.inbox.lost(self.observation.now);
-            lost.any(|lost| lost.name == day.partition)
-        };
-        let failed = self.last_run?.steps.iter().filter(is_name_in_use);
-        failed
-            .filter_map(|record| record.step.target())
-            .find(is_lost)
     }
 
     /// Adds the statements of these phases, if a person applies them.

@@ -24,12 +24,11 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
         problems.push(
             Problem::failing(ProblemKind::LostPartition, summary)
                 .detail(format!(
-                    "Somebody has dropped or truncated {tables}, or detached it without our \
-                     comment. {FORGOTTEN}"
+                    "Somebody has dropped, truncated or detached {tables}. {FORGOTTEN}"
                 ))
                 .remedy(format!(
-                    "If you have a backup, insert its messages into the inbox as a consumer does. \
-                     Accept the loss of the rest with {acknowledge}."
+                    "If you have the table or a backup, insert its messages into the inbox as a \
+                     consumer does. Accept the loss of the rest with {acknowledge}."
                 )),
         );
     }

@@ -13,15 +13,15 @@ use super::{
 
 /// The tables that are or should be inboxes.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Catalog {
+pub(crate) struct Candidates {
     pub(crate) tables: Vec<Table>,
-    /// The marked tables that are not partitions.
+    /// The tables with our marker or our change trigger that are not partitions.
     pub(crate) detached: Vec<Relation>,
 }
 
 /// The rows of the control schema about the inboxes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Memory {
+pub(crate) struct ControlRows {
     /// A copy of each policy, as the last run saw it.
     pub(crate) inboxes: Vec<StoredPolicy>,
     pub(crate) partitions: HashMap<Uuid, Vec<SeenPartition>>,
@@ -43,47 +43,57 @@ pub(crate) struct Misfit {
 /// 3. A name that the settings or the control schema have, and that is not an inbox, is a misfit.
 ///    So is an ordinary table that has taken the name of a renamed inbox, and its consumers.
 pub(crate) fn discover(
-    mut catalog: Catalog,
-    mut memory: Memory,
+    mut candidates: Candidates,
+    mut control: ControlRows,
     replica: &Replica,
     now: DateTime<Utc>,
 ) -> (Vec<Inbox>, Vec<Misfit>) {
     let mut expected = replica.named_tables();
     let (mut inboxes, mut misfits) = (Vec::<Inbox>::new(), Vec::new());
     // A copy of an inbox has the same id, so the original comes first.
-    catalog
+    candidates
         .tables
         .sort_by_cached_key(|table| match table.stored_policy() {
             Some(stored) if stored.table == table.name => 0,
             Some(_) => 1,
             None => 2,
         });
-    let ordinary = catalog
+    let ordinary = candidates
         .tables
         .iter()
         .filter(|table| table.partition_by().is_none());
     let ordinary = Vec::from_iter(ordinary.map(|table| table.name.clone()));
-    for table in catalog.tables {
+    for table in candidates.tables {
         let is_known = expected.contains(&table.name)
-            || memory.inboxes.iter().any(|known| known.table == table.name);
+            || control
+                .inboxes
+                .iter()
+                .any(|known| known.table == table.name);
         if !(is_known || table.is_managed() && table.owner_may_use_control_schema) {
             continue;
         }
-        let mut stored = policy_of(&table, &memory);
+        let mut stored = policy_of(&table, &control);
         let old_name = table.stored_policy().map(|old| old.table);
         let is_replaced = old_name.is_some_and(|old| old != table.name && ordinary.contains(&old));
         if is_replaced || inboxes.iter().any(|other| other.stored.id == stored.id) {
             stored.id = Uuid::new_v4();
         }
         expected.retain(|name| *name != table.name);
-        memory.inboxes.retain(|known| known.id != stored.id);
+        control.inboxes.retain(|known| known.id != stored.id);
         let name = table.name.clone();
-        match assemble(table, stored, &catalog.detached, &mut memory, replica, now) {
+        match assemble(
+            table,
+            stored,
+            &candidates.detached,
+            &mut control,
+            replica,
+            now,
+        ) {
             Ok(inbox) => inboxes.push(inbox),
             Err(defect) => misfits.push(Misfit { name, defect }),
         }
     }
-    expected.extend(memory.inboxes.into_iter().map(|known| known.table));
+    expected.extend(control.inboxes.into_iter().map(|known| known.table));
     for name in expected {
         let is_listed = inboxes.iter().any(|inbox| inbox.table.name == name)
             || misfits.iter().any(|misfit| misfit.name == name);
@@ -99,9 +109,9 @@ pub(crate) fn discover(
 }
 
 /// The policy with the table, or else its copy in the control schema, or else the unknown one.
-fn policy_of(table: &Table, memory: &Memory) -> StoredPolicy {
+fn policy_of(table: &Table, control: &ControlRows) -> StoredPolicy {
     let name = table.name.clone();
-    let copy = memory.inboxes.iter().find(|known| known.table == name);
+    let copy = control.inboxes.iter().find(|known| known.table == name);
     // Others can write the copy, so its roles count only if they have their privileges already.
     let copy = copy.cloned().map(|mut copy| {
         let consumers = &table.readers() - &table.backup_roles();
@@ -124,7 +134,7 @@ fn assemble(
     table: Table,
     mut stored: StoredPolicy,
     detached: &[Relation],
-    memory: &mut Memory,
+    control: &mut ControlRows,
     replica: &Replica,
     now: DateTime<Utc>,
 ) -> Result<Inbox, Defect> {
@@ -137,7 +147,7 @@ fn assemble(
         stored.other_keys = key.count_other_keys(&table);
     }
     stored.key = key.names();
-    let leases: Vec<Lease> = memory
+    let leases: Vec<Lease> = control
         .leases
         .extract_if(.., |lease| lease.inbox == stored.id)
         .collect();
@@ -148,7 +158,7 @@ fn assemble(
         stored.change(&settings, now);
     }
     stored.logins = access::logins(&table, &stored);
-    let seen = memory.partitions.remove(&stored.id).unwrap_or_default();
+    let seen = control.partitions.remove(&stored.id).unwrap_or_default();
     let mut inbox = Inbox {
         partitions: Partition::list(&table, detached, seen),
         guard: GuardState::of(&table),
@@ -162,7 +172,11 @@ fn assemble(
     };
     inbox.apply_closings();
     let mut partitions = std::mem::take(&mut inbox.partitions);
-    partitions.retain(|day| day.stage != Stage::Gone || inbox.is_lost(day, now));
+    partitions.retain(|day| match day.stage {
+        Stage::Gone => inbox.is_lost(day, now),
+        Stage::Detached(_) if day.marker.is_none() => inbox.policy().retains(day, now),
+        _ => true,
+    });
     inbox.partitions = partitions;
     Ok(inbox)
 }

@@ -26,7 +26,7 @@ pub(crate) use self::{
     damage::{Damage, KEEP_KEY, NOTE_CHANGE, body_checksum},
     day::Day,
     defects::{Defect, defects, fit},
-    discovery::{Catalog, Memory, Misfit, discover},
+    discovery::{Candidates, ControlRows, Misfit, discover},
     facts::{
         Citus, Column, DAY_COLUMN, Function, Grant, IndexOrigin, Objects, OnTable, Owner, Relation,
         ReplicaIdentity, Table, UniqueIndex,

@@ -30,7 +30,7 @@ pub(crate) enum Stage {
     /// Its concurrent detach has begun and has not been finalized.
     Detaching(DetachedBy),
     Detached(DetachedBy),
-    /// Somebody dropped the table, or detached it and removed the marker.
+    /// Somebody dropped the table, or detached one that has neither our marker nor our trigger.
     Gone,
 }
 
@@ -85,7 +85,7 @@ impl Partition {
         }
     }
 
-    /// All partitions of a table, in their order. `detached` are the marked tables of the database.
+    /// All partitions of a table, in their order. `detached` has the days of all inboxes.
     pub(super) fn list(
         table: &Table,
         detached: &[Relation],
@@ -134,7 +134,6 @@ impl Partition {
         let stage = Stage::Detached(seen.detached_by());
         relation
             .map(|relation| Self::found(relation, seen.range, stage, seen.expiry))
-            .filter(|partition| partition.marker.is_some())
             .or_else(|| (!seen.is_removing).then(|| Self::gone(seen.name, seen.range)))
     }
 

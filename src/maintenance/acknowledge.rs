@@ -55,7 +55,9 @@ pub(crate) async fn acknowledge(
                 let text = format!("{} is not lost: `inboxd run` attaches it again", lost.name);
                 return Err(CommandError::Invalid(text));
             }
-            (Stage::Detached(_), _) => statements.extend([comments::unmark(&lost.name), forget]),
+            (Stage::Detached(_), Some(_)) => {
+                statements.extend([comments::unmark(&lost.name), forget])
+            }
             _ => statements.push(forget),
         }
     }

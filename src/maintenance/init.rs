@@ -9,8 +9,8 @@ use super::{apply::execute_with_retries, default_table, observe};
 use crate::{
     format,
     inbox::{
-        Damage, Day, Defect, Identifier, Inbox, Memory, Misfit, Partition, Policy, QualifiedName,
-        Replica, StoredPolicy, Table, discover,
+        ControlRows, Damage, Day, Defect, Identifier, Inbox, Misfit, Partition, Policy,
+        QualifiedName, Replica, StoredPolicy, Table, discover,
     },
     postgres::{
         DbError, ErrorKind, Role, Script, Session, Store, catalog, citus, guard, lock, privileges,
@@ -160,8 +160,8 @@ async fn find_inboxes(
                 replica.name(table.name);
             }
             let now = catalog::server_state(session).await?.now;
-            let catalog = catalog::tables(session, &replica.named_tables()).await?;
-            Ok(discover(catalog, Memory::default(), &replica, now))
+            let candidates = catalog::tables(session, &replica.named_tables()).await?;
+            Ok(discover(candidates, ControlRows::default(), &replica, now))
         }
         result => result.map(|observation| (observation.inboxes, observation.misfits)),
     }

@@ -4,7 +4,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use super::CommandError;
 use crate::{
-    inbox::{Catalog, Inbox, Memory, Misfit, QualifiedName, Replica, discover},
+    inbox::{Candidates, ControlRows, Inbox, Misfit, QualifiedName, Replica, discover},
     plan::{self, Conditions},
     postgres::{
         DbError, Session, Store, catalog,
@@ -34,8 +34,8 @@ pub(crate) struct Observation {
 /// The costly part of an observation. It changes only with the catalog, a run or a command.
 #[derive(Clone)]
 pub(crate) struct Metadata {
-    catalog: Catalog,
-    memory: Memory,
+    candidates: Candidates,
+    control: ControlRows,
 }
 
 pub(crate) async fn observe(
@@ -52,16 +52,16 @@ pub(crate) async fn observe(
 impl Metadata {
     pub(crate) async fn read(session: &mut Session, replica: &Replica) -> Result<Self, DbError> {
         let mut store = Store::open(session).await?;
-        let memory = Memory {
+        let control = ControlRows {
             inboxes: store.inboxes().await?,
             partitions: store.partitions().await?,
             leases: Vec::new(),
         };
         let mut names = replica.named_tables();
-        names.extend(memory.inboxes.iter().map(|known| known.table.clone()));
+        names.extend(control.inboxes.iter().map(|known| known.table.clone()));
         Ok(Self {
-            catalog: catalog::tables(session, &names).await?,
-            memory,
+            candidates: catalog::tables(session, &names).await?,
+            control,
         })
     }
 
@@ -73,8 +73,8 @@ impl Metadata {
         server: catalog::ServerState,
     ) -> Result<Observation, DbError> {
         let mut store = Store::open(session).await?;
-        self.memory.leases = store.leases().await?;
-        let (inboxes, misfits) = discover(self.catalog, self.memory, replica, server.now);
+        self.control.leases = store.leases().await?;
+        let (inboxes, misfits) = discover(self.candidates, self.control, replica, server.now);
         let mut observation = Observation {
             now: server.now,
             clock_difference: Some(server.now - server.host_time)

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::{
     DbError, ErrorKind, Role, Session, Sql, citus, script::STATEMENT_TIMEOUT, sql, sql_file,
 };
-use crate::inbox::{Catalog, GuardState, Identifier, QualifiedName, Table};
+use crate::inbox::{Candidates, GuardState, Identifier, QualifiedName, Table};
 
 /// The argument of `pg_has_role` that stands for `set role`.
 pub(super) const SET_ROLE_PRIVILEGE: &str =
@@ -46,9 +46,9 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState, D
 pub(crate) async fn tables(
     session: &mut Session,
     names: &[QualifiedName],
-) -> Result<Catalog, DbError> {
-    let mut catalog = read(session, names, true).await?;
-    for table in &mut catalog.tables {
+) -> Result<Candidates, DbError> {
+    let mut candidates = read(session, names, true).await?;
+    for table in &mut candidates.tables {
         // The server prints a function as it is now, but its comment as it was when the query
         // began. A difference between them is real only if no run has changed the state since.
         while table.has_other_day_function()
@@ -58,7 +58,7 @@ pub(crate) async fn tables(
             *table = again;
         }
     }
-    Ok(catalog)
+    Ok(candidates)
 }
 
 /// A text that stays the same as long as [`tables`] would return the same.
@@ -100,7 +100,7 @@ async fn read(
     session: &mut Session,
     names: &[QualifiedName],
     with_marked: bool,
-) -> Result<Catalog, DbError> {
+) -> Result<Candidates, DbError> {
     let names: Vec<_> = names
         .iter()
         .map(|name| [&name.schema, &name.name])

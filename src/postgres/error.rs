@@ -22,8 +22,6 @@ pub(crate) enum ErrorKind {
     AcceptedTwice,
     /// Another session is in the way, or the time is up. A later attempt may succeed.
     Busy,
-    /// Another relation has the name of the one that should be created.
-    NameInUse,
     /// The control schema or one of its tables does not exist.
     NotInitialized,
     /// A value breaks a rule of its type or of its table.
@@ -95,7 +93,6 @@ impl From<sqlx::Error> for DbError {
             code if code.starts_with("23") || code.starts_with("22") => ErrorKind::InvalidData,
             // The server shuts down, starts, or has ended the session.
             code if code.starts_with("57P") => ErrorKind::Unreachable,
-            "42P07" => ErrorKind::NameInUse,
             "IX005" => ErrorKind::AcceptedTwice,
             "IX004" => ErrorKind::UnfinishedWork,
             _ => ErrorKind::Refused,

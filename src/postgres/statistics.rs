@@ -41,34 +41,34 @@ impl Statistics {
 }
 
 /// Brings the statistics up to date. A size costs a dozen system calls, so only today's is
-/// measured again, unless `measure_all` is set.
+/// measured again, unless the catalog has changed.
 pub(crate) async fn update(
     session: &mut Session,
     known: &mut StatisticsByTable,
     inboxes: &[Inbox],
     now: DateTime<Utc>,
-    measure_all: bool,
+    has_catalog_changed: bool,
 ) -> Result<(), DbError> {
     let (mut tables, mut to_measure, mut rows) = (Vec::new(), Vec::new(), Vec::new());
     for inbox in inboxes {
         if inbox.table.citus == Citus::Distributed {
-            if measure_all {
+            if has_catalog_changed {
                 rows.extend(citus::statistics::<Statistics>(session, &inbox.table).await);
             }
             continue;
         }
         for day in inbox
             .attached()
-            .filter(|day| measure_all || inbox.has_begun(day, now))
+            .filter(|day| has_catalog_changed || inbox.has_begun(day, now))
         {
-            let is_measured = measure_all || day.range.contains(inbox.insert_time(now));
+            let is_measured = has_catalog_changed || day.range.contains(inbox.insert_time(now));
             let last = known.get(&day.oid).filter(|_| !is_measured);
             tables.push((day.oid, last.map_or(READ_ALWAYS, Statistics::changes)));
             to_measure.extend(is_measured.then_some(day.oid));
         }
         for filter in inbox.table.filters() {
             tables.push((filter.oid, READ_ALWAYS));
-            to_measure.extend(measure_all.then_some(filter.oid));
+            to_measure.extend(has_catalog_changed.then_some(filter.oid));
         }
     }
     let (tables, changes) = tables.into_iter().unzip();
@@ -83,7 +83,7 @@ pub(crate) async fn update(
     for row in &mut rows {
         row.bytes = row.bytes.or_else(|| known.get(&row.oid)?.bytes);
     }
-    if measure_all {
+    if has_catalog_changed {
         known.clear();
     }
     known.extend(rows.into_iter().map(|row| (row.oid, row)));

@@ -118,21 +118,46 @@ async fn a_message_in_a_later_day_that_was_attached_by_hand_is_found_after_a_run
     assert_eq!(scenario.deliver(2).await, Ok(0));
 }
 
-#[tokio::test]
-async fn today_comes_back_with_its_messages_after_it_was_detached_without_its_marker() {
-    let scenario = Scenario::inbox().await;
-    let take = format!(
-        "alter table inbox detach partition {FIRST_PARTITION};
-         comment on table {FIRST_PARTITION} is null"
-    );
+/// Detaches a day, and replaces our marker with another comment.
+async fn take_away(scenario: &Scenario, day: &str) {
+    let take = format!("alter table inbox detach partition {day}; comment on table {day} is 'x'");
     scenario.app.execute(&take).await;
-    let run = scenario.inboxd(&["run", "--json"]).run().await;
-    assert_eq!((run.code, run.done("open").len()), (Some(1), 0), "{run:?}");
+}
 
-    scenario.follow_remedy().await;
+#[tokio::test]
+async fn a_retained_day_is_attached_again_whatever_its_comment() {
+    for age_days in [0, 1] {
+        let scenario = Scenario::inbox().await;
+        scenario.live_days(age_days).await;
+        take_away(&scenario, FIRST_PARTITION).await;
+        assert_eq!(scenario.run().await.done("attach"), [FIRST_PARTITION]);
+        assert_eq!(scenario.deliver(1).await, Ok(0));
+        scenario.follow_remedy().await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn an_adopted_table_is_attached_again_whatever_its_comment() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id uuid primary key, topic text)";
+    scenario.app.execute(table).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
+    take_away(&scenario, "inbox_adopted").await;
     scenario.run().await;
     assert_eq!(scenario.deliver(1).await, Ok(0));
-    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn an_expired_day_that_was_detached_without_its_marker_is_left_to_its_owner() {
+    let scenario = Scenario::first_day_due().await;
+    take_away(&scenario, FIRST_PARTITION).await;
+    scenario.run().await;
+    assert!(scenario.exists(FIRST_PARTITION).await);
+    let known = format!("select count(*) from inboxd.partitions where name ~ '{FIRST_PARTITION}'");
+    assert_eq!(scenario.app.value::<i64>(&known).await, 0);
+    assert!(!scenario.is_attached(FIRST_PARTITION).await);
 }
 
 #[tokio::test]

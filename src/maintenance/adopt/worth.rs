@@ -100,7 +100,11 @@ fn describe(usage: &Usage, per_day: i64, retention_days: i64) -> Vec<String> {
         format!(
             "The table has about {}. That is {} a day, {basis}.",
             format::count(round_number(usage.rows), "row"),
-            round_number(per_day)
+            if per_day == 0 {
+                "less than 1".into()
+            } else {
+                round_number(per_day)
+            }
         ),
         format!(
             "It has {} now, and its statistics count {}.",
