@@ -2,6 +2,7 @@
 
 mod dry_run;
 mod undo;
+mod upgrade;
 
 use crate::support::scenario::{Scenario, attempt, insert};
 
@@ -137,44 +138,6 @@ async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
     command(&["adopt", "--undo"])
         .await
         .fails(1, "no adoption that can be undone");
-}
-
-#[tokio::test]
-async fn an_inbox_of_version_0_2_is_named_and_adopted_with_its_messages_and_holds() {
-    let scenario = Scenario::empty().await;
-    scenario
-        .app
-        .psql(include_str!("fixtures/version_0_2.sql"))
-        .await
-        .unwrap();
-    for command in ["run", "init", "status"] {
-        let output = format!("{:?}", scenario.inboxd(&[command]).run().await);
-        assert!(
-            output.contains("inboxd 0.2") && output.contains("inboxd adopt"),
-            "{output}"
-        );
-    }
-    scenario
-        .ok(&["adopt", "--yes", "--retention=1d", "--removal-delay=0s"])
-        .await;
-    assert_eq!(
-        scenario
-            .app
-            .value::<i64>("select count(*) from inbox")
-            .await,
-        2
-    );
-    assert_eq!(
-        (scenario.deliver(2).await, scenario.deliver(3).await),
-        (Ok(0), Ok(1))
-    );
-    scenario.live_days(2).await;
-    assert_eq!(scenario.deliver(1).await, Ok(0), "its day is on hold");
-    scenario.ok(&["release", "2027-02-28"]).await;
-    scenario.run().await;
-    let left =
-        "select array_agg(relname::text) from pg_class where relnamespace = 'public'::regnamespace";
-    assert_eq!(scenario.app.value::<Vec<String>>(left).await, ["inbox"]);
 }
 
 #[tokio::test]

@@ -1,6 +1,9 @@
 //! What an inbox costs its server, and what `inboxd adopt --dry-run` expects it to save.
 
-use crate::support::{Server, scenario::Scenario};
+use crate::support::{
+    Server,
+    scenario::{Scenario, attempt},
+};
 
 #[tokio::test]
 async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed() {
@@ -63,4 +66,28 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
         scenario.admin.value::<Vec<i64>>(&counts).await,
         [2_048, 200_000, 1]
     );
+}
+
+#[tokio::test]
+async fn a_replay_of_yesterday_reuses_the_plans_of_the_guard() {
+    let settings = [
+        ("autovacuum", "off"),
+        ("shared_preload_libraries", "pg_stat_statements"),
+        ("pg_stat_statements.track", "all"),
+        ("pg_stat_statements.track_planning", "on"),
+    ];
+    let scenario = Scenario::on(Server::start(&settings)).await;
+    let deliver = "insert into inbox (message_id, topic)
+        select md5(n::text)::uuid, '' from generate_series(1, 1000) as n on conflict do nothing";
+    scenario.ok(&["init"]).await;
+    assert_eq!(attempt(&scenario.app, deliver).await, Ok(1_000));
+    scenario.live_days(1).await;
+
+    let count = "create extension pg_stat_statements; select pg_stat_statements_reset()";
+    scenario.admin.execute(count).await;
+    assert_eq!(attempt(&scenario.app, deliver).await, Ok(0));
+    // The guard's first check runs with two search paths, so it cannot keep its plan.
+    let plans = "select sum(plans)::bigint from pg_stat_statements where query !~ 'trigger_depth'";
+    let plans: i64 = scenario.admin.value(plans).await;
+    assert!((1..500).contains(&plans), "{plans} plans");
 }

@@ -36,18 +36,19 @@ async fn nothing_is_acknowledged_while_the_database_is_away_and_the_consumer_can
     let first = consumer(&pool).with_attempts(1).with_prefetch(2);
     let (source, health) = (MemorySource::new(numbered(0..3, 1)), first.health());
     let once = std::sync::Once::new();
+    let mut stopped = None;
     let away = async {
         eventually("the handler", async || once.is_completed().then_some(())).await;
         paused(&health, "pool timed out").await;
+        stopped = Some(Instant::now());
     };
     let run = first.run(source.clone(), away, async |transaction, delivery| {
         once.call_once(|| server.stop());
         work(transaction, delivery).await
     });
-    timeout(Duration::from_secs(10), run)
-        .await
-        .unwrap()
-        .unwrap();
+    timeout(PATIENCE, run).await.unwrap().unwrap();
+    let shutdown_timeout = Duration::from_secs(20);
+    assert!(stopped.unwrap().elapsed() < shutdown_timeout);
     assert_eq!(source.acknowledged(), 0);
 
     let second = consumer(&pool).with_attempts(1);

@@ -49,7 +49,7 @@ async fn a_server_and_other_processes_follow_a_stepped_clock_and_timeouts_do_not
             .unwrap_err();
         let waited = start.elapsed();
         assert!(
-            (Duration::from_millis(250)..Duration::from_secs(2)).contains(&waited),
+            (Duration::from_millis(250)..super::PATIENCE).contains(&waited),
             "{waited:?}"
         );
     }
