@@ -11,6 +11,7 @@ from server import wait_until
 SETTINGS = {"log_autovacuum_min_duration": 0, "autovacuum_vacuum_cost_delay": 0}
 
 DATABASES = 2  # the launcher visits postgres and template1 in turn
+# One row more than the default thresholds, so that rounding cannot make us wait in vain.
 DUE = """
     select oid, pg_stat_get_autovacuum_count(oid) from pg_class
     where relnamespace = current_schema::regnamespace and relkind = 'r' and (

@@ -10,13 +10,15 @@ from server import private_server, progress
 from tables import COMPARED, ORDINARY, PARTMAN, define_uuid_v7
 
 DAY_MINUTES = 24 * 60
-REDELIVERED = 1000  # one message in so many comes again a day later
+MESSAGES_PER_DUPLICATE = 1000  # the duplicate comes a day after its original
+SNAPSHOT_DAYS = 2
+MIN_BUFFERS = 128
 SETTINGS = autovacuum.SETTINGS | {
     "fsync": "off", "checkpoint_timeout": "1d", "bgwriter_lru_maxpages": 0, "wal_buffers": "16MB",
     "shared_preload_libraries": "pg_stat_statements"}
 
 
-class Life:
+class Simulation:
     """The days of one table."""
 
     def __init__(self, server, table, per_day, options):
@@ -27,6 +29,7 @@ class Life:
     def create(self):
         server, table = self.server, self.table
         server.clock.set(days=0, hours=0)
+        # The ordinary table's index fits into these pages, which shortens the warm-up.
         server.start(**SETTINGS, shared_buffers=max(self.per_day // 20, 4000))
         define_uuid_v7(server, self.per_day)
         table.create(server, self.options.retention)
@@ -37,7 +40,7 @@ class Life:
                     {table.insert("n")};
                     assert found, 'a new message was skipped';
                     commit;
-                    continue when n % {REDELIVERED} > 0;
+                    continue when n % {MESSAGES_PER_DUPLICATE} > 0;
                     {table.insert(f"(n - {self.per_day})")};
                     twice := twice + found::int;
                     commit;
@@ -48,7 +51,7 @@ class Life:
         """Lives until rows have expired, and new ones have taken their space."""
         with self.server.session(self.table) as sql:
             step = max(60, min(self.options.checkpoints))
-            for first, end in self.steps(sql, self.options.retention * 3 // 2, step):
+            for first, end in self.advance(sql, self.options.retention * 3 // 2, step):
                 sql(*self.table.fill(first, end))
                 if self.minute % DAY_MINUTES == 0:
                     sql("checkpoint")
@@ -58,35 +61,39 @@ class Life:
         server.stop(signal.SIGINT)
         server.start(**SETTINGS, shared_buffers=buffers)
         with server.session(self.table) as sql:
-            usual = {minutes: self.live(sql, options.days, minutes)
+            usual = {minutes: self.simulate(sql, options.days, minutes)
                      for minutes in options.checkpoints}
             start = self.minute / DAY_MINUTES
-            snapshot = self.live_with_snapshot(sql) if options.snapshot else Counter()
+            snapshot = self.with_snapshots(sql) if options.snapshot else Counter()
         return {"per_day": self.per_day, "buffers": buffers, "usual": usual, "snapshot": snapshot,
                 "measured_from": start - options.days * len(usual), "snapshot_from": start,
                 "samples": self.samples}
 
-    def live_with_snapshot(self, sql):
-        """Lives one day while a snapshot is open, and one day after it."""
-        minutes = self.options.checkpoints[-1]
+    def with_snapshots(self, sql):
+        """Two days with a snapshot each, and two without.
+
+        The ordinary table is vacuumed every second night, which a single snapshot could miss.
+        """
+        used, minutes = Counter(), self.options.checkpoints[-1]
         with self.server.session() as other:
-            other("begin isolation level repeatable read", "select")
-            used = self.live(sql, 1, minutes)
-            other("commit")
-        used.update(self.live(sql, 1, minutes))
+            for _ in range(SNAPSHOT_DAYS):
+                other("begin isolation level repeatable read", "select")
+                used.update(self.simulate(sql, 1, minutes))
+                other("commit")
+        used.update(self.simulate(sql, SNAPSHOT_DAYS, minutes))
         return used
 
-    def live(self, sql, days, checkpoint_minutes):
+    def simulate(self, sql, days, checkpoint_minutes):
         """Sends each message in a transaction of its own. Returns what these days have used."""
         used = Counter()
         used.subtract(self.counters(sql))
-        for first, end in self.steps(sql, days, checkpoint_minutes):
+        for first, end in self.advance(sql, days, checkpoint_minutes):
             twice = int(sql(f"call deliver({first}, {end - 1})", "checkpoint"))
             used.update(messages=end - first, twice=twice)
         used.update(self.counters(sql))
         return used
 
-    def steps(self, sql, days, minutes):
+    def advance(self, sql, days, minutes):
         """Steps the clock, cleans up, and yields the numbers of the messages of each step."""
         for _ in range(days * DAY_MINUTES // minutes):
             # inboxd closes a day no earlier than a minute after midnight.
@@ -95,7 +102,7 @@ class Life:
             if is_midnight and self.minute:
                 progress(f"day {self.minute // DAY_MINUTES}")
                 self.table.clean_at_night(self.server, self.options.retention)
-            self.table.clean_by_day(sql, self.options.retention)
+            self.table.clean_each_step(sql, self.options.retention)
             if self.minute % 60 == 0:
                 self.sample(sql)
                 autovacuum.catch_up(self.server.clock, sql, always=is_midnight)
@@ -111,10 +118,15 @@ class Life:
             {"day": self.minute / DAY_MINUTES, "bytes": int(size), "dead": int(dead)})
 
     def counters(self, sql):
-        wal, read = sql("""
-            select pg_current_wal_insert_lsn() - '0/0', coalesce(sum(shared_blks_read), 0)
-            from pg_stat_statements where query like 'call deliver%'""").split("|")
-        return autovacuum.work(self.server, self.table) + Counter(wal=int(wal), read=int(read))
+        wal, read, cleanup_read, evictions = map(int, sql("""
+            select pg_current_wal_insert_lsn() - '0/0',
+                coalesce(sum(shared_blks_read) filter (where query ~ '^call deliver'), 0),
+                coalesce(sum(shared_blks_read) filter (where query !~ '^call deliver'), 0),
+                (select dealloc from pg_stat_statements_info)
+            from pg_stat_statements""").split("|"))
+        assert not evictions, "pg_stat_statements is full: use fewer --days"
+        return autovacuum.work(self.server, self.table) + Counter(
+            wal=wal, read=read, cleanup_read=cleanup_read)
 
 
 def measure(options):
@@ -125,21 +137,22 @@ def measure(options):
         for table in tables:
             progress(f"{per_day:,} messages a day: {table.name}")
             with private_server(options.folder) as server:
-                life = Life(server, table, per_day, options)
-                life.create()
-                life.warm_up()
+                simulation = Simulation(server, table, per_day, options)
+                simulation.create()
+                simulation.warm_up()
                 if table is ORDINARY:
                     pages = int(server.sql("select pg_indexes_size('inbox') / 8192", table=table))
-                results[table.name].append(life.measure(buffers=max(pages // 4, 128)))
+                results[table.name].append(simulation.measure(max(pages // 4, MIN_BUFFERS)))
     return results
 
 
 def check(results):
     """Fails if a counter is broken, which would otherwise look like a good result."""
-    for name, (run,) in results.items():
+    for name, run in ((name, run) for name, runs in results.items() for run in runs):
         used = sum(run["usual"].values(), run["snapshot"])
-        assert used["wal"] and used["read"], f"{name}: no WAL or no reads in {used}"
+        assert used["wal"], f"{name}: no WAL in {used}"
         assert bool(used["twice"]) == (name == PARTMAN.name), f"{name}: duplicates in {used}"
         if name == ORDINARY.name:
+            assert used["read"] and used["cleanup_read"], f"no reads in {used}"
             assert used["vacuum_read"] and used["vacuum_dirtied"], f"no vacuum in {used}"
             assert any(sample["dead"] for sample in run["samples"]), "no dead rows"

@@ -41,12 +41,12 @@ def bars(path, title, panels):
     draw(path, 320, commands)
 
 
-def lines(path, title, panels, shaded_day):
+def lines(path, title, panels, shaded):
     """Panels above each other. Each maps names to pairs of a day and a value."""
     commands = [f'set multiplot layout {len(panels)},1 title "{title}" '
                 "margins 0.09,0.78,0.12,0.9 spacing 0.08",
                 "set border 3; set key at screen 0.99,0.9 Left reverse",
-                f"set object rectangle from {shaded_day}, graph 0 to {shaded_day + 1}, graph 1 "
+                f"set object rectangle from {shaded[0]}, graph 0 to {shaded[1]}, graph 1 "
                 "back fillcolor '#eeeeee' fillstyle solid noborder"]
     for heading, curves in panels.items():
         commands += [data(f"curve{index}", points) for index, points in enumerate(curves.values())]

@@ -2,9 +2,10 @@
 from statistics import mean, median
 
 import plots
+from days import SNAPSHOT_DAYS
 from tables import INBOXD, INBOXD_V7, ORDINARY, ORDINARY_V7, SMALL_DELETES
 
-SHARES = (INBOXD, ORDINARY), (INBOXD, SMALL_DELETES), (INBOXD_V7, ORDINARY_V7)
+RATIOS = (INBOXD, ORDINARY), (INBOXD, SMALL_DELETES), (INBOXD_V7, ORDINARY_V7)
 
 
 def cell(values, number=plots.number):
@@ -12,7 +13,7 @@ def cell(values, number=plots.number):
     return middle if low == high else f"{middle} ({low}–{high})"
 
 
-def shares(values, bases):
+def ratios(values, bases):
     if not all(bases):
         return ""
     return cell([value / base for value, base in zip(values, bases)], "{:.2f}".format)
@@ -48,7 +49,7 @@ def vacuum_columns(snapshot):
             "largest size, kB": peak("bytes", 1, snapshot)}
 
 
-def of_days(results, folder):
+def render_days(results, folder):
     def values(figure):
         return {name: list(map(figure, runs)) for name, runs in results.items()}
 
@@ -56,11 +57,11 @@ def of_days(results, folder):
         figures = list(map(values, columns.values()))
         rows = [[name, *(cell(figure[name]) for figure in figures)] for name in results]
         rows += [[f"**{table.name} ÷ {base.name.removeprefix('UUIDv7, ')}**",
-                  *(shares(figure[table.name], figure[base.name]) for figure in figures)]
-                 for table, base in SHARES if {table.name, base.name} <= results.keys()]
+                  *(ratios(figure[table.name], figure[base.name]) for figure in figures)]
+                 for table, base in RATIOS if {table.name, base.name} <= results.keys()]
         return markdown(title, columns, rows)
 
-    def course(what, scale):
+    def series(what, scale):
         return {name: [(sample["day"], sample[what] * scale) for sample in runs[-1]["samples"]]
                 for name, runs in results.items() if "UUIDv7" not in name}
 
@@ -72,32 +73,34 @@ def of_days(results, folder):
         "pages that inserts read": values(per_thousand("read"))})
     vacuum = [section("Vacuum and size, for 1,000 messages a day", vacuum_columns(False))]
     if last["snapshot"]:
-        vacuum.append(section("The same, with a snapshot that is open for one of two days",
+        vacuum.append(section("The same, with a snapshot open on two of four days",
                               vacuum_columns(True)))
         plots.lines(
             folder / "days.svg",
-            f"{last['per_day']:,} messages a day. A snapshot is open on the grey day",
-            {"dead rows, thousands": course("dead", 1e-3), "size, MB": course("bytes", 1e-6)},
-            shaded_day=last["snapshot_from"])
+            f"{last['per_day']:,} messages a day. A snapshot is open on each grey day",
+            {"dead rows, thousands": series("dead", 1e-3), "size, MB": series("bytes", 1e-6)},
+            shaded=(last["snapshot_from"], last["snapshot_from"] + SNAPSHOT_DAYS))
     return "\n".join([
         *vacuum,
         section("Bytes of WAL for each message, by the time between checkpoints",
                 {f"{minutes} minutes": wal(minutes) for minutes in intervals}),
         section("Reads and duplicates, for 1,000 messages",
                 {"pages that inserts read": per_thousand("read"),
+                 "pages that the cleanup reads": per_thousand("cleanup_read"),
                  "processed twice": per_thousand("twice")})])
 
 
-def of_speed(results, folder):
+def render_speed(results, folder):
     sections, panels = [], {}
     for retention, result in results.items():
         title = f"{result['messages']:,} messages in {retention} days"
         rows, panels[title] = [], {}
         for name, runs in result["loads"].items():
             panels[title][name] = [rival["rate"] / base["rate"] for base, rival in runs]
+            bases, rivals = zip(*runs)
             rows.append([name, cell(panels[title][name]),
-                         *(cell([run[side][what] for run in runs])
-                           for what in ("rate", "p99_ms", "cpu_us") for side in (1, 0))])
+                         *(cell([turn[what] for turn in turns])
+                           for what in ("rate", "p99_ms", "cpu_us") for turns in (rivals, bases))])
         sections.append(markdown(title, [
             "share of the ordinary table's rate", "messages/s", "ordinary", "p99, ms", "ordinary",
             "CPU time, µs", "ordinary"], rows))

@@ -12,9 +12,8 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-BIN = Path(os.environ.get("PG_BINDIR", "/usr/lib/postgresql/15/bin"))
-# A quarter of the memory, as usual.
-SHARED_BUFFERS = f"{os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGE_SIZE') >> 22}MB"
+BIN = Path(os.environ.get("INBOXD_TEST_PG_BINDIR", "/usr/lib/postgresql/15/bin"))
+MEMORY_MB = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2**20
 
 
 def wait(process):
@@ -34,6 +33,18 @@ def progress(text):
     print(time.strftime("%T"), text, file=sys.stderr, flush=True)
 
 
+def use_program(path):
+    """Chooses the inboxd to measure. Without a path, it makes a release build."""
+    if not path:
+        target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+        subprocess.run(["cargo", "build", "--release", "--locked", "--target-dir", target],
+                       cwd=ROOT, check=True)
+        path = target / "release/inboxd"
+    if not os.access(path, os.X_OK):
+        sys.exit(f"{path} is not a program: build it, or leave out --program")
+    Server.program = path.resolve()
+
+
 @contextlib.contextmanager
 def private_server(parent):
     """Yields a server that is ready to be started, and removes it. A failure prints its log."""
@@ -41,7 +52,7 @@ def private_server(parent):
         os.chmod(folder, 0o755)
         server = Server(Path(folder), Clock(Path(folder)))
         try:
-            server.create("initdb", "-Upostgres", "-Atrust", "-EUTF8", "--locale=C", "--no-sync")
+            server.initdb()
             yield server
         except Exception:
             print(Path(folder, "log").read_text()[-3000:], file=sys.stderr)
@@ -71,7 +82,7 @@ class Clock:
 class Server:
     """A private PostgreSQL. It refuses to run as root, and runs as `postgres` then."""
 
-    program = ROOT / "target/release/inboxd"
+    program = None  # see `use_program`
 
     def __init__(self, folder, clock):
         self.folder, self.clock, self.process, self.user = folder, clock, None, {}
@@ -82,14 +93,15 @@ class Server:
         self.environment = os.environ | {
             "PGHOST": str(folder), "PGUSER": "postgres", "PGDATABASE": "postgres"}
 
-    def create(self, program, *arguments):
-        subprocess.run([BIN / program, "-D", self.folder / "data", *arguments], check=True,
+    def initdb(self):
+        arguments = "-Upostgres", "-Atrust", "-EUTF8", "--locale=C", "--no-sync"
+        subprocess.run([BIN / "initdb", "-D", self.folder / "data", *arguments], check=True,
                        stdout=self.log, stderr=self.log, env=self.environment,
                        cwd=self.folder, **self.user)
 
     def start(self, **settings):
         settings = {"listen_addresses": "", "unix_socket_directories": self.folder,
-                    "timezone": "UTC", "shared_buffers": SHARED_BUFFERS,
+                    "timezone": "UTC", "shared_buffers": f"{MEMORY_MB // 4}MB",
                     "max_wal_size": "16GB"} | settings  # so that only time starts a checkpoint
         options = [f"--{name}={value}" for name, value in settings.items()]
         self.process = subprocess.Popen(
@@ -106,7 +118,7 @@ class Server:
             self.process.send_signal(how)
             self.process.wait()
 
-    def run(self, command, table=None, settings="", **options):
+    def spawn(self, command, table=None, settings="", **options):
         """Starts a client of this server, for which `inbox` is the given table."""
         search_path = f"{table.schema},public" if table else "public"
         environment = self.environment | {
@@ -117,8 +129,8 @@ class Server:
         """Runs each statement in a transaction of its own, and returns what they print."""
         commands = [argument for statement in statements if statement
                     for argument in ("-c", statement)]
-        with self.run(["psql", "-XqAt", "-v", "ON_ERROR_STOP=1", *commands], table, text=True,
-                      stdout=subprocess.PIPE, stderr=self.log) as psql:
+        with self.spawn(["psql", "-XqAt", "-v", "ON_ERROR_STOP=1", *commands], table, text=True,
+                        stdout=subprocess.PIPE, stderr=self.log) as psql:
             output = psql.stdout.read().strip()
         wait(psql)
         return output
@@ -128,8 +140,8 @@ class Server:
 
     def start_inboxd(self, *arguments, **variables):
         url = {"DATABASE_URL": f"postgres://postgres@localhost/postgres?host={self.folder}"}
-        return self.run([self.program, *arguments], stdout=self.log, stderr=self.log,
-                        env=self.clock.environment | url | variables)
+        return self.spawn([self.program, *arguments], stdout=self.log, stderr=self.log,
+                          env=self.clock.environment | url | variables)
 
     @contextlib.contextmanager
     def session(self, table=None):
@@ -143,8 +155,8 @@ class Server:
                 output += line
             raise subprocess.CalledProcessError(psql.wait(), statements)
 
-        with self.run(["psql", "-XqAt", "-v", "ON_ERROR_STOP=1"], table, text=True,
-                      stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.log) as psql:
+        with self.spawn(["psql", "-XqAt", "-v", "ON_ERROR_STOP=1"], table, text=True,
+                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.log) as psql:
             yield sql
 
     def cpu_seconds(self):

@@ -108,12 +108,21 @@ class Comparison:
             messages = min(messages, self.per_day // 2 // options.runs)
         statements = max(messages // options.clients // load.batch, 1)
         sent = statements * options.clients * load.batch
-        self.next_number[table] += 0 if load.is_replay else sent
+        new = 0 if load.is_replay else sent
+        self.next_number[table] += new
+        expected_rows = self.count_rows(table) + new
         self.warm(table)
         before = self.server.cpu_seconds()
         with self.send(table, load, first, f"--transactions={statements}") as (_, result):
             pass
-        return result | {"cpu_us": (self.server.cpu_seconds() - before) * 1e6 / sent}
+        result["cpu_us"] = (self.server.cpu_seconds() - before) * 1e6 / sent
+        wait_until(lambda: self.count_rows(table) == expected_rows, f"{new} new rows", seconds=60)
+        return result
+
+    def count_rows(self, table):
+        """Reads the statistics, which a session updates soon after its end."""
+        return int(self.server.sql("""select sum(n_tup_ins - n_tup_del) from pg_stat_user_tables
+                                      where schemaname = current_schema""", table=table))
 
     def warm(self, table):
         """Loads indexes and filter, as if the server had no other table."""
@@ -135,7 +144,7 @@ class Comparison:
             \\set sent :sent + 1
             {load.script.format(insert=insert)}""")
         with tempfile.TemporaryDirectory(dir=self.server.folder) as logs:
-            pgbench = self.server.run(
+            pgbench = self.server.spawn(
                 ["pgbench", "-n", "-Mprepared", f"-c{clients}", "-j2", "-Dsent=0", limit,
                  "-f", script, "--log", f"--log-prefix={logs}/log"],
                 table, load.settings, stdout=subprocess.PIPE, stderr=self.server.log, text=True)
@@ -153,7 +162,7 @@ class Comparison:
     def longest_message_ms(self, meanwhile):
         """Sends messages to inboxd's table until `meanwhile` returns."""
         table = tables.INBOXD
-        self.next_number[table] += 10**9
+        self.next_number[table] += 10**9  # beyond the numbers that any earlier call has used
         self.warm(table)
         done = "select sum(balance) from accounts"
         before = self.server.sql(done)
@@ -167,10 +176,10 @@ class Comparison:
         """Completes the day, and lets the service close it."""
         progress(f"night {run + 1}")
         table, night = tables.INBOXD, {}
-        have = self.server.sql("select count(*) from inbox where inbox_day = current_date",
+        rows = self.server.sql("select count(*) from inbox where inbox_day = current_date",
                                table=table)
         first = -(run + 1) * self.per_day  # no turn has used negative numbers
-        self.server.sql(*table.fill(first + int(have), first + self.per_day), table=table)
+        self.server.sql(*table.fill(first + int(rows), first + self.per_day), table=table)
         self.server.clock.set(days=self.retention + 1 + run, hours=0.1)
         night["longest_ms"] = self.longest_message_ms(lambda: night.update(self.serve()))
         night["control_ms"] = self.longest_message_ms(lambda: time.sleep(night["seconds"]))

@@ -21,7 +21,10 @@ TEXT = Key("consumer text, id text", "consumer, id", "'billing', md5({0}::text)"
 
 
 def define_uuid_v7(server, per_day):
-    """Message 0 is created at the clock's first midnight, and the others follow evenly."""
+    """Message 0 is created at the clock's first midnight, and the others follow evenly.
+
+    An id is the time, `70008` for version and variant, and the number.
+    """
     start_ms = int(server.clock.midnight.timestamp()) * 1000
     server.sql(f"""
         create function uuid_v7(number bigint) returns uuid language sql immutable
@@ -43,7 +46,7 @@ class Table:
     def clean_at_night(self, server, retention):
         pass
 
-    def clean_by_day(self, sql, retention):
+    def clean_each_step(self, sql, retention):
         pass
 
     def insert(self, number, source=""):
@@ -70,7 +73,7 @@ class SmallDeletes(Table):
         super().create(server, retention)
         server.sql("create index on inbox (processed_at)", table=self)
 
-    def clean_by_day(self, sql, retention):
+    def clean_each_step(self, sql, retention):
         sql(f"delete from inbox where processed_at < now() - interval '{retention} days'")
 
 
