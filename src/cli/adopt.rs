@@ -11,17 +11,13 @@ use crate::{
     format,
     inbox::QualifiedName,
     maintenance::adopt::{Adoption, AdoptionPlan, index_progress},
-    postgres::Session,
+    postgres::{Session, catalog},
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<ExitCode> {
-    let name = match &context.replica.named_tables()[..] {
-        [] => QualifiedName::default_inbox(),
-        [name] => name.clone(),
-        _ => bail!("the settings name several tables: add --inbox"),
-    };
+    let name = choose_table(&context).await?;
     context.replica.only = Some(name.clone());
     let adoption = Adoption {
         settings: context.replica.settings(&name),
@@ -56,7 +52,22 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
         .await;
     progress.abort();
     result?;
-    context.run().await
+    let exit_code = context.run().await?;
+    eprintln!("\nKeep the inbox ready with `inboxd serve`.");
+    Ok(exit_code)
+}
+
+async fn choose_table(context: &Context<'_>) -> Result<QualifiedName> {
+    match &context.replica.named_tables()[..] {
+        [name] => Ok(name.clone()),
+        [] => {
+            let name = QualifiedName::default_inbox();
+            let table = catalog::find_table(&mut context.database.connect().await?, &name).await?;
+            ensure!(table.is_some(), "there is no table {name}: name yours with --inbox");
+            Ok(name)
+        }
+        _ => bail!("the settings name several tables: add --inbox"),
+    }
 }
 
 fn explain(adoption: &Adoption, plan: &AdoptionPlan, with_sql: bool) -> String {
@@ -65,7 +76,7 @@ fn explain(adoption: &Adoption, plan: &AdoptionPlan, with_sql: bool) -> String {
         return format!("{name} is already an inbox. Its key is {key}.");
     }
     let mut text = format!(
-        "{name} ({}) can be adopted. Its key is {key}.\n",
+        "{name} ({} without indexes) can be adopted. Its key is {key}.\n",
         format::bytes(plan.bytes)
     );
     if let Some(worth) = &plan.worth {

@@ -64,7 +64,8 @@ fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
     );
     let problem = Problem::warning(ProblemKind::ShortenedRetention, summary).detail(detail);
     Some(problem.remedy(format!(
-        "If that was a mistake, correct the setting and run `{undo}`."
+        "If that was a mistake, correct the setting and run `{undo}`. Otherwise this warning ends \
+         by itself."
     )))
 }
 

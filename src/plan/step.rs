@@ -132,7 +132,7 @@ impl fmt::Display for Step {
             Action::Finalize(_) => "finalize the detach of",
             Action::Drop(_) => "drop",
             Action::Keep(_) => "keep",
-            Action::Filter { .. } => "close and filter",
+            Action::Filter { .. } => "build the filter of",
         };
         let table = self.target().map_or(&self.inbox, |day| &day.partition);
         write!(f, "{verb} {table}")

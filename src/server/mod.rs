@@ -43,7 +43,7 @@ pub(crate) async fn serve(
     let access = Access::read(&http)?;
     let listener = TcpListener::bind(http.listen)
         .await
-        .with_context(|| format!("cannot listen on {}", http.listen))?;
+        .with_context(|| format!("cannot listen on {} (INBOXD_HTTP__LISTEN sets another address)", http.listen))?;
     tracing::info!(http = %listener.local_addr()?, schedule = %cron, "started");
 
     let watchdog = Watchdog::new();

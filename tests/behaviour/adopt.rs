@@ -242,3 +242,10 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
         (Ok(0), vec![])
     );
 }
+
+#[tokio::test]
+async fn a_user_who_names_no_table_is_told_the_flag() {
+    let scenario = Scenario::empty().await;
+    let output = scenario.inboxd(&["adopt", "--undo"]).run().await;
+    output.fails(1, "name yours with --inbox");
+}

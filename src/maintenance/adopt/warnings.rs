@@ -14,7 +14,7 @@ use crate::{
 const STATEMENTS: [(&str, &str); 3] = [
     (
         "A conflict target fails, as in `on conflict (id)`, and so does an upsert. \
-         Write `on conflict do nothing`, which works before and after the adoption.",
+         Deploy `on conflict do nothing` first. It works before and after the adoption.",
         r"^\s*(insert|with).*on\s+conflict\s*(\(|on\s+constraint)",
     ),
     (

@@ -125,14 +125,15 @@ fn expectations(usage: &Usage, partition_by: PartitionBy) -> Vec<String> {
     let nearest = WAL_PERCENT.into_iter().min_by_key(distance);
     lines.push(match nearest.filter(|_| usage.has_full_page_writes) {
         Some((minutes, percent)) => format!(
-            "With random keys, expect about {percent} % of the WAL, as measured with 7 days and a \
-             checkpoint every {minutes} minutes. Your checkpoint_timeout is {} s.",
+            "With random keys, expect about {percent} % of this table's WAL, as measured with 7 \
+             days, no wal_compression and a checkpoint every {minutes} minutes. Your \
+             checkpoint_timeout is {} s.",
             usage.checkpoint_seconds
         ),
-        None => "Expect little change in WAL, because full_page_writes is off.".into(),
+        None => "Expect a smaller saving in WAL, because full_page_writes is off.".into(),
     });
     let (fit, reads) = if usage.index_bytes > usage.buffer_bytes {
-        ("exceed", "inserts of random keys to read fewer pages")
+        ("exceed", "random keys to read fewer pages, if one day's indexes fit")
     } else {
         ("fit into", "no saving in reads")
     };
