@@ -77,7 +77,7 @@ member (oid, parent, purpose) as (
     offset 0  -- keeps the index scan
   ) as object
   union all
-  -- A detached day keeps our marker and our trigger. Either is enough.
+  -- If a detached day has lost its marker, our trigger still finds it.
   select oid, null, 'detached'
   from (
     select oid from marked where objsubid = 0

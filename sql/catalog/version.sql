@@ -17,7 +17,7 @@ ours as materialized (
   union
   select inhrelid from pg_inherits where inhparent in (select oid from relation)
   union
-  select tgrelid from pg_trigger where tgname = 'inboxd_change'
+  select tgrelid from pg_trigger where tgname = 'inboxd_change'  -- detached days without a marker
 ),
 locked as materialized ({locked}),
 namespace as materialized (select oid, xmin from pg_namespace where nspname !~ '^pg_.*temp_'),

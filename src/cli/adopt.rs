@@ -63,7 +63,10 @@ async fn choose_table(context: &Context<'_>) -> Result<QualifiedName> {
         [] => {
             let name = QualifiedName::default_inbox();
             let table = catalog::find_table(&mut context.database.connect().await?, &name).await?;
-            ensure!(table.is_some(), "there is no table {name}: name yours with --inbox");
+            ensure!(
+                table.is_some(),
+                "there is no table {name}: name yours with --inbox"
+            );
             Ok(name)
         }
         _ => bail!("the settings name several tables: add --inbox"),

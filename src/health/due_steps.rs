@@ -5,7 +5,7 @@ use chrono::TimeDelta;
 use super::{Problem, ProblemKind, remedies};
 use crate::{
     format::{count, date, rounded},
-    inbox::{Day, Identifier, Inbox, Maintenance, Stage},
+    inbox::{Day, Identifier, Inbox, Maintenance, Partition, Stage},
     maintenance::{Observation, preview::script_by_hand},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
@@ -129,7 +129,12 @@ impl<'a> DueSteps<'a> {
     /// This happens if both clocks were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
         let is_due = self.due(Phase::Provide).next().is_some();
-        (!is_due && !self.inbox.accepts_messages(self.observation.now)).then(|| {
+        let is_detached = self
+            .inbox
+            .partitions
+            .iter()
+            .any(Partition::is_detached_and_unmarked);
+        (!is_due && !is_detached && !self.inbox.accepts_messages(self.observation.now)).then(|| {
             Problem::failing(ProblemKind::MissingPartition, "no partition for today")
                 .detail("Inserts fail. This day was removed, and is not created again.")
                 .remedy(

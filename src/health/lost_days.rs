@@ -16,42 +16,64 @@ pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps)
     // A lost day that is still attached was truncated.
     let is_gone = |day: &&Partition| matches!(day.stage, Stage::Gone | Stage::Attached);
     let (gone, detached): (Vec<_>, Vec<_>) = inbox.lost(observation.now).partition(is_gone);
-    let mut problems = Vec::new();
-    if let Some(days) = describe(&gone) {
-        let acknowledge = acknowledge_command(inbox, &gone);
-        let tables = format::list(&Vec::from_iter(gone.iter().map(|day| &day.name)));
-        let summary = format!("the messages of {days} are gone");
-        problems.push(
-            Problem::failing(ProblemKind::LostPartition, summary)
-                .detail(format!(
-                    "Somebody has dropped, truncated or detached {tables}. {FORGOTTEN}"
-                ))
-                .remedy(format!(
-                    "If you have the table or a backup, insert its messages into the inbox as a \
-                     consumer does. Accept the loss of the rest with {acknowledge}."
-                )),
-        );
-    }
-    if let Some(days) = describe(&detached) {
-        let acknowledge = acknowledge_command(inbox, &detached);
-        let summary = format!("the messages of {days} are detached");
-        let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(FORGOTTEN);
-        let problem = due.with_cause(Phase::Provide, problem);
-        let changes = Vec::from_iter(detached.iter().flat_map(|day| align_columns(inbox, day)));
-        problems.push(if !changes.is_empty() {
-            problem.remedy(format!(
-                "{} Then run `inboxd run`.",
-                remedies::run_sql(changes)
-            ))
-        } else if due.has_failed(Phase::Provide) {
-            problem.remedy(format!(
-                "Remove the cause, and run `inboxd run`. Or give the day up with {acknowledge}."
-            ))
-        } else {
-            problem
-        });
-    }
-    problems
+    let problems = [
+        of_gone(inbox, &gone),
+        of_detached(inbox, &detached, observation, due),
+    ];
+    problems.into_iter().flatten().collect()
+}
+
+fn of_gone(inbox: &Inbox, gone: &[&Partition]) -> Option<Problem> {
+    let summary = format!("the messages of {} are gone", describe(gone)?);
+    let acknowledge = acknowledge_command(inbox, gone);
+    let tables = format::list(&Vec::from_iter(gone.iter().map(|day| &day.name)));
+    let problem = Problem::failing(ProblemKind::LostPartition, summary)
+        .detail(format!(
+            "Somebody has dropped, truncated or detached {tables}. {FORGOTTEN}"
+        ))
+        .remedy(format!(
+            "If you have the table or a backup, insert its messages into the inbox as a consumer \
+             does. Accept the loss of the rest with {acknowledge}."
+        ));
+    Some(problem)
+}
+
+fn of_detached(
+    inbox: &Inbox,
+    detached: &[&Partition],
+    observation: &Observation,
+    due: &DueSteps,
+) -> Option<Problem> {
+    let summary = format!("the messages of {} are detached", describe(detached)?);
+    let effect = if inbox.accepts_messages(observation.now) {
+        FORGOTTEN
+    } else {
+        "Inserts fail."
+    };
+    let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(effect);
+    let problem = due.with_cause(Phase::Provide, problem);
+    let acknowledge = acknowledge_command(inbox, detached);
+    let unmarked = detached.iter().filter(|day| day.marker.is_none());
+    let markers = Vec::from_iter(unmarked.map(|day| remedies::mark(&day.name)));
+    let columns = Vec::from_iter(detached.iter().flat_map(|day| align_columns(inbox, day)));
+    Some(if !markers.is_empty() {
+        problem.remedy(format!(
+            "{} The next run then attaches the table, and it expires like any day. If you have \
+             emptied it or want to keep it, rename it instead and run {acknowledge}.",
+            remedies::run_sql(markers)
+        ))
+    } else if !columns.is_empty() {
+        problem.remedy(format!(
+            "{} Then run `inboxd run`.",
+            remedies::run_sql(columns)
+        ))
+    } else if due.has_failed(Phase::Provide) {
+        problem.remedy(format!(
+            "Remove the cause, and run `inboxd run`. Or give the day up with {acknowledge}."
+        ))
+    } else {
+        problem
+    })
 }
 
 fn days(lost: &[&Partition]) -> Vec<Day> {

@@ -79,9 +79,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             .detail(
                 "The day is never removed, its holds are lost, and a truncation is not noticed.",
             )
-            .remedy(run_sql(days.iter().map(|day| {
-                sql!("comment on table {day} is {MARKER}", day, MARKER)
-            }))),
+            .remedy(run_sql(days.iter().map(mark))),
         Defect::ExhaustedSequences(names) => failing(Kind::Sequence).detail(FAIL).remedy(format!(
             "Change {} and its column to bigint.",
             format::list(names)
@@ -232,6 +230,10 @@ fn reset(setting: &SessionSetting) -> String {
         scope,
         name
     )]) + " Then let the consumers connect again."
+}
+
+pub(super) fn mark(day: &QualifiedName) -> Sql {
+    sql!("comment on table {day} is {MARKER}", day, MARKER)
 }
 
 /// A remedy that consists of statements.

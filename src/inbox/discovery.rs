@@ -172,11 +172,9 @@ fn assemble(
     };
     inbox.apply_closings();
     let mut partitions = std::mem::take(&mut inbox.partitions);
-    partitions.retain(|day| match day.stage {
-        Stage::Gone => inbox.is_lost(day, now),
-        Stage::Detached(_) if day.marker.is_none() => inbox.policy().retains(day, now),
-        _ => true,
-    });
+    // A day that no run can bring back matters only as long as its messages are needed.
+    let is_taken = |day: &Partition| day.stage == Stage::Gone || day.is_detached_and_unmarked();
+    partitions.retain(|day| !is_taken(day) || inbox.is_lost(day, now));
     inbox.partitions = partitions;
     Ok(inbox)
 }

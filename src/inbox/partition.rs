@@ -160,6 +160,12 @@ impl Partition {
             .is_some_and(|marker| !marker.holds.is_empty())
     }
 
+    /// Such a table has our messages, but is no longer ours. A run neither attaches nor replaces
+    /// it, until an operator restores the marker or acknowledges the loss.
+    pub(crate) fn is_detached_and_unmarked(&self) -> bool {
+        matches!(self.stage, Stage::Detached(_)) && self.marker.is_none()
+    }
+
     /// Whether a run has begun to remove it.
     pub(crate) fn is_removing(&self) -> bool {
         matches!(

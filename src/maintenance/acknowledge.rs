@@ -38,7 +38,7 @@ pub(crate) async fn acknowledge(
         if !days.iter().any(|day| lost.range.overlaps((*day).into())) {
             continue;
         }
-        let forget = partitions::delete(inbox, &lost.name);
+        let forget = partitions::delete_lost(inbox, lost);
         match (lost.stage, lost.marker.clone()) {
             (Stage::Attached, Some(marker)) => {
                 let marker = PartitionMarker {

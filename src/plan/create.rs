@@ -15,6 +15,7 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
             partition.stage == Stage::Gone && partition.range.ends_by(inbox.insert_time(now));
         matches!(partition.stage, Stage::Attached | Stage::Detaching(_))
             || is_lost
+            || partition.is_detached_and_unmarked()
             || reason_to_attach(partition, inbox, conditions).is_some()
     };
     let present: Vec<Range> = inbox

@@ -106,7 +106,7 @@ pub(super) fn reason_to_attach(
     conditions: Conditions,
 ) -> Option<&'static str> {
     let Conditions { now, is_paused, .. } = conditions;
-    if matches!(partition.stage, Stage::Attached | Stage::Gone) {
+    if matches!(partition.stage, Stage::Attached | Stage::Gone) || partition.marker.is_none() {
         None
     } else if is_paused {
         partition

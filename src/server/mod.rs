@@ -41,9 +41,12 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let (cron, http) = (config.cron, config.http);
     let access = Access::read(&http)?;
-    let listener = TcpListener::bind(http.listen)
-        .await
-        .with_context(|| format!("cannot listen on {} (INBOXD_HTTP__LISTEN sets another address)", http.listen))?;
+    let listener = TcpListener::bind(http.listen).await.with_context(|| {
+        format!(
+            "cannot listen on {} (INBOXD_HTTP__LISTEN sets another address)",
+            http.listen
+        )
+    })?;
     tracing::info!(http = %listener.local_addr()?, schedule = %cron, "started");
 
     let watchdog = Watchdog::new();

@@ -124,29 +124,51 @@ async fn take_away(scenario: &Scenario, day: &str) {
     scenario.app.execute(&take).await;
 }
 
-#[tokio::test]
-async fn a_retained_day_is_attached_again_whatever_its_comment() {
-    for age_days in [0, 1] {
-        let scenario = Scenario::inbox().await;
-        scenario.live_days(age_days).await;
-        take_away(&scenario, FIRST_PARTITION).await;
-        assert_eq!(scenario.run().await.done("attach"), [FIRST_PARTITION]);
-        assert_eq!(scenario.deliver(1).await, Ok(0));
-        scenario.follow_remedy().await;
-        assert_eq!(scenario.problems().await, [""; 0]);
-    }
+/// A run leaves the detached day alone, and the remedy brings it back with message 1.
+async fn assert_returns_by_its_remedy(scenario: &Scenario, day: &str, is_today: bool) {
+    take_away(scenario, day).await;
+    let run = scenario.inboxd(&["run"]).run().await;
+    assert!(!scenario.is_attached(day).await);
+    assert_eq!(scenario.problems().await.len(), 1, "{run:?}");
+    assert_eq!(run.stdout.contains("Inserts fail"), is_today, "{run:?}");
+    assert_eq!(scenario.deliver(2).await.is_err(), is_today);
+
+    scenario.follow_remedy().await;
+    scenario.run().await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    assert_eq!(scenario.problems().await, [""; 0]);
 }
 
 #[tokio::test]
-async fn an_adopted_table_is_attached_again_whatever_its_comment() {
+async fn a_day_comes_back_after_it_was_detached_without_its_marker() {
+    let scenario = Scenario::inbox().await;
+    assert_returns_by_its_remedy(&scenario, FIRST_PARTITION, true).await;
+    scenario.live_days(1).await;
+    assert_returns_by_its_remedy(&scenario, FIRST_PARTITION, false).await;
+}
+
+#[tokio::test]
+async fn an_adopted_table_comes_back_after_it_was_detached_without_its_marker() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (message_id uuid primary key, topic text)";
     scenario.app.execute(table).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
     scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
-    take_away(&scenario, "inbox_adopted").await;
+    assert_returns_by_its_remedy(&scenario, "inbox_adopted", true).await;
+}
+
+#[tokio::test]
+async fn a_detached_day_that_is_renamed_and_acknowledged_is_replaced_and_left_as_it_is() {
+    let scenario = Scenario::inbox().await;
+    take_away(&scenario, FIRST_PARTITION).await;
+    let rename = format!("alter table {FIRST_PARTITION} rename to archive");
+    scenario.app.execute(&rename).await;
+    scenario.ok(&["acknowledge", "2027-03-01"]).await;
     scenario.run().await;
-    assert_eq!(scenario.deliver(1).await, Ok(0));
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    let comment = "select obj_description(tableoid, 'pg_class') from archive";
+    assert_eq!(scenario.app.value::<String>(comment).await, "x");
 }
 
 #[tokio::test]

@@ -213,7 +213,7 @@ impl<'a> World<'a> {
 
     async fn return_partitions(&mut self) {
         for (partition, bound) in self.taken.drain(..) {
-            // Fails if the table is gone, or if these days have a partition by now.
+            // Fails if another partition holds these days by now.
             let attach = format!("alter table inbox attach partition {partition} {bound}");
             let result = sqlx::query(AssertSqlSafe(attach))
                 .execute(&self.database.pool)
@@ -297,7 +297,8 @@ impl<'a> World<'a> {
             matches!(output.code, Some(0 | 1)) && !output.stderr.contains("panicked"),
             "{output:?}"
         );
-        (self.partition_removed, self.partition_returned) = (false, false);
+        // A run does not replace a day that somebody has taken away.
+        (self.partition_removed, self.partition_returned) = (!self.taken.is_empty(), false);
         let remembered = self.remembered().await;
         let retained =
             |processed: &DateTime<Utc>| *processed + RETENTION + REMOVAL_DELAY > self.furthest_run;
@@ -342,6 +343,14 @@ impl<'a> World<'a> {
         self.lost
             .extend(before.difference(&self.remembered().await));
         self.partition_removed = true;
-        self.taken.push(partition.clone());
+        // A partition that was taken once has no marker, so a plain detach takes it again.
+        let is_taken = format!(
+            "select day is not null and obj_description(day, 'pg_class') is null
+             from to_regclass('{}') as day",
+            partition.0
+        );
+        if self.database.value(&is_taken).await {
+            self.taken.push(partition.clone());
+        }
     }
 }

@@ -133,7 +133,10 @@ fn expectations(usage: &Usage, partition_by: PartitionBy) -> Vec<String> {
         None => "Expect a smaller saving in WAL, because full_page_writes is off.".into(),
     });
     let (fit, reads) = if usage.index_bytes > usage.buffer_bytes {
-        ("exceed", "random keys to read fewer pages, if one day's indexes fit")
+        (
+            "exceed",
+            "random keys to read fewer pages, if one day's indexes fit",
+        )
     } else {
         ("fit into", "no saving in reads")
     };

@@ -90,6 +90,16 @@ pub(crate) fn delete(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     )
 }
 
+/// The table may have been renamed since the last run.
+pub(crate) fn delete_lost(inbox: &Inbox, day: &Partition) -> Sql {
+    sql!(
+        "delete from inboxd.partitions where inbox = {id} and (name = {name} or table_oid = {oid})",
+        id = inbox.stored.id,
+        name = day.name.to_string(),
+        oid = day.oid,
+    )
+}
+
 fn row(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "inbox = {id} and name = {name}",
