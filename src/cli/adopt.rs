@@ -28,7 +28,10 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
     };
     if options.undo {
         adoption.undo(context.database.connect().await?).await?;
-        let text = format!("{} is as it was before the adoption.", adoption.name);
+        let text = format!(
+            "{} is as it was before the adoption. Start your cleanup job again.",
+            adoption.name
+        );
         context.print(&json!({ "inbox": adoption.name }), text)?;
         return Ok(ExitCode::SUCCESS);
     }

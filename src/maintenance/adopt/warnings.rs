@@ -31,6 +31,11 @@ const STATEMENTS: [(&str, &str); 3] = [
 pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Source) -> Vec<String> {
     let mut warnings = vec![expiry(inbox)];
     if inbox.partition_by == PartitionBy::InboxDay {
+        if !source.is_partitioned {
+            let text = "The old table becomes one partition, and takes new rows until the end of \
+                        tomorrow (UTC). Until then, --undo gives it back.";
+            warnings.insert(0, text.into());
+        }
         for (warning, pattern) in STATEMENTS {
             let seen = find_statement(session, &inbox.table, source, pattern).await;
             let seen = seen.map(|statement| format!(" FOUND in pg_stat_statements: {statement}"));
