@@ -4,13 +4,11 @@
 use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::{
     format,
-    inbox::{Column, Day, Inbox, Partition, Stage},
+    inbox::{Column, Day, Inbox, Partition, PartitionBy, Stage},
     maintenance::Observation,
     plan::Phase,
     postgres::{Sql, sql},
 };
-
-const FORGOTTEN: &str = "These messages are processed again if they are delivered again.";
 
 pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps) -> Vec<Problem> {
     // A lost day that is still attached was truncated.
@@ -29,7 +27,8 @@ fn of_gone(inbox: &Inbox, gone: &[&Partition]) -> Option<Problem> {
     let tables = format::list(&Vec::from_iter(gone.iter().map(|day| &day.name)));
     let problem = Problem::failing(ProblemKind::LostPartition, summary)
         .detail(format!(
-            "Somebody has dropped, truncated or detached {tables}. {FORGOTTEN}"
+            "Somebody has dropped, truncated or detached {tables}. {}",
+            effect_of_loss(inbox)
         ))
         .remedy(format!(
             "If you have the table or a backup, insert its messages into the inbox as a consumer \
@@ -46,7 +45,7 @@ fn of_detached(
 ) -> Option<Problem> {
     let summary = format!("the messages of {} are detached", describe(detached)?);
     let effect = if inbox.accepts_messages(observation.now) {
-        FORGOTTEN
+        effect_of_loss(inbox)
     } else {
         "Inserts fail."
     };
@@ -74,6 +73,16 @@ fn of_detached(
     } else {
         problem
     })
+}
+
+fn effect_of_loss(inbox: &Inbox) -> &'static str {
+    match inbox.partition_by {
+        PartitionBy::InboxDay => "These messages are processed again if they are delivered again.",
+        PartitionBy::MessageId => {
+            "Ids of a day without a partition are refused. With an empty partition, they are \
+             processed again."
+        }
+    }
 }
 
 fn days(lost: &[&Partition]) -> Vec<Day> {

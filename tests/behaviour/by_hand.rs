@@ -183,6 +183,21 @@ async fn an_expired_day_that_was_detached_without_its_marker_is_left_to_its_owne
 }
 
 #[tokio::test]
+async fn the_status_says_that_the_uuid_v7_ids_of_a_lost_day_are_refused() {
+    let scenario = Scenario::empty().await;
+    scenario.ok(&["init", "--partition-by=message_id"]).await;
+    // The id is of 2027-03-01.
+    let insert = "insert into inbox values ('01a40088-0000-7000-8000-000000000000', 'test')";
+    assert_eq!(attempt(&scenario.app, insert).await, Ok(1));
+    scenario.live_days(1).await;
+    let drop = format!("drop table {FIRST_PARTITION}");
+    scenario.app.execute(&drop).await;
+    assert_eq!(attempt(&scenario.app, insert).await, Err("23514".into()));
+    let status = scenario.inboxd(&["status"]).run().await;
+    assert!(status.stdout.contains("refused"), "{status:?}");
+}
+
+#[tokio::test]
 async fn a_restored_audit_log_of_version_0_2_stops_no_run() {
     let scenario = Scenario::inbox().await;
     scenario.app.execute("create table inboxd.audit ()").await;
