@@ -35,7 +35,12 @@ pub(super) fn in_claim(error: &sqlx::Error) -> ErrorKind {
         | sqlx::Error::PoolTimedOut
         | sqlx::Error::WorkerCrashed => ErrorKind::Unavailable,
         _ if is_refused_by_table(error) => ErrorKind::Unusable,
-        _ => server_error(error).map_or(ErrorKind::Database, of_server),
+        _ => match server_error(error).map(|error| (error.code(), of_server(error))) {
+            // The table does not support the statement, for example because it has a rule.
+            Some(("0A000", ErrorKind::Database)) => ErrorKind::Unusable,
+            Some((_, kind)) => kind,
+            None => ErrorKind::Database,
+        },
     }
 }
 
@@ -114,6 +119,15 @@ fn of_server(error: &PgDatabaseError) -> ErrorKind {
         "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
         // A migration has changed the result of a prepared statement. A new connection fixes it.
         "0A000" if error.routine() == Some("RevalidateCachedQuery") => ErrorKind::Unavailable,
+        // The server refuses all writes to prevent a wraparound.
+        "54000"
+            if matches!(
+                error.routine(),
+                Some("GetNewTransactionId" | "GetNewMultiXactId")
+            ) =>
+        {
+            ErrorKind::Unavailable
+        }
         // These two are about values: a policy refuses the row, or a `tsquery` is malformed.
         "42501" if error.routine() == Some("ExecWithCheckOptions") => ErrorKind::Database,
         "42601" if error.position().is_none() => ErrorKind::Database,

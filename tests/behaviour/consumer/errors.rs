@@ -3,7 +3,7 @@
 use inboxd::consumer::Failure;
 
 use super::*;
-use crate::support::scenario::Scenario;
+use crate::support::{Server, scenario::Scenario};
 
 #[tokio::test]
 async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_say() {
@@ -266,4 +266,34 @@ async fn a_message_that_a_policy_of_the_inbox_refuses_waits_alone() {
     scenario.app.execute(table).await;
     let errors = errors_of_batch(&scenario.app, &["a", "b", "c"]).await;
     assert_eq!(errors, [None, Some(ErrorKind::Unusable), None]);
+}
+
+#[tokio::test]
+async fn messages_wait_while_the_inbox_has_a_rule() {
+    let database = database().await;
+    let table = "create table inbox (message_id text unique);
+        create rule ignored as on update to inbox do instead nothing";
+    database.execute(table).await;
+    let errors = errors_of_batch(&database, &["a"]).await;
+    assert_eq!(errors, [Some(ErrorKind::Unusable)]);
+}
+
+#[tokio::test]
+async fn messages_wait_while_the_server_prevents_a_wraparound() {
+    let scenario = Scenario::on(Server::start(&[("autovacuum", "off")])).await;
+    let admin = &scenario.admin;
+    admin
+        .execute("create table inbox (message_id text unique)")
+        .await;
+    // This makes a database look almost 2^31 transactions old, and the vacuum below notices it.
+    let age = "update pg_database set datfrozenxid = (2 ^ 31 + 1e6)::bigint::text::xid
+        where datname = 'template1'";
+    admin.execute(age).await;
+    // The lock keeps autovacuum from correcting that.
+    let mut lock = admin.connect().await;
+    let rename = "begin; alter database template1 rename to locked";
+    sqlx::raw_sql(rename).execute(&mut lock).await.unwrap();
+    admin.execute("vacuum freeze").await;
+    let errors = errors_of_batch(admin, &["a"]).await;
+    assert_eq!(errors, [Some(ErrorKind::Unavailable)]);
 }
