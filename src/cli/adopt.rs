@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{arguments::Adopt, commands::Context};
+use super::{arguments::Adopt, commands::Context, print_note};
 use crate::{
     format,
     inbox::QualifiedName,
@@ -44,19 +44,19 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
         context.print(&plan, explanation)?;
         return Ok(ExitCode::SUCCESS);
     }
-    eprintln!("{explanation}");
+    print_note(explanation);
     if !options.yes && !plan.steps.is_empty() {
         confirm(&adoption.name).await?;
     }
     let session = context.database.connect().await?;
     let progress = tokio::spawn(show_progress(context.database.connect().await?));
     let result = adoption
-        .apply(session, |title| eprintln!("inboxd: {title}"))
+        .apply(session, |title| print_note(format!("inboxd: {title}")))
         .await;
     progress.abort();
     result?;
     let exit_code = context.run().await?;
-    eprintln!("\nKeep the inbox ready with `inboxd serve`.");
+    print_note("\nKeep the inbox ready with `inboxd serve`.");
     Ok(exit_code)
 }
 
@@ -133,9 +133,7 @@ async fn show_progress(mut session: Session) {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let index = index_progress(&mut session).await.ok().flatten();
         let seconds = (PROGRESS_INTERVAL * count).as_secs();
-        eprintln!(
-            "inboxd:   {seconds} s, {}",
-            index.as_deref().unwrap_or("still working")
-        );
+        let work = index.as_deref().unwrap_or("still working");
+        print_note(format!("inboxd:   {seconds} s, {work}"));
     }
 }

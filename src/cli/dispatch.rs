@@ -10,7 +10,7 @@ use super::{
     arguments::{Arguments, Command},
     commands::Context,
     embedded::Embedded,
-    first_start, log, manual, output, sample_messages,
+    first_start, log, manual, output, print_note, sample_messages,
 };
 use crate::{
     config::{Config, Environment},
@@ -110,10 +110,7 @@ async fn serve_embedded(
             .named_tables()
             .pop()
             .unwrap_or_else(QualifiedName::default_inbox);
-        eprintln!(
-            "{}",
-            output::first_look(&postgres, &inbox, config.http.listen)
-        );
+        print_note(output::first_look(&postgres, &inbox, config.http.listen));
         tokio::select! {
             result = server::serve(config, database.clone(), replica, stop) => result,
             never = sample_messages::send(&database, &inbox), if with_samples => match never {},

@@ -30,6 +30,8 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::builder().parse(text).ok().context(invalid)?)
         .with_writer(std::io::stderr)
+        // Reporting a failed write on standard error would panic.
+        .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal());
     // Libraries log secrets: sqlx a bad line of the password file, and reqwest the webhook's URL.
     let no_secrets = filter_fn(|event| {

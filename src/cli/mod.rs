@@ -16,6 +16,7 @@ mod sample_messages;
 mod signals;
 
 use std::{
+    fmt::Display,
     io::{ErrorKind, IsTerminal, Write},
     process::ExitCode,
 };
@@ -46,7 +47,7 @@ pub fn main() -> ExitCode {
         if arguments.json {
             report_as_json(&format!("{error:#}"));
         } else {
-            eprintln!("inboxd: {error:#}");
+            print_note(format!("inboxd: {error:#}"));
         }
         let is_status = matches!(arguments.command, Command::Status);
         ExitCode::from(if is_status {
@@ -99,6 +100,7 @@ async fn run(arguments: &Arguments) -> Result<ExitCode> {
         // These end by themselves after the statement in progress.
         return command.await;
     }
+    // The others change the database in single transactions, or can be run again like `adopt`.
     stop.run_until_cancelled(command)
         .await
         .unwrap_or(Ok(ExitCode::from(exit_code::INTERRUPTED)))
@@ -107,10 +109,15 @@ async fn run(arguments: &Arguments) -> Result<ExitCode> {
 /// The error also goes to standard output, in the place of the result.
 fn report_as_json(message: &str) {
     let error = serde_json::json!({ "error": message });
-    eprintln!("{error}");
+    print_note(&error);
     if !std::io::stdout().is_terminal() {
         let _ = print_json(&error);
     }
+}
+
+/// Prints a line to standard error. A terminal that is gone or a full disk must not stop the work.
+fn print_note(text: impl Display) {
+    let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 fn print_json(value: &impl Serialize) -> Result<()> {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::exit_code::INTERRUPTED;
+use super::{exit_code::INTERRUPTED, print_note};
 
 /// Ctrl-C can arrive twice: from the terminal, and from a program that passes it on.
 const DEBOUNCE: Duration = Duration::from_secs(1);
@@ -31,9 +31,7 @@ pub(super) fn stop_on_signal() -> Result<CancellationToken> {
                 std::process::exit(INTERRUPTED.into());
             }
             if !cancel.is_cancelled() {
-                eprintln!(
-                    "inboxd: ending after the current step. Press Ctrl-C again to end at once."
-                );
+                print_note("inboxd: stopping. Press Ctrl-C again to end at once.");
             }
             cancel.cancel();
         }

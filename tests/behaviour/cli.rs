@@ -227,6 +227,17 @@ async fn a_signal_ends_a_run_that_waits_for_another() {
 }
 
 #[tokio::test]
+async fn a_service_works_and_stops_although_its_log_cannot_be_written() {
+    let scenario = Scenario::inbox().await;
+    scenario.skip_days(2);
+    let full_disk = std::fs::File::create("/dev/full").unwrap();
+    let mut service = scenario.inboxd(&["serve"]).start_with_log(full_disk);
+    service.wait_for_verdict("healthy").await;
+    service.signal("TERM");
+    assert!(service.ended().await.success());
+}
+
+#[tokio::test]
 async fn a_message_is_found_by_its_own_key_in_all_inboxes() {
     let scenario = Scenario::inbox().await;
     for name in ["mail", "sms"] {

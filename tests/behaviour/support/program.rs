@@ -94,9 +94,13 @@ impl Program {
 
     /// Starts the program as a service whose HTTP listener has a free port.
     pub(crate) fn start(self) -> Service {
+        let log = File::create(self.folder.path().join("log")).unwrap();
+        self.start_with_log(log)
+    }
+
+    pub(crate) fn start_with_log(self, log: File) -> Service {
         let port = free_port();
         let mut program = self.env("INBOXD_HTTP__LISTEN", format!("127.0.0.1:{port}"));
-        let log = File::create(program.folder.path().join("log")).unwrap();
         program.command.stdout(log.try_clone().unwrap()).stderr(log);
         let process = program.command.spawn().unwrap();
         Service {
