@@ -47,8 +47,9 @@ impl Environment {
             if let Some((section, key)) = path.split_once("__") {
                 match tree.entry(section).or_insert(json!({})) {
                     Value::Object(section) => drop(section.insert(key.into(), json!(value))),
-                    // This is reported as a setting of the wrong type.
-                    other => *other = json!({}),
+                    // Both are reported as a setting of the wrong type.
+                    inboxes @ Value::Array(_) if section == "inbox" => *inboxes = json!({}),
+                    _ => {}
                 }
             }
         }

@@ -204,10 +204,10 @@ fn check_schedule(cron: &Cron, layers: &[Layer], problems: &mut Problems) {
     let ahead = ahead.unwrap_or(Policy::default().ahead).max(1);
     let days = cron.longest_gap().as_secs().div_ceil(86_400);
     if days > u64::from(ahead) {
-        let problem = format!("it pauses for up to {days} days, but ahead is {ahead}");
+        let remedy = format!("run more often, or set ahead to at least {days}");
         problems.add(
             "schedule.cron",
-            format!("{problem}: run more often, or create more days ahead"),
+            format!("it pauses for up to {days} days: {remedy}"),
         );
     }
 }

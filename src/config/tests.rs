@@ -76,6 +76,12 @@ fn single_brackets_get_the_right_spelling() {
 }
 
 #[test]
+fn a_variable_does_not_hide_a_section_of_the_wrong_type() {
+    let variables = [("INBOXD_WEBHOOK__URL", "https://example.org")];
+    assert!(read("webhook = 'https://example.org'", &variables).is_err());
+}
+
+#[test]
 fn a_schedule_must_fire_before_the_partitions_run_out() {
     let schedule = |cron| problems(&format!("[schedule]\ncron = '{cron}'"));
     for accepted in ["*/10 * * * *", "30 */10 * * * *", "0 3 * * *", "0 3 * * 1"] {

@@ -82,7 +82,7 @@ pub(crate) enum ProblemKind {
 /// Something that is wrong, with one cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Problem {
-    /// The same as long as the problem lasts, such as `missing_partition/public.inbox`.
+    /// The kind and the first inbox, such as `missing_partition/public.inbox`.
     pub(crate) id: String,
     pub(crate) kind: ProblemKind,
     pub(crate) severity: Status,
@@ -159,6 +159,10 @@ impl Problem {
             sqlstate: error.sqlstate.clone(),
             ..self.detail(error.to_string())
         }
+    }
+
+    pub(super) fn is_caused_by(&self, error: &DbError) -> bool {
+        self.detail.contains(&error.to_string())
     }
 
     /// Adds this problem of an inbox to a list, or adds the inbox to a problem with the same cause.

@@ -215,7 +215,10 @@ fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> String {
 fn reset(setting: &SessionSetting) -> String {
     let (name, role, database) = (&setting.name, &setting.role, &setting.database);
     if setting.is_server_wide {
-        return format!("Run `alter system reset {name}` and `select pg_reload_conf()`.");
+        return format!(
+            "Run `alter system reset {name}` and `select pg_reload_conf()`. If the setting stays, \
+             remove it from postgresql.conf or from the server's command line."
+        );
     }
     let scope = match (role, database) {
         (Some(_), Some(_)) => "role {role} in database {database}",

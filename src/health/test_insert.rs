@@ -17,7 +17,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum TestOutcome {
     Passed,
-    /// A lock was not free. `blockers::of_inserts` reports locks that last.
+    /// A lock was not free, or the time was up. `blockers::of_inserts` reports locks that last.
     Skipped,
 }
 

@@ -162,6 +162,25 @@ fn a_failure_that_is_no_longer_due_is_forgotten() {
 }
 
 #[test]
+fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
+    let kinds = |change: fn(&mut Inbox)| {
+        let mut evidence = refused(inboxes(1, change));
+        let run = evidence.last_run.as_mut().unwrap();
+        run.steps.clear();
+        run.error = Some(DbError::new(ErrorKind::Refused, "the disk is full"));
+        Vec::from_iter(judge(&evidence).into_iter().map(|problem| problem.kind))
+    };
+    assert_eq!(
+        kinds(|inbox| inbox.defects.push(Defect::AfterTriggers(Vec::new()))),
+        [ProblemKind::AfterTrigger, ProblemKind::RunFailed]
+    );
+    assert_eq!(
+        kinds(|inbox| drop(inbox.partitions.remove(3))),
+        [ProblemKind::MissingPartition]
+    );
+}
+
+#[test]
 fn what_can_lose_or_double_messages_is_failing_and_named() {
     let mut index = UniqueIndex::default();
     index.origin.name = Identifier("topic_key".into());

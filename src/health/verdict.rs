@@ -24,7 +24,7 @@ pub(super) struct Evidence {
 /// Returns the problems, the worst first. Findings with one cause are one problem.
 ///
 /// Failing, because inserts fail or messages can be lost or processed twice:
-/// 1. The table does not fit, or differs from what inboxd would have made.
+/// 1. The table does not fit, or differs from what inboxd would have made, except as in warning 5.
 /// 2. It has no partition for this moment.
 /// 3. Inserts wait for a lock, the server is read-only, or a test insert has failed.
 /// 4. A day that has begun is lost or detached, and nobody has acknowledged that.
@@ -35,6 +35,9 @@ pub(super) struct Evidence {
 /// 3. The retention is unknown or was shortened, replicas disagree about it, or it does not fit
 ///    the lock table.
 /// 4. The clocks of database and host differ, or the database has no inbox.
+/// 5. The table has an after trigger, a default partition or an unmarked day, or lacks its change
+///    trigger.
+/// 6. Maintenance by hand is overdue by a month.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     let Observation {
         now,
@@ -51,12 +54,12 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
             problem.add_to(&mut problems, inbox.name());
         }
     }
-    // The cause of a failed run is a problem of an inbox already, if there is one.
     let run_error = evidence
         .last_run
         .as_ref()
         .and_then(|run| run.error.as_ref());
-    if let Some(error) = run_error.filter(|_| problems.is_empty()) {
+    let is_reported = |error| problems.iter().any(|problem| problem.is_caused_by(error));
+    if let Some(error) = run_error.filter(|error| !is_reported(error)) {
         problems.push(
             Problem::warning(ProblemKind::RunFailed, "The last maintenance run failed")
                 .caused_by(error),

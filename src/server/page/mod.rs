@@ -162,6 +162,7 @@ impl OverviewPage<'_> {
                 )
             }
             Some(_) if affected > 0 => format!("{affected} of {all} inboxes affected."),
+            Some(_) if all == 0 => "No inbox accepts messages.".into(),
             Some(_) if all == 1 => "The inbox accepts messages.".into(),
             Some(_) => format!("All {all} inboxes accept messages."),
         }
