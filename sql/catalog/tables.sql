@@ -183,6 +183,7 @@ relations as materialized (
             select attname from pg_attribute
             where attrelid = indrelid and attnum = any ((indkey::smallint[])[:indnkeyatts - 1])
           ),
+          'is_primary', indisprimary,
           'is_plain', indisunique and indisvalid and indimmediate
             and indpred is null and indexprs is null,
           'is_unusual', not indimmediate or indisexclusion,

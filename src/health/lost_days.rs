@@ -58,7 +58,7 @@ fn of_detached(
     Some(if !markers.is_empty() {
         problem.remedy(format!(
             "{} The next run then attaches the table, and it expires like any day. If you have \
-             emptied it or want to keep it, rename it instead and run {acknowledge}.",
+             emptied it or want to keep it, run {acknowledge} instead.",
             remedies::run_sql(markers)
         ))
     } else if !columns.is_empty() {

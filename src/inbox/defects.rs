@@ -2,8 +2,8 @@
 //! `init`, `adopt`, the plan and the verdict all use it.
 
 use super::{
-    Bound, Damage, Day, GuardState, Identifier, Key, Lack, OnTable, PartitionBy, QualifiedName,
-    Relation, SessionSetting, StoredPolicy, Table, Trigger, UniqueIndex, access, damage,
+    Damage, Day, GuardState, Identifier, Key, Lack, OnTable, PartitionBy, QualifiedName, Relation,
+    SessionSetting, StoredPolicy, Table, Trigger, UniqueIndex, access, damage,
 };
 
 /// A difference between a table and what inboxd would have made.
@@ -109,8 +109,8 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
         trigger.is_before() && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
     };
     let after = |trigger: &Trigger| !trigger.is_before() && is_guarded && trigger.is_on_insert();
-    let is_unmarked = |day: &Relation| !day.is_marked() && table.has_change_trigger(day);
-    let is_unlogged = |day: &Relation| day.is_unlogged && !is_adopted(day);
+    let is_unmarked = |day: &Relation| day.marker().is_none() && table.has_change_trigger(day);
+    let is_unlogged = |day: &Relation| day.is_unlogged && !day.is_adopted();
     let closed_before = GuardState::of(table).map(|state| state.closed_before);
 
     let found = [
@@ -145,7 +145,7 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
 
 fn missing_key(table: &Table, key: &Key) -> Option<Defect> {
     // An adopted table with partitions has no key.
-    let needs_key = |day: &Relation| !(day.is_partitioned && is_adopted(day));
+    let needs_key = |day: &Relation| !(day.is_partitioned && day.is_adopted());
     let days = days_where(table, |day| needs_key(day) && !key.is_unique_in(day))?;
     Some(Defect::MissingKey {
         key: key.clone(),
@@ -181,7 +181,7 @@ fn rules(table: &Table) -> Option<Defect> {
 
 fn day_constraints(table: &Table, closed_before: Option<Day>) -> Option<Defect> {
     let mut found = Vec::new();
-    for day in table.attached().filter(|day| !is_adopted(day)) {
+    for day in table.attached().filter(|day| !day.is_adopted()) {
         let matters = |constraint: &&OnTable| {
             if constraint.table == day.name {
                 is_open(day, closed_before)
@@ -203,10 +203,6 @@ fn days_where(table: &Table, matches: impl Fn(&Relation) -> bool) -> Option<Vec<
 fn is_open(day: &Relation, closed_before: Option<Day>) -> bool {
     let range = day.range().zip(closed_before);
     range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before.start()))
-}
-
-fn is_adopted(day: &Relation) -> bool {
-    day.range().is_some_and(|range| range.from == Bound::Min)
 }
 
 fn users_row_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<OnTable>> {

@@ -161,6 +161,7 @@ fn assemble(
     let seen = control.partitions.remove(&stored.id).unwrap_or_default();
     let mut inbox = Inbox {
         partitions: Partition::list(&table, detached, seen),
+        detached_tables: detached.iter().map(|day| day.name.clone()).collect(),
         guard: GuardState::of(&table),
         defects: defects(&table, &key, &stored),
         table,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use super::{
-    Day, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, RoleFacts, StoredPolicy,
-    Trigger, marker,
+    Bound, Day, Identifier, ObjectNames, PartitionBy, PartitionMarker, QualifiedName, Range,
+    RoleFacts, StoredPolicy, Trigger, marker,
 };
 
 /// The one column that inboxd adds to a table.
@@ -178,6 +178,7 @@ pub(crate) struct Relation {
 pub(crate) struct UniqueIndex {
     pub(crate) name: QualifiedName,
     pub(crate) columns: Vec<Identifier>,
+    pub(crate) is_primary: bool,
     /// Whether it is valid, immediate, not partial, and without expressions.
     pub(crate) is_plain: bool,
     /// Whether it is deferrable, or an exclusion constraint.
@@ -317,6 +318,16 @@ impl Table {
 impl Relation {
     pub(crate) fn range(&self) -> Option<Range> {
         Range::parse(self.bound.as_ref()?)
+    }
+
+    /// Whether it is the table that an adoption has attached, which has no first day.
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.range().is_some_and(|range| range.from == Bound::Min)
+    }
+
+    /// The marker of a partition. `None` also if somebody has changed its text.
+    pub(crate) fn marker(&self) -> Option<PartitionMarker> {
+        PartitionMarker::parse(self.comment.as_ref()?)
     }
 
     pub(crate) fn is_marked(&self) -> bool {

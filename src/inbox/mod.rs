@@ -56,6 +56,8 @@ pub(crate) struct Inbox {
     pub(crate) stored: StoredPolicy,
     /// In the order of their ranges, without a default partition.
     pub(crate) partitions: Vec<Partition>,
+    /// The detached days of all inboxes, also those that were given up. Their names are in use.
+    pub(crate) detached_tables: Vec<QualifiedName>,
     pub(crate) guard: Option<GuardState>,
     pub(crate) leases: Vec<Lease>,
     pub(crate) defects: Vec<Defect>,
@@ -83,6 +85,7 @@ impl Inbox {
             settings,
             stored,
             partitions: Vec::new(),
+            detached_tables: Vec::new(),
             guard: None,
             leases: Vec::new(),
             defects: Vec::new(),
@@ -141,7 +144,7 @@ impl Inbox {
         let lost = self.lost(now).next().map(|day| match day.stage {
             Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
             _ => format!(
-                "{} was emptied. Unless restored, its messages are still new",
+                "{} was dropped or truncated. Unless restored, its messages are still new",
                 day.name
             ),
         });

@@ -138,10 +138,9 @@ impl Partition {
     }
 
     fn found(relation: &Relation, range: Range, stage: Stage, expiry: Option<Expiry>) -> Self {
-        let marker = relation.comment.as_deref().and_then(PartitionMarker::parse);
         Self {
             stage,
-            marker,
+            marker: relation.marker(),
             expiry,
             comment: relation.comment.clone(),
             oid: relation.oid,

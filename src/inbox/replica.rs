@@ -3,7 +3,7 @@
 //! 1. A process stores its settings once, at its first run. The latest start wins, so replicas
 //!    with different files do not change the policy back and forth.
 //! 2. Each run also renews a [`Lease`] on those settings. No process removes a day that the
-//!    settings of any lease would keep.
+//!    settings of any lease would keep. Of two `keep_while` conditions, the latest applies.
 
 use std::time::Duration;
 

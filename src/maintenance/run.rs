@@ -98,6 +98,8 @@ impl Run {
     }
 
     /// Observes, and applies the planned steps that have not failed in this run.
+    ///
+    /// Only the first pass removes days, so that a run does not detach again what it has attached.
     async fn pass(&mut self, may_remove: bool) -> Result<(), DbError> {
         let observation = observe(&mut self.session, &self.replica).await?;
         self.save_state(&observation).await?;
@@ -146,7 +148,7 @@ impl Run {
 
     /// Updates the control schema: inboxes, leases, partitions and exposures.
     async fn save_state(&mut self, observation: &Observation) -> Result<(), DbError> {
-        // Neither a wrong clock nor a pause counts towards a removal delay.
+        // For the removal delay, a wrong clock or a pause counts as a gap between two runs.
         let Conditions {
             now,
             clocks_agree,

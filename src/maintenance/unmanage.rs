@@ -5,9 +5,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{CommandError, observe};
 use crate::{
-    inbox::{Audit, Defect, QualifiedName, Replica},
+    inbox::{Audit, QualifiedName, Replica},
     postgres::{
-        Role, Script, Session, Store, comments, lock,
+        Role, Script, Session, Store, catalog, comments, lock,
         store::{events, inboxes},
     },
 };
@@ -28,10 +28,13 @@ pub(crate) async fn unmanage(
     };
     let observation = observe(session, replica).await?;
     if let Some(name) = name
-        && observation.misfits.iter().any(|misfit| {
-            misfit.name == *name
-                && !matches!(misfit.defect, Defect::UnknownKey | Defect::OldVersion)
-        })
+        && observation
+            .misfits
+            .iter()
+            .any(|misfit| misfit.name == *name)
+        && !catalog::find_table(session, name)
+            .await?
+            .is_some_and(|table| table.is_managed())
     {
         Store::open(session).await?.write(unregister(name)).await?;
         return Ok(name.clone());

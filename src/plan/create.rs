@@ -82,7 +82,8 @@ fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
     let name = inbox.object_names().partition(day);
     let uses_name = |other: &Partition| other.name == name && other.stage != Stage::Gone;
-    if day.start() == from && !inbox.partitions.iter().any(uses_name) {
+    let is_taken = inbox.partitions.iter().any(uses_name) || inbox.detached_tables.contains(&name);
+    if day.start() == from && !is_taken {
         return name;
     }
     name.with_suffix(&from.format("%H%M").to_string())

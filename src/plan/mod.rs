@@ -45,7 +45,8 @@ impl Conditions {
 ///
 /// 1. A changed policy is stored.
 /// 2. A detached partition that is retained or held is attached again. A removal that is no longer
-///    due is undone. During a pause, the plan ends here.
+///    due is undone. During a pause, only the removals that have begun are undone, and the plan
+///    ends here.
 /// 3. Our objects follow the privileges of the inbox.
 /// 4. The time from today to `ahead` days after it has partitions without a gap. For UUIDv7 ids it
 ///    begins `retention` ago, but a day that was removed is never created again.

@@ -112,6 +112,7 @@ impl Step {
     /// Whether both steps are part of one change, such as the detach and the drop of a partition.
     pub(crate) fn belongs_with(&self, other: &Self) -> bool {
         (&self.inbox, self.phase, self.target()) == (&other.inbox, other.phase, other.target())
+            && (self.phase != Phase::Configure || self.action == other.action)
     }
 }
 

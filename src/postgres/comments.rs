@@ -18,11 +18,7 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
         .iter()
         .filter(|role| !granted.contains(role));
     statements.extend(new_roles.map(|role| privileges::grant_to_consumer(&table.name, role)));
-    if let Some(condition) = &inbox.settings.keep_while
-        && policy.keep_while.as_ref() == Some(condition)
-    {
-        statements.extend(keep_while::compile(inbox, condition));
-    }
+    statements.extend(keep_while::compile(inbox));
     statements
 }
 

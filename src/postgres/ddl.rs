@@ -1,7 +1,7 @@
 //! The statements that create, attach, detach and drop partitions.
 //!
-//! None of them queues for an exclusive lock on the inbox, as `create table … partition of` and
-//! `drop table` of an attached partition would: every insert would queue behind them.
+//! Inserts queue behind an exclusive lock on the inbox, such as that of `create table … partition
+//! of`. Only a plain detach and [`lock_briefly`] wait for one, for up to 80 ms.
 
 use std::time::Duration;
 
@@ -253,10 +253,7 @@ fn check_removal(partition: &QualifiedName, inbox: &Inbox, expected: Stage) -> V
         pause_lock = PAUSE_LOCK,
         is_attached = expected == Stage::Attached,
     );
-    keep_while::check(inbox, partition)
-        .into_iter()
-        .chain([check])
-        .collect()
+    [keep_while::check(inbox, partition), vec![check]].concat()
 }
 
 /// Drops a table, or fails at once if a dump or any other session uses it.

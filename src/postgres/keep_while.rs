@@ -1,6 +1,7 @@
 //! `keep_while`: keeps a day as long as one of its rows matches the operator's condition.
 //!
 //! An explicit setting is compiled into a function of the owner. The stored text is only shown.
+//! An inbox has one such function, so the condition that was stored last applies to all replicas.
 
 use super::{Sql, privileges, sql, sql_file};
 use crate::inbox::{Inbox, ObjectNames, QualifiedName, StoredPolicy};
@@ -19,7 +20,12 @@ pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
     )
 }
 
-pub(super) fn compile(inbox: &Inbox, condition: &str) -> Vec<Sql> {
+/// Creates the function, if this process has the policy's condition as an explicit setting.
+pub(super) fn compile(inbox: &Inbox) -> Vec<Sql> {
+    let is_current = |condition: &&String| inbox.policy().keep_while.as_ref() == Some(condition);
+    let Some(condition) = inbox.settings.keep_while.as_ref().filter(is_current) else {
+        return Vec::new();
+    };
     let function = function(&inbox.object_names(), &inbox.stored);
     vec![
         validate(inbox.name(), condition),
@@ -28,18 +34,22 @@ pub(super) fn compile(inbox: &Inbox, condition: &str) -> Vec<Sql> {
     ]
 }
 
-/// Fails if a partition has unfinished work. `None` if no replica has a condition.
-pub(super) fn check(inbox: &Inbox, partition: &QualifiedName) -> Option<Sql> {
-    inbox
+/// Fails if a partition has unfinished work. Empty if no replica has a condition.
+///
+/// The function is compiled again if possible, because somebody may have dropped it.
+pub(super) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
+    let mut statements = compile(inbox);
+    if inbox
         .all_policies()
         .any(|policy| policy.keep_while.is_some())
-        .then(|| {
-            sql!(
-                "select {function}({day}::regclass)",
-                function = function(&inbox.object_names(), &inbox.stored),
-                day = partition.quoted()
-            )
-        })
+    {
+        statements.push(sql!(
+            "select {function}({day}::regclass)",
+            function = function(&inbox.object_names(), &inbox.stored),
+            day = partition.quoted()
+        ));
+    }
+    statements
 }
 
 /// It is named after the inbox's id, which a rename does not change.

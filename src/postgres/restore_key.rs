@@ -15,7 +15,8 @@ pub(crate) async fn restore_key(
         statement_timeout: SCAN_TIMEOUT,
         ..Script::new(Role::owner(&inbox.table.owner), parts)
     };
-    let index = day.with_suffix("inboxd_key");
+    // A longer suffix would cut the date off a long name, and two days would share one name.
+    let index = day.with_suffix("key");
     let name = Identifier(index.name.clone());
     let drop = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
     let create = sql!(
@@ -32,12 +33,9 @@ pub(crate) async fn restore_key(
         let _ = session.execute(&script(vec![drop])).await;
         return Err(error);
     }
-    let facts = inbox
-        .table
-        .partitions
-        .iter()
-        .find(|facts| facts.name == *day);
-    if inbox.key.is_nullable() || facts.is_some_and(|facts| !facts.unique_indexes.is_empty()) {
+    let facts = inbox.table.attached().filter(|facts| facts.name == *day);
+    let mut indexes = facts.flat_map(|facts| &facts.unique_indexes);
+    if inbox.key.is_nullable() || indexes.any(|index| index.is_primary) {
         return Ok(None);
     }
     // Logical replication needs the primary key to publish a move.

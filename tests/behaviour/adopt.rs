@@ -98,7 +98,8 @@ async fn an_interrupted_adoption_has_no_deadline() {
     }
     scenario.skip_days(60);
     assert_eq!(scenario.deliver(2).await, Ok(1));
-    scenario.ok(&["adopt", "--yes"]).await;
+    let output = scenario.ok(&["adopt", "--yes"]).await;
+    assert!(output.stderr.contains("cannot be undone"), "{output:?}");
     scenario.live_days(3).await;
     assert_eq!(
         (scenario.deliver(1).await, scenario.deliver(2).await),
@@ -172,6 +173,23 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
 }
 
 #[tokio::test]
+async fn without_the_function_of_keep_while_days_are_kept_until_a_run_has_the_setting() {
+    let scenario = table_with_a_message().await;
+    let condition = "--keep-while=topic is null";
+    let policy = ["--retention=1d", "--removal-delay=0s", condition];
+    scenario
+        .ok(&[&["adopt", "--yes"], &policy[..]].concat())
+        .await;
+    let drop = "do $$ begin execute (select 'drop function ' || oid::regprocedure
+        from pg_proc where proname ~ '^keep_while'); end $$";
+    scenario.app.execute(drop).await;
+    scenario.live_days(4).await;
+    assert!(scenario.is_attached("inbox_adopted").await);
+    scenario.ok(&["run", condition]).await;
+    assert!(!scenario.exists("inbox_adopted").await);
+}
+
+#[tokio::test]
 async fn a_uuidv7_key_of_any_name_needs_no_guard() {
     let scenario = Scenario::empty().await;
     for (name, rest) in [("plain", ""), ("prepared", "partition by range (event)")] {
@@ -236,11 +254,42 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
         (scenario.deliver(1).await, scenario.deliver(2).await),
         (Ok(0), Ok(1))
     );
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
     assert_eq!(
         (scenario.deliver(2).await, scenario.problems().await),
         (Ok(0), vec![])
     );
+}
+
+#[tokio::test]
+async fn an_inbox_that_is_adopted_again_without_its_retention_loses_no_day() {
+    let scenario = Scenario::inbox_with(&["--retention=90d"]).await;
+    scenario.live_days(1).await;
+    scenario.ok(&["unmanage"]).await;
+    scenario.skip_days(10);
+    let output = scenario.ok(&["adopt", "--yes"]).await;
+    assert!(output.stderr.contains("Add --retention"), "{output:?}");
+    scenario.live_days(3).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+async fn an_inbox_that_is_adopted_again_does_not_create_its_removed_uuidv7_days() {
+    let flags = ["--partition-by=message_id", "--retention=2d"];
+    let scenario = Scenario::inbox_with(&flags).await;
+    scenario.live_days(6).await;
+    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["adopt", "--yes", "--retention=14d"]).await;
+    assert_eq!(scenario.deliver(1).await, Err("23514".into()));
+}
+
+#[tokio::test]
+async fn unmanage_fails_if_it_cannot_remove_the_markers() {
+    let scenario = Scenario::inbox().await;
+    let rename = "alter table inbox rename inbox_day to day";
+    scenario.app.execute(rename).await;
+    let output = scenario.inboxd(&["unmanage", "--inbox=inbox"]).run().await;
+    output.fails(1, "inbox_day was renamed");
 }
 
 #[tokio::test]

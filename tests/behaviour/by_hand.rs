@@ -158,17 +158,61 @@ async fn an_adopted_table_comes_back_after_it_was_detached_without_its_marker() 
 }
 
 #[tokio::test]
-async fn a_detached_day_that_is_renamed_and_acknowledged_is_replaced_and_left_as_it_is() {
+async fn a_detached_day_that_is_acknowledged_is_replaced_and_left_as_it_is() {
+    for name in ["archive", FIRST_PARTITION] {
+        let scenario = Scenario::inbox().await;
+        take_away(&scenario, FIRST_PARTITION).await;
+        if name != FIRST_PARTITION {
+            let rename = format!("alter table {FIRST_PARTITION} rename to {name}");
+            scenario.app.execute(&rename).await;
+        }
+        scenario.ok(&["acknowledge", "2027-03-01"]).await;
+        scenario.run().await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+        assert_eq!(scenario.deliver(2).await, Ok(1));
+        let comment = format!("select obj_description(tableoid, 'pg_class') from {name}");
+        assert_eq!(scenario.app.value::<String>(&comment).await, "x");
+    }
+}
+
+#[tokio::test]
+async fn a_later_day_that_was_detached_without_its_marker_is_replaced() {
     let scenario = Scenario::inbox().await;
-    take_away(&scenario, FIRST_PARTITION).await;
-    let rename = format!("alter table {FIRST_PARTITION} rename to archive");
-    scenario.app.execute(&rename).await;
-    scenario.ok(&["acknowledge", "2027-03-01"]).await;
+    take_away(&scenario, "inbox_2027_03_02").await;
     scenario.run().await;
     assert_eq!(scenario.problems().await, [""; 0]);
+    scenario.skip_days(1);
     assert_eq!(scenario.deliver(2).await, Ok(1));
-    let comment = "select obj_description(tableoid, 'pg_class') from archive";
-    assert_eq!(scenario.app.value::<String>(comment).await, "x");
+}
+
+#[tokio::test]
+async fn a_marker_with_a_note_behind_it_is_a_warning() {
+    let scenario = Scenario::inbox().await;
+    let note = format!("comment on table {FIRST_PARTITION} is 'Managed by inboxd (ask Ada)'");
+    scenario.app.execute(&note).await;
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: our comment on a day was replaced"]
+    );
+}
+
+#[tokio::test]
+async fn each_day_gets_its_primary_key_back_despite_a_long_name_and_a_further_key() {
+    let (scenario, name) = (Scenario::empty().await, "x".repeat(47));
+    let table = format!("create table {name} (id text primary key, number serial unique)");
+    scenario.app.execute(&table).await;
+    scenario.ok(&["adopt", "--yes", "--inbox", &name]).await;
+    let without_key = format!(
+        "select count(*) from pg_inherits where inhparent = '{name}'::regclass
+           and inhrelid not in (select indrelid from pg_index where indisprimary)"
+    );
+    for day in ["2027_03_04", "2027_03_05"] {
+        let drop = format!("alter table {name}_{day} drop constraint {name}_{day}_pkey");
+        scenario.app.execute(&drop).await;
+    }
+    scenario.run().await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.app.value::<i64>(&without_key).await, 0);
 }
 
 #[tokio::test]
@@ -195,6 +239,15 @@ async fn the_status_says_that_the_uuid_v7_ids_of_a_lost_day_are_refused() {
     assert_eq!(attempt(&scenario.app, insert).await, Err("23514".into()));
     let status = scenario.inboxd(&["status"]).run().await;
     assert!(status.stdout.contains("refused"), "{status:?}");
+}
+
+#[tokio::test]
+async fn a_policy_that_cannot_be_stored_stops_no_repair() {
+    let scenario = Scenario::inbox().await;
+    let damage = format!("drop trigger inboxd_change on {FIRST_PARTITION}");
+    scenario.app.execute(&damage).await;
+    let run = scenario.inboxd(&["run", "--json", "--consumer-roles=typo"]);
+    assert_eq!(run.run().await.done("watch_days"), ["inbox"]);
 }
 
 #[tokio::test]

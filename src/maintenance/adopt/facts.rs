@@ -50,6 +50,7 @@ pub(super) struct Index {
     pub(super) columns: Vec<Identifier>,
     /// Whether it has the equality of its columns' types and collations.
     pub(super) has_usual_equality: bool,
+    pub(super) is_unique: bool,
     pub(super) is_valid: bool,
     pub(super) is_partial: bool,
     pub(super) has_expressions: bool,

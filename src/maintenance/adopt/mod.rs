@@ -29,8 +29,8 @@ use self::{
 use super::apply::execute_with_retries;
 use crate::{
     inbox::{
-        Audit, Day, Identifier, Inbox, Key, MARKER, PartitionBy, Policy, QualifiedName, Settings,
-        StoredPolicy, Table, fit,
+        Audit, Bound, Day, Identifier, Inbox, Key, MARKER, PartitionBy, Policy, QualifiedName,
+        Relation, Settings, StoredPolicy, Table, fit,
     },
     postgres::{
         DbError, ErrorKind, Part, Role, Script, Session, Store, catalog, comments, keep_while,
@@ -79,7 +79,9 @@ impl Adoption {
             return self.plan_to_manage(session, table, partition_by, key).await;
         }
         let source = Source::read(session, &table).await?;
-        let inbox = self.describe(&table, &source, self.decide(&table, &source)?);
+        let worth = worth::assess(session, &table, &source, &self.settings).await?;
+        let key = self.decide(&table, &source, worth.as_ref())?;
+        let inbox = self.describe(&table, &source, key);
         schemas::require_free_names(session, &inbox).await?;
         let mut steps = prepare(session, &inbox).await?;
         let definitions = Definitions::read(session, &table).await?;
@@ -93,12 +95,8 @@ impl Adoption {
             lock_timeout: self.lock_timeout,
         };
         steps.extend(switch.steps());
-        let warnings = warnings::collect(session, &inbox, &source).await;
-        let worth = if source.is_partitioned {
-            None
-        } else {
-            Some(worth::assess(session, &inbox).await?)
-        };
+        let mut warnings = Vec::from_iter(warnings::of_old_table(&switch));
+        warnings.extend(warnings::collect(session, &inbox, &source).await);
         Ok(AdoptionPlan {
             key: inbox.key.names(),
             bytes: source.bytes,
@@ -150,8 +148,14 @@ impl Adoption {
     }
 
     /// The key of a table that can be adopted.
-    fn decide(&self, table: &Table, source: &Source) -> Result<Key, DbError> {
+    fn decide(
+        &self,
+        table: &Table,
+        source: &Source,
+        worth: Option<&Worth>,
+    ) -> Result<Key, DbError> {
         let mut reasons = refusals::of_table(table, source);
+        reasons.extend(refusals::of_schema(table, source, &self.settings));
         let key = choose_key(table, source, &self.key).map_err(|reason| reasons.push(reason));
         if let Ok(key) = &key {
             reasons.extend(match self.settings.partition_by {
@@ -160,14 +164,10 @@ impl Adoption {
             });
         }
         key.ok().filter(|_| reasons.is_empty()).ok_or_else(|| {
-            let reasons: String = reasons
-                .iter()
-                .map(|reason| format!("\n  - {reason}."))
-                .collect();
-            DbError::new(
-                ErrorKind::Refused,
-                format!("{} cannot be adopted:{reasons}", self.name),
-            )
+            let mut text = format!("{} cannot be adopted:", self.name);
+            text.extend(reasons.iter().map(|reason| format!("\n  - {reason}.")));
+            text.extend(worth.map(|worth| format!("\nIs it worth it? {}", worth.answer)));
+            DbError::new(ErrorKind::Refused, text)
         })
     }
 
@@ -221,8 +221,21 @@ impl Adoption {
             return Ok(plan);
         }
         plan.bytes = Source::read(session, &table).await?.bytes;
-        let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
+        // Its days may have been kept for longer than the default.
+        let policy = if table.partitions.is_empty() {
+            Policy::default()
+        } else {
+            Policy::unknown()
+        };
+        let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
         stored.other_keys = key.count_other_keys(&table);
+        if partition_by == PartitionBy::MessageId {
+            // Past days before its first partition may have been removed.
+            let today = Day::containing(catalog::server_state(session).await?.now);
+            let first = table.attached().filter_map(Relation::range).min();
+            stored.removed_until =
+                first.map_or(Bound::Min, |first| first.from.min(Bound::At(today.start())));
+        }
         let settings = Settings {
             partition_by: Some(partition_by),
             ..self.settings.clone()
@@ -243,7 +256,7 @@ impl Adoption {
         }
         statements.extend([inboxes::delete(&self.name), inboxes::save(&inbox.stored)]);
         plan.warnings = vec![
-            warnings::expiry(&inbox),
+            warnings::expiry(&inbox, "Each partition"),
             "The comments of its partitions are replaced.".into(),
         ];
         plan.steps = prepare(session, &inbox).await?;
@@ -267,9 +280,10 @@ async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionSte
             .map_err(|error| error.context("keep_while"))?;
     }
     for role in &inbox.policy().consumer_roles {
-        catalog::may_create_in(session, role, &inbox.name().schema)
-            .await
-            .map_err(|error| error.context("consumer_roles"))?;
+        if !catalog::has_role(session, role).await? {
+            let message = format!("consumer_roles: there is no role {role}");
+            return Err(DbError::new(ErrorKind::Refused, message));
+        }
     }
     let title = format!("create the schema {}", inbox.policy().partition_schema);
     let script = schemas::create_for(session, inbox).await?;

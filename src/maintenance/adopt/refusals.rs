@@ -2,7 +2,7 @@
 
 use super::facts::{Dependent, Source};
 use crate::{
-    inbox::{Defect, Identifier, Key, Table},
+    inbox::{Defect, Identifier, Key, Settings, Table},
     postgres::sql,
 };
 
@@ -43,6 +43,18 @@ pub(super) fn of_table(table: &Table, source: &Source) -> Vec<String> {
         reasons.push("it has a column inbox_day of its own. Rename that column".into());
     }
     reasons
+}
+
+/// The inbox takes the names of the old table's indexes, so the two need different schemas.
+pub(super) fn of_schema(table: &Table, source: &Source, settings: &Settings) -> Option<String> {
+    let schema = settings.partition_schema.as_ref()?;
+    let has_plain_index = source
+        .leaves
+        .iter()
+        .any(|leaf| leaf.indexes.iter().any(|index| !index.is_unique));
+    (schema.0 == table.name.schema && has_plain_index).then(|| {
+        format!("its indexes would exist twice in {schema}. Choose another --partition-schema")
+    })
 }
 
 /// Without a key as its replica identity, a partition is published with all its columns.

@@ -67,11 +67,12 @@ impl Switch<'_> {
         steps
     }
 
-    fn is_guarded(&self) -> bool {
+    pub(super) fn is_guarded(&self) -> bool {
         self.inbox.partition_by == PartitionBy::InboxDay
     }
 
-    fn old_day(&self) -> Day {
+    /// The `inbox_day` of all rows of the old table.
+    pub(super) fn old_day(&self) -> Day {
         let new = self
             .today
             .plus(if self.source.is_partitioned { -1 } else { 1 });

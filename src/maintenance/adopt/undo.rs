@@ -8,7 +8,7 @@ use super::{
     switch::{IN_TRANSIT, move_sequences, rename, replica_identity},
 };
 use crate::{
-    inbox::{Bound, Day, GuardState, Relation, ReplicaIdentity, Table},
+    inbox::{Day, GuardState, Relation, ReplicaIdentity, Table},
     postgres::{
         DbError, Part, Session, Sql, change_trigger, keep_while, privileges, sql, store::inboxes,
     },
@@ -63,9 +63,7 @@ end if",
 
 /// The adopted table and the `inbox_day` of its rows. Fails if that day is no longer open.
 fn old_table(table: &Table) -> Result<(&Relation, Day), DbError> {
-    let is_adopted = |day: &&Relation| {
-        day.range().is_some_and(|range| range.from == Bound::Min) && !day.is_partitioned
-    };
+    let is_adopted = |day: &&Relation| day.is_adopted() && !day.is_partitioned;
     let (Some(old), Some(state)) = (
         table.partitions.iter().find(is_adopted),
         GuardState::of(table),

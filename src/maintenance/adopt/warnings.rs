@@ -3,6 +3,7 @@
 use super::{
     choose_key::{candidates, is_filled_by_database},
     facts::Source,
+    switch::Switch,
 };
 use crate::{
     format,
@@ -28,14 +29,31 @@ const STATEMENTS: [(&str, &str); 3] = [
     ),
 ];
 
+/// How long an ordinary table can be given back. An interrupted adoption keeps its first date.
+pub(super) fn of_old_table(switch: &Switch) -> Option<String> {
+    let last_day = switch.old_day();
+    let future = if last_day < switch.today {
+        "takes no more rows. This adoption was begun too long ago, and cannot be undone once it \
+         is complete"
+            .into()
+    } else {
+        format!(
+            "takes new rows until the end of {} (UTC). Until then, --undo gives it back",
+            format::date(last_day.start())
+        )
+    };
+    (switch.is_guarded() && !switch.source.is_partitioned)
+        .then(|| format!("The old table becomes one partition, and {future}."))
+}
+
 pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Source) -> Vec<String> {
-    let mut warnings = vec![expiry(inbox)];
+    let mut warnings = vec![expiry(inbox, "The old table")];
     if inbox.partition_by == PartitionBy::InboxDay {
-        if !source.is_partitioned {
-            let text = "The old table becomes one partition, and takes new rows until the end of \
-                        tomorrow (UTC). Until then, --undo gives it back.";
-            warnings.insert(0, text.into());
-        }
+        warnings.push(
+            "The new days need disk space beside the old table. If that holds one retention, expect \
+             twice its size until it has expired."
+                .into(),
+        );
         for (warning, pattern) in STATEMENTS {
             let seen = find_statement(session, &inbox.table, source, pattern).await;
             let seen = seen.map(|statement| format!(" FOUND in pg_stat_statements: {statement}"));
@@ -57,7 +75,7 @@ pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Sourc
     warnings
 }
 
-pub(super) fn expiry(inbox: &Inbox) -> String {
+pub(super) fn expiry(inbox: &Inbox, table: &str) -> String {
     let removed = match inbox.policy().on_expiry {
         OnExpiry::Drop => "dropped",
         OnExpiry::Keep => "detached",
@@ -65,8 +83,8 @@ pub(super) fn expiry(inbox: &Inbox) -> String {
     match inbox.policy().retention.map(format::duration) {
         None => "The retention is unknown, so nothing will expire. Add --retention.".into(),
         Some(retention) => format!(
-            "Messages expire after {retention} (--retention). The old table is {removed} with all \
-             its rows {retention} after it has taken its last one."
+            "Messages expire after {retention} (--retention). {table} is {removed} with all its \
+             rows {retention} after it has taken its last one."
         ),
     }
 }

@@ -4,9 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::facts::Source;
 use crate::{
     format,
-    inbox::{Inbox, PartitionBy},
+    inbox::{PartitionBy, Policy, Settings, Table},
     postgres::{DbError, Role, Session, sql, sql_file},
 };
 
@@ -53,12 +54,28 @@ pub(crate) struct Worth {
     usage: Usage,
 }
 
-pub(super) async fn assess(session: &mut Session, inbox: &Inbox) -> Result<Worth, DbError> {
-    let query = sql!(sql_file!("catalog/usage"), table = inbox.table.oid);
+/// `None` unless the table is an ordinary one.
+pub(super) async fn assess(
+    session: &mut Session,
+    table: &Table,
+    source: &Source,
+    settings: &Settings,
+) -> Result<Option<Worth>, DbError> {
+    if source.is_partitioned || !source.is_standalone {
+        return Ok(None);
+    }
+    let query = sql!(sql_file!("catalog/usage"), table = table.oid);
     let usage = session.fetch_one(&Role::Login, query).await?;
-    let retention = inbox.policy().retention.unwrap_or_default();
+    let retention = Policy::default()
+        .with(settings)
+        .retention
+        .unwrap_or_default();
     let days = retention.as_secs().div_ceil(86_400).max(1).cast_signed();
-    Ok(weigh(usage, days, inbox.partition_by))
+    Ok(Some(weigh(
+        usage,
+        days,
+        settings.partition_by.unwrap_or_default(),
+    )))
 }
 
 /// An adoption is worth it with many rows a day, or with many rows within the retention. Older
@@ -115,8 +132,11 @@ fn describe(usage: &Usage, per_day: i64, retention_days: i64) -> Vec<String> {
 }
 
 fn expectations(usage: &Usage, partition_by: PartitionBy) -> Vec<String> {
-    let mut lines =
-        vec!["Once the old rows have expired, expect no DELETE and almost no vacuum.".into()];
+    let mut lines = vec![
+        "Once the old rows have expired, expect no DELETE. Expect almost no vacuum, unless you \
+         update rows or have many duplicates."
+            .into(),
+    ];
     if partition_by == PartitionBy::MessageId {
         lines.push("UUIDv7 ids cause little WAL and few reads in any table.".into());
         return lines;

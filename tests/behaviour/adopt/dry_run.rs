@@ -110,8 +110,20 @@ async fn a_refusal_has_its_reason_is_that_of_the_dry_run_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn the_refusal_of_a_small_table_adds_that_it_does_not_need_inboxd() {
+    let scenario = table_with_a_message().await;
+    scenario
+        .app
+        .execute("create view all_rows as table inbox")
+        .await;
+    let output = scenario.inboxd(&["adopt", "--dry-run"]).run().await;
+    output.fails(1, "you do not need inboxd");
+}
+
+#[tokio::test]
 async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
     let scenario = table_with_a_message().await;
+    scenario.app.execute("create index on inbox (topic)").await;
     let before = scenario.admin.schema(&[]).await;
     assert!(
         scenario
@@ -126,6 +138,10 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
         ("--key=typo", "not one of its columns"),
         ("--keep-while=typo is null", "keep_while"),
         ("--consumer-roles=typo", "consumer_roles"),
+        (
+            "--partition-schema=public",
+            "Choose another --partition-schema",
+        ),
         ("--undo", "no adoption"),
     ] {
         scenario
