@@ -3,6 +3,7 @@
 -- `inboxd init`.
 
 -- The service. It owns the inboxes. Set its password in psql with: \password inboxd
+-- To adopt a table of another role, make it a member of that role: grant orders to inboxd;
 create role inboxd login;
 grant usage, create on schema public to inboxd;
 
