@@ -90,6 +90,20 @@ def render_days(results, folder):
                  "processed twice": per_thousand("twice")})])
 
 
+def render_nights(title, nights):
+    labels = {"seconds": "the run that builds the filter, s",
+              "longest_ms": "longest message meanwhile, ms",
+              "control_ms": "longest message in as much time afterwards, ms",
+              "memory_mb": "peak memory of the service, MB"}
+    columns = {}
+    for name, is_copy in ("filter copied", True), ("built from all days", False):
+        if some := [night for night in nights if night["is_copy"] == is_copy]:
+            columns[f"{name}, {len(some)} of {len(nights)} nights"] = some
+    return markdown(title, columns, [
+        [label, *(cell([night[what] for night in some]) for some in columns.values())]
+        for what, label in labels.items()])
+
+
 def render_speed(results, folder):
     sections, panels = [], {}
     for retention, result in results.items():
@@ -104,12 +118,6 @@ def render_speed(results, folder):
         sections.append(markdown(title, [
             "share of the ordinary table's rate", "messages/s", "ordinary", "p99, ms", "ordinary",
             "CPU time, µs", "ordinary"], rows))
-        labels = {"seconds": "the run that builds the filter, s",
-                  "longest_ms": "longest message meanwhile, ms",
-                  "control_ms": "longest message in as much time afterwards, ms",
-                  "memory_mb": "peak memory of the service, MB"}
-        sections.append(markdown(f"{title}, at night", ["inboxd"], [
-            [label, cell([night[what] for night in result["nights"]])]
-            for what, label in labels.items()]))
+        sections.append(render_nights(f"{title}, at night", result["nights"]))
     plots.bars(folder / "speed.svg", "Share of an ordinary table's rate (median and range)", panels)
     return "\n".join(sections)

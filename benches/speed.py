@@ -29,6 +29,11 @@ SELECT_FIRST = f"""
     {{insert}};
     commit;"""
 
+NEWEST_FILTER = """
+    select max(oid)::regclass from pg_class
+    where relname like '%filter%' and relkind = 'r'
+        and relnamespace = current_schema::regnamespace"""
+
 
 @dataclass(frozen=True)
 class Load:
@@ -181,22 +186,28 @@ class Comparison:
         first = -(run + 1) * self.per_day  # no turn has used negative numbers
         self.server.sql(*table.fill(first + int(rows), first + self.per_day), table=table)
         self.server.clock.set(days=self.retention + 1 + run, hours=0.1)
+        known = self.count_fingerprints()
         night["longest_ms"] = self.longest_message_ms(lambda: night.update(self.serve()))
+        # A filter that is built from all days leaves out those that were removed.
+        night["is_copy"] = self.count_fingerprints() >= known + self.per_day
         night["control_ms"] = self.longest_message_ms(lambda: time.sleep(night["seconds"]))
         return night
+
+    def count_fingerprints(self):
+        name = self.server.sql(NEWEST_FILTER, table=tables.INBOXD)
+        return int(self.server.sql(f"select sum(octet_length(fingerprints)) / 4 from {name}",
+                                   table=tables.INBOXD))
 
     def serve(self):
         """Runs the service until its first run is over."""
         runs = "select count(finished_at) from inboxd.runs"
-        newest_filter = """select max(oid) from pg_class where relname like '%filter%'
-                           and relnamespace = current_schema::regnamespace"""
         with self.server.session(tables.INBOXD) as sql:
-            old_runs, old_filter, started = sql(runs), sql(newest_filter), time.monotonic()
+            old_runs, old_filter, started = sql(runs), sql(NEWEST_FILTER), time.monotonic()
             service = self.server.start_inboxd("serve", f"--inbox={tables.INBOXD.schema}.inbox",
                                                INBOXD_HTTP__LISTEN="127.0.0.1:0")
             try:
                 wait_until(lambda: service.poll() is not None or sql(runs) != old_runs, "a run")
-                assert sql(newest_filter) != old_filter, "the service has built no filter"
+                assert sql(NEWEST_FILTER) != old_filter, "the service has built no filter"
                 status = Path(f"/proc/{service.pid}/status").read_text()
                 return {"seconds": time.monotonic() - started,
                         "memory_mb": int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024 / 1e6}
