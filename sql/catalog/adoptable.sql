@@ -178,6 +178,9 @@ select
     from tree join pg_class using (oid) where is_leaf order by oid
   ) as leaves,
   array(select to_json(dependent) from dependent order by kind, name) as dependents,
+  exists (
+    select from index where indrelid = source.oid and is_valid and not is_unique
+  ) as has_plain_index,
   (select sum(pg_table_size(oid))::bigint from tree) as bytes,
   (select sum(pg_stat_get_tuples_updated(oid))::bigint from tree) as updated_rows,
   array(

@@ -104,7 +104,7 @@ pub(crate) struct Problem {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sql: Option<String>,
     #[serde(skip)]
-    sqlstate: Option<String>,
+    errors: Vec<DbError>,
 }
 
 impl Status {
@@ -130,7 +130,7 @@ impl Problem {
             detail: String::new(),
             remedy: None,
             sql: None,
-            sqlstate: None,
+            errors: Vec::new(),
         }
     }
 
@@ -154,15 +154,13 @@ impl Problem {
         }
     }
 
-    pub(crate) fn caused_by(self, error: &DbError) -> Self {
-        Self {
-            sqlstate: error.sqlstate.clone(),
-            ..self.detail(error.to_string())
-        }
+    pub(crate) fn caused_by(mut self, error: &DbError) -> Self {
+        self.errors.push(error.clone());
+        self.detail(error.to_string())
     }
 
     pub(super) fn is_caused_by(&self, error: &DbError) -> bool {
-        self.detail.contains(&error.to_string())
+        self.errors.contains(error)
     }
 
     /// Adds this problem of an inbox to a list, or adds the inbox to a problem with the same cause.
@@ -179,6 +177,7 @@ impl Problem {
         known.inboxes.push(inbox.clone());
         known.inboxes.dedup();
         known.title = title(&known.inboxes, &known.summary);
+        known.errors.append(&mut self.errors);
         add_lines(&mut known.detail, &self.detail);
         if let Some(remedy) = self.remedy {
             add_lines(known.remedy.get_or_insert_default(), &remedy);
@@ -193,7 +192,7 @@ impl Problem {
             self.kind,
             self.severity,
             &self.summary,
-            self.sqlstate.as_deref(),
+            self.errors.last().and_then(|last| last.sqlstate.as_deref()),
         )
     }
 }

@@ -159,9 +159,10 @@ fn assemble(
     }
     stored.logins = access::logins(&table, &stored);
     let seen = control.partitions.remove(&stored.id).unwrap_or_default();
+    let given_up = detached.iter().filter(|day| day.marker().is_none());
     let mut inbox = Inbox {
         partitions: Partition::list(&table, detached, seen),
-        detached_tables: detached.iter().map(|day| day.name.clone()).collect(),
+        given_up_tables: given_up.map(|day| day.name.clone()).collect(),
         guard: GuardState::of(&table),
         defects: defects(&table, &key, &stored),
         table,

@@ -56,8 +56,8 @@ pub(crate) struct Inbox {
     pub(crate) stored: StoredPolicy,
     /// In the order of their ranges, without a default partition.
     pub(crate) partitions: Vec<Partition>,
-    /// The detached days of all inboxes, also those that were given up. Their names are in use.
-    pub(crate) detached_tables: Vec<QualifiedName>,
+    /// The detached days without our marker, of all inboxes. Their names are still in use.
+    pub(crate) given_up_tables: Vec<QualifiedName>,
     pub(crate) guard: Option<GuardState>,
     pub(crate) leases: Vec<Lease>,
     pub(crate) defects: Vec<Defect>,
@@ -85,7 +85,7 @@ impl Inbox {
             settings,
             stored,
             partitions: Vec::new(),
-            detached_tables: Vec::new(),
+            given_up_tables: Vec::new(),
             guard: None,
             leases: Vec::new(),
             defects: Vec::new(),

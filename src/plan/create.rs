@@ -82,7 +82,7 @@ fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
     let name = inbox.object_names().partition(day);
     let uses_name = |other: &Partition| other.name == name && other.stage != Stage::Gone;
-    let is_taken = inbox.partitions.iter().any(uses_name) || inbox.detached_tables.contains(&name);
+    let is_taken = inbox.partitions.iter().any(uses_name) || inbox.given_up_tables.contains(&name);
     if day.start() == from && !is_taken {
         return name;
     }

@@ -277,7 +277,10 @@ async fn an_inbox_that_is_adopted_again_without_its_retention_loses_no_day() {
 async fn an_inbox_that_is_adopted_again_does_not_create_its_removed_uuidv7_days() {
     let flags = ["--partition-by=message_id", "--retention=2d"];
     let scenario = Scenario::inbox_with(&flags).await;
+    // An older day stays, so the removed days are a gap.
+    scenario.ok(&["hold", "2027-02-28", "--reason=audit"]).await;
     scenario.live_days(6).await;
+    scenario.ok(&["release", "2027-02-28"]).await;
     scenario.ok(&["unmanage"]).await;
     scenario.ok(&["adopt", "--yes", "--retention=14d"]).await;
     assert_eq!(scenario.deliver(1).await, Err("23514".into()));

@@ -18,6 +18,8 @@ pub(super) struct Source {
     /// The table itself, or the partitions that hold its rows.
     pub(super) leaves: Vec<Leaf>,
     pub(super) dependents: Vec<Dependent>,
+    /// Whether it has an index that is not unique, which the inbox gets too.
+    pub(super) has_plain_index: bool,
     pub(super) bytes: i64,
     pub(super) updated_rows: i64,
     pub(super) publications: Vec<Identifier>,
@@ -50,7 +52,6 @@ pub(super) struct Index {
     pub(super) columns: Vec<Identifier>,
     /// Whether it has the equality of its columns' types and collations.
     pub(super) has_usual_equality: bool,
-    pub(super) is_unique: bool,
     pub(super) is_valid: bool,
     pub(super) is_partial: bool,
     pub(super) has_expressions: bool,

@@ -230,11 +230,9 @@ impl Adoption {
         let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
         stored.other_keys = key.count_other_keys(&table);
         if partition_by == PartitionBy::MessageId {
-            // Past days before its first partition may have been removed.
+            // A past day without a partition may have been removed.
             let today = Day::containing(catalog::server_state(session).await?.now);
-            let first = table.attached().filter_map(Relation::range).min();
-            stored.removed_until =
-                first.map_or(Bound::Min, |first| first.from.min(Bound::At(today.start())));
+            stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
         }
         let settings = Settings {
             partition_by: Some(partition_by),
@@ -267,6 +265,14 @@ impl Adoption {
         ));
         Ok(plan)
     }
+}
+
+/// The start of the last partition that does not follow another directly.
+fn end_of_last_gap(table: &Table) -> Bound {
+    let ranges = Vec::from_iter(table.attached().filter_map(Relation::range));
+    let follows_gap = |from: &Bound| ranges.iter().all(|other| other.to != *from);
+    let starts = ranges.iter().map(|range| range.from);
+    starts.filter(follows_gap).max().unwrap_or(Bound::Min)
 }
 
 /// Checks the settings and the rights that later steps need, and plans the partitions' schema.

@@ -48,11 +48,7 @@ pub(super) fn of_table(table: &Table, source: &Source) -> Vec<String> {
 /// The inbox takes the names of the old table's indexes, so the two need different schemas.
 pub(super) fn of_schema(table: &Table, source: &Source, settings: &Settings) -> Option<String> {
     let schema = settings.partition_schema.as_ref()?;
-    let has_plain_index = source
-        .leaves
-        .iter()
-        .any(|leaf| leaf.indexes.iter().any(|index| !index.is_unique));
-    (schema.0 == table.name.schema && has_plain_index).then(|| {
+    (schema.0 == table.name.schema && source.has_plain_index).then(|| {
         format!("its indexes would exist twice in {schema}. Choose another --partition-schema")
     })
 }
