@@ -7,10 +7,11 @@ select
   reltuples >= 0 as is_analyzed,
   pg_table_size(oid) as table_bytes,
   pg_indexes_size(oid) as index_bytes,
-  -- Each bucket of a histogram has as many rows. The newer half is closer to today's rate.
+  -- Each bucket of a histogram has as many rows. The newer half is closer to today's rate. It
+  -- counts as at least an hour, so that a short burst is not taken for the rate.
   (
     select (reltuples * (last - middle) / (last - 1) * 86400 / greatest(
-      extract(epoch from times[last]) - extract(epoch from times[middle]), 43200))::bigint
+      extract(epoch from times[last]) - extract(epoch from times[middle]), 3600))::bigint
     from (
       select histogram_bounds::text as bounds
       from pg_stats

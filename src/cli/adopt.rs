@@ -29,7 +29,8 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
     if options.undo {
         adoption.undo(context.database.connect().await?).await?;
         let text = format!(
-            "{} is as it was before the adoption. Start your cleanup job again.",
+            "{} is as it was before the adoption. Start your cleanup job again. If the database \
+             has no other inbox, stop `inboxd serve`: see docs/adopting.md.",
             adoption.name
         );
         context.print(&json!({ "inbox": adoption.name }), text)?;

@@ -38,6 +38,23 @@ async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed()
 }
 
 #[tokio::test]
+async fn the_dry_run_finds_the_rate_of_a_table_that_holds_only_a_few_hours() {
+    let scenario = Scenario::on(Server::start(&[("autovacuum", "off")])).await;
+    let table = "
+        create table inbox (id text primary key, seen_at timestamptz);
+        insert into inbox
+        select n, now() - n * interval '6 hours' / 3000 from generate_series(1, 3000) as n;
+        analyze inbox;
+        update pg_class set reltuples = 5e5 where relname = 'inbox'";
+    scenario.admin.execute(table).await;
+    let dry_run = scenario.inboxd_as("postgres", &["adopt", "--dry-run"]);
+    let output = dry_run.run().await.success().stdout;
+    for text in ["it? Yes", "2 million a day", "14 million in 7 days"] {
+        assert!(output.contains(text), "{output}");
+    }
+}
+
+#[tokio::test]
 async fn a_large_filter_is_written_with_pauses_and_is_complete() {
     let scenario = Scenario::inbox().await;
     let prepare = "

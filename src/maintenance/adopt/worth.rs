@@ -106,12 +106,13 @@ fn weigh(usage: Usage, retention_days: i64, partition_by: PartitionBy) -> Worth 
 }
 
 fn describe(usage: &Usage, per_day: i64, retention_days: i64) -> Vec<String> {
+    let retention = format::count(retention_days, "day");
     let basis = match usage.rows_per_day {
-        Some(_) => "judging by their times".into(),
-        None => format!(
-            "if they are those of {}",
-            format::count(retention_days, "day")
+        Some(_) => format!(
+            "judging by their times, or {} in {retention}",
+            round_number(per_day * retention_days)
         ),
+        None => format!("if they are those of {retention}"),
     };
     vec![
         format!(
