@@ -50,8 +50,8 @@ pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Sourc
     let mut warnings = vec![expiry(inbox, "The old table")];
     if inbox.partition_by == PartitionBy::InboxDay {
         warnings.push(
-            "The new days need disk space beside the old table. If that holds one retention, expect \
-             twice its size until it has expired."
+            "The new days need disk space beside the old table. If that holds one retention, \
+             expect twice its size until it has expired."
                 .into(),
         );
         for (warning, pattern) in STATEMENTS {
