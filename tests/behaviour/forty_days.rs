@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use crate::support::consumer::{Style, create_work, process};
-use crate::support::inbox::{blocked, partitions};
+use crate::support::inbox::{blockers, partitions};
 use crate::support::{Database, Server, inboxd};
 
 const RETENTION: TimeDelta = TimeDelta::days(7);
@@ -109,8 +109,8 @@ async fn insert(database: Database) {
 /// Panics when a consumer waits for another session than a consumer's.
 async fn watch(database: Database) {
     loop {
-        let found = blocked(&database).await.unwrap();
-        assert!(found.is_empty(), "{found}");
+        let found = blockers(&database).await.unwrap();
+        assert!(found.is_empty(), "an insert waits for {found:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

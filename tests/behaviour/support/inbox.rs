@@ -20,16 +20,21 @@ pub(crate) async fn partitions(database: &Database) -> BTreeMap<String, DateTime
         .collect()
 }
 
-/// Sessions of consumers that wait for one that is not a consumer's, each with its blocker. Empty
-/// if there is none.
+/// The statements of other sessions that consumers wait for.
 ///
 /// Consumers are the sessions with the application name `consumer`.
-pub(crate) async fn blocked(database: &Database) -> sqlx::Result<String> {
+pub(crate) async fn blockers(database: &Database) -> sqlx::Result<Vec<String>> {
     let query = "
-        select coalesce(string_agg(waiting.query || ' waits for ' || blocker.query, '; '), '')
+        select blocker.query
         from pg_stat_activity as waiting
         join pg_stat_activity as blocker on blocker.pid = any(pg_blocking_pids(waiting.pid))
         where waiting.application_name = 'consumer' and blocker.application_name <> 'consumer'
           and blocker.query !~ '^autovacuum: .* pg_(catalog|toast)'";
-    sqlx::query_scalar(query).fetch_one(&database.pool).await
+    let mut found = sqlx::query_scalar(query).fetch_all(&database.pool).await?;
+    // The server reads the statements before the locks, so a blocker may have begun another one.
+    if !found.is_empty() {
+        let again: Vec<String> = sqlx::query_scalar(query).fetch_all(&database.pool).await?;
+        found.retain(|statement| again.contains(statement));
+    }
+    Ok(found)
 }

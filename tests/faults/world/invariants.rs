@@ -1,7 +1,7 @@
 //! The checks after each run, at the end, and all the time.
 
 use super::*;
-use crate::support::inbox::blocked;
+use crate::support::inbox::blockers;
 
 /// Longer than the default, and given to `init` alone.
 const RETENTION: TimeDelta = TimeDelta::days(8);
@@ -101,18 +101,24 @@ impl World {
 
 /// Panics when a consumer waits for maintenance.
 pub(super) async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
-    // A moment in which locks are released, or a person forgets the message that is inserted.
-    let is_brief = |wait: &str| wait.ends_with("waits for COMMIT") || wait.contains("delete from");
     let mut last_free = Instant::now();
     while !messages.lock().unwrap().ended {
-        match blocked(&database).await {
+        match blockers(&database).await {
             Ok(found) if !found.is_empty() => {
-                let is_brief =
-                    found.split("; ").all(is_brief) && last_free.elapsed() < Duration::from_secs(1);
-                assert!(is_brief, "{found}");
+                let is_excused = found.iter().all(|statement| may_block_briefly(statement))
+                    && last_free.elapsed() < Duration::from_secs(1);
+                assert!(is_excused, "an insert waits for {found:?}");
             }
             _ => last_free = Instant::now(),
         }
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
+}
+
+/// The test insert and `inboxd message --forget` lock one message, as another delivery of it would.
+/// A commit releases its locks.
+fn may_block_briefly(statement: &str) -> bool {
+    statement.contains("-- test_insert:")
+        || statement.contains("delete from")
+        || statement == "COMMIT"
 }
