@@ -9,7 +9,12 @@ begin
   set constraints all immediate;
   set local search_path to default;  -- the user's triggers may need it
   insert into {inbox} ({range_column}) select null where false on conflict do nothing;
-  {find_sample}
+  begin
+    {find_sample}
+  exception when serialization_failure then
+    -- A consumer has just moved the row to today. The test is skipped, as for a lock.
+    raise lock_not_available;
+  end;
   if found then
     insert into {inbox} ({columns}) overriding system value values ({values});
     if found then

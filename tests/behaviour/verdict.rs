@@ -6,6 +6,7 @@ use std::time::Duration;
 use chrono::TimeDelta;
 use serde_json::Value;
 
+use crate::support::scenario::Scenario;
 use crate::support::{Database, Server, Service, database, eventually, inboxd};
 
 /// An expired day is removed at once, and the schedule repairs nothing before the night.
@@ -364,4 +365,26 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
         .await
         .success();
     views.agree("healthy", None).await;
+}
+
+#[tokio::test]
+async fn a_replay_that_moves_the_row_of_the_test_insert_is_no_problem() {
+    let scenario = Scenario::inbox().await;
+    let fill =
+        "insert into inbox select gen_random_uuid(), 'orders' from generate_series(1, 10000)";
+    scenario.app.execute(fill).await;
+    scenario.live_days(1).await;
+    // The replay always moves the first row of yesterday, which is also the sample of the test.
+    let replay = "do $$ declare id uuid; begin
+        for id in select message_id from inbox loop
+            insert into inbox values (id, 'orders') on conflict do nothing;
+            commit;
+        end loop;
+    end $$";
+    let consumer = scenario.app.clone();
+    let replay = tokio::spawn(async move { consumer.execute(replay).await });
+    while !replay.is_finished() {
+        assert_eq!(scenario.problems().await, [""; 0]);
+    }
+    replay.await.unwrap();
 }
