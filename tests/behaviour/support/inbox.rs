@@ -17,6 +17,8 @@ pub(crate) async fn partitions(database: &Database) -> BTreeMap<String, DateTime
         .await
         .unwrap()
         .into_iter()
+        // A partition that is dropped during the query has no bound.
+        .filter_map(|(name, end): (_, Option<_>)| Some((name, end?)))
         .collect()
 }
 
@@ -29,7 +31,12 @@ pub(crate) async fn blockers(database: &Database) -> sqlx::Result<Vec<String>> {
         from pg_stat_activity as waiting
         join pg_stat_activity as blocker on blocker.pid = any(pg_blocking_pids(waiting.pid))
         where waiting.application_name = 'consumer' and blocker.application_name <> 'consumer'
-          and blocker.query !~ '^autovacuum: .* pg_(catalog|toast)'";
+          and blocker.query !~ '^autovacuum: .* pg_(catalog|toast)'
+          -- A new filter is in use a moment before the commit releases its lock. Only a
+          -- transaction that has ended holds an exclusive lock without having an id.
+          and not (blocker.backend_xid is null and exists (
+              select from pg_locks where pid = blocker.pid and granted
+                  and locktype = 'relation' and mode = 'AccessExclusiveLock'))";
     let mut found = sqlx::query_scalar(query).fetch_all(&database.pool).await?;
     // The server reads the statements before the locks, so a blocker may have begun another one.
     if !found.is_empty() {

@@ -101,24 +101,24 @@ impl World {
 
 /// Panics when a consumer waits for maintenance.
 pub(super) async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
-    let mut last_free = Instant::now();
+    let mut blocked_since = None;
     while !messages.lock().unwrap().ended {
         match blockers(&database).await {
             Ok(found) if !found.is_empty() => {
-                let is_excused = found.iter().all(|statement| may_block_briefly(statement))
-                    && last_free.elapsed() < Duration::from_secs(1);
+                let since = blocked_since.get_or_insert_with(Instant::now);
+                let is_excused = found.iter().all(|statement| locks_one_message(statement))
+                    && since.elapsed() < Duration::from_secs(1);
                 assert!(is_excused, "an insert waits for {found:?}");
             }
-            _ => last_free = Instant::now(),
+            _ => blocked_since = None,
         }
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }
 
 /// The test insert and `inboxd message --forget` lock one message, as another delivery of it would.
-/// A commit releases its locks.
-fn may_block_briefly(statement: &str) -> bool {
-    statement.contains("-- test_insert:")
-        || statement.contains("delete from")
-        || statement == "COMMIT"
+fn locks_one_message(statement: &str) -> bool {
+    let forgets = statement.contains("pg_try_advisory_xact_lock(")
+        && statement.contains(r#"delete from "public"."inbox" "#);
+    forgets || statement.contains("-- test_insert:")
 }
