@@ -150,7 +150,7 @@ fn check_locks(log: &str) {
         .iter()
         .filter_map(|line| lock_wait_ms(line))
         .fold(0.0, f64::max);
-    eprintln!("the longest wait for a lock was {waited} ms");
+    eprintln!("the longest logged wait for a lock was {waited} ms");
     assert!(waited < 1_000.0, "an insert waited {waited} ms");
     assert!(log.contains("verifying table \"inbox"), "no scan is logged");
     // Only the first day of the inbox is created in the switch, and it is empty.
@@ -310,11 +310,12 @@ async fn consume(
     shared: Arc<Shared>,
     mut known: Vec<Uuid>,
 ) -> (Duration, Instant) {
-    // The server logs each wait for a lock.
+    // The server logs longer waits for a lock. The test insert gives up sooner, so that a consumer
+    // never loses a deadlock with it.
     let options = database
         .options
         .clone()
-        .options([("deadlock_timeout", "10ms"), ("log_lock_waits", "on")]);
+        .options([("deadlock_timeout", "250ms"), ("log_lock_waits", "on")]);
     let mut connection = options.connect().await.unwrap();
     let mut longest = (Duration::ZERO, Instant::now());
     while !shared.stop.is_cancelled() {

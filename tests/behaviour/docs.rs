@@ -54,7 +54,9 @@ const DEPENDENCY: &str = r#"bash -euo pipefail -c '
     mkdir src; touch src/lib.rs
     printf "[package]\nname = \"consumer\"\nedition = \"2024\"\n[dependencies]\n" >Cargo.toml
     cat >>Cargo.toml
-    cargo tree --offline'"#;
+    # The same crates, without the lock that another cargo may hold.
+    mkdir home; ln -s "${CARGO_HOME:-$HOME/.cargo}"/* home
+    CARGO_HOME=$PWD/home cargo tree --offline'"#;
 
 /// The pages that users read, with those for contributors if `all`.
 fn pages(all: bool) -> Vec<PathBuf> {

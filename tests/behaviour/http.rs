@@ -96,7 +96,14 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
     let problem = json(call(&service, "DELETE", &format!("{path}&reason=replay"), 409).await).await;
     assert_eq!(problem["type"], "urn:inboxd:in-progress");
     redelivery.rollback().await.unwrap();
-    call(&service, "DELETE", &format!("{path}&reason=replay"), 204).await;
+    // The service's test insert may have the message for a moment.
+    let status = eventually("the message is not in progress", async || {
+        let response = service
+            .send("DELETE", &format!("{path}&reason=replay"))
+            .await;
+        Some(response.status()).filter(|status| *status != 409)
+    });
+    assert_eq!(status.await, 204);
     call(&service, "GET", &path, 404).await;
 }
 
