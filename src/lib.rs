@@ -71,6 +71,8 @@ mod clock;
 mod config;
 pub mod consumer;
 #[cfg(feature = "service")]
+mod duration;
+#[cfg(feature = "service")]
 mod format;
 #[cfg(feature = "service")]
 mod health;

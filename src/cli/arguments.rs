@@ -285,8 +285,7 @@ fn column(text: &str) -> Result<Identifier, std::convert::Infallible> {
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    humantime_serde::re::humantime::parse_duration(text)
-        .map_err(|_| "expected a duration such as 50ms, 30m or 2h")
+    crate::duration::parse(text).ok_or("expected a duration such as 50ms, 30m or 2h")
 }
 
 fn lock_timeout(text: &str) -> Result<Duration, &'static str> {

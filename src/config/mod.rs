@@ -75,7 +75,7 @@ struct ScheduleSection {
     expecting = "a section with `interval = …`"
 )]
 struct ObserverSection {
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     interval: Option<Duration>,
 }
 

@@ -4,10 +4,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use humantime_serde::re::humantime::parse_duration;
 use serde::Deserialize;
 
 use super::{Defect, Identifier, QualifiedName, StoredPolicy, Table};
+use crate::duration;
 
 /// The first insert of a session compiles the guard, which takes some milliseconds.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
@@ -207,8 +207,8 @@ impl SessionSetting {
             "row_security" => role.is_under_row_security && !is_on,
             "role" => value != "none" && !table.roles.iter().any(may_insert),
             "statement_timeout" | "transaction_timeout" | "idle_in_transaction_session_timeout" => {
-                let timeout = parse_duration(&value).or_else(|_| parse_duration(&(value + "ms")));
-                timeout.is_ok_and(|timeout| !timeout.is_zero() && timeout < MIN_TIMEOUT)
+                let timeout = duration::parse(&value).or_else(|| duration::parse(&(value + "ms")));
+                timeout.is_some_and(|timeout| !timeout.is_zero() && timeout < MIN_TIMEOUT)
             }
             _ => false,
         }

@@ -45,7 +45,7 @@ pub(crate) enum DetachedBy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Expiry {
     /// The time that counts towards the removal delay.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub(crate) lasted: Duration,
     pub(crate) last_seen: DateTime<Utc>,
 }

@@ -12,13 +12,13 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Policy {
     /// How long a message is remembered, at least. `None` if it is unknown: nothing expires then.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub(crate) retention: Option<Duration>,
     /// The number of days after today that have a partition.
     pub(crate) ahead: u16,
     pub(crate) on_expiry: OnExpiry,
     /// How long an expired partition stays attached, and still deduplicates.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub(crate) removal_delay: Duration,
     pub(crate) consumer_roles: Vec<Identifier>,
     pub(crate) maintenance: Maintenance,
@@ -33,11 +33,11 @@ pub(crate) struct Policy {
 pub(crate) struct Settings {
     /// It applies to a new inbox. For an existing one, it is checked against the catalog.
     pub(crate) partition_by: Option<PartitionBy>,
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub(crate) retention: Option<Duration>,
     pub(crate) ahead: Option<u16>,
     pub(crate) on_expiry: Option<OnExpiry>,
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub(crate) removal_delay: Option<Duration>,
     pub(crate) consumer_roles: Option<Vec<Identifier>>,
     pub(crate) maintenance: Option<Maintenance>,

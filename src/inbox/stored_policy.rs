@@ -31,7 +31,7 @@ pub(crate) struct StoredPolicy {
 /// The last time that the retention became shorter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Shortened {
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "crate::duration")]
     pub(crate) from: Duration,
     pub(crate) at: DateTime<Utc>,
 }

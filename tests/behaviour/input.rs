@@ -98,6 +98,23 @@ async fn no_value_causes_a_panic_or_shows_a_secret() {
     }
 }
 
+#[tokio::test]
+async fn a_duration_that_overflows_is_refused_everywhere() {
+    let database = database().await;
+    let value = "18446744073709551615s 1000000000ns";
+    for (command, flag, code) in [
+        ("pause", "--for", 2),
+        ("adopt", "--lock-timeout", 2),
+        ("plan", "--retention", 1),
+        ("plan", "--removal-delay", 1),
+    ] {
+        let output = inboxd(&database, &[command, flag, value]).run().await;
+        output.fails(code, "expected a duration");
+    }
+    let serve = inboxd(&database, &["serve"]).config(&format!("observer.interval = '{value}'"));
+    serve.run().await.fails(1, "expected a duration");
+}
+
 async fn check(program: Program, place: &str, value: &str) {
     let output = program.run().await;
     let text = format!("{output:?}");

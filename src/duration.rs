@@ -1,0 +1,40 @@
+//! Durations as text, such as `7d` or `1h 30m`. Fields use `#[serde(with = "crate::duration")]`.
+//!
+//! `humantime` 2.4 panics if a sum ends just beyond `u64::MAX` seconds. No such text reaches it.
+
+use std::time::Duration;
+
+pub(crate) use humantime_serde::serialize;
+use humantime_serde::{Serde, re::humantime::parse_duration};
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error, Unexpected},
+};
+use serde_json::Value;
+
+/// With these limits, a text is worth at most 10^11 years, or a sixth of `u64::MAX` seconds.
+const MAX_TEXT_BYTES: usize = 100;
+const MAX_DIGITS: usize = 10;
+
+pub(crate) fn parse(text: &str) -> Option<Duration> {
+    let mut numbers = text.split(char::is_alphabetic);
+    let is_short = |number: &str| number.bytes().filter(u8::is_ascii_digit).count() <= MAX_DIGITS;
+    if text.len() > MAX_TEXT_BYTES || !numbers.all(is_short) {
+        return None;
+    }
+    parse_duration(text).ok()
+}
+
+/// Reads a `Duration` or an `Option<Duration>`.
+pub(crate) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+where
+    Serde<T>: Deserialize<'de>,
+    D: Deserializer<'de>,
+{
+    match Value::deserialize(deserializer)? {
+        Value::String(text) if parse(&text).is_none() => {
+            Err(Error::invalid_value(Unexpected::Str(&text), &"a duration"))
+        }
+        value => humantime_serde::deserialize(value).map_err(Error::custom),
+    }
+}
