@@ -74,8 +74,17 @@ pub(crate) fn tuple(items: &[impl Display]) -> String {
 
 /// `--inbox public.inbox`, as a shell takes it.
 pub(crate) fn inbox_flag(inbox: impl Display) -> String {
-    match inbox.to_string() {
-        name if name.contains(['"', '$']) => format!("--inbox '{}'", name.replace('\'', r"'\''")),
-        name => format!("--inbox {name}"),
+    format!("--inbox {}", shell_word(&inbox.to_string()))
+}
+
+/// A text as one argument of a shell command.
+pub(crate) fn shell_word(text: &str) -> String {
+    if text
+        .chars()
+        .all(|one| one.is_alphanumeric() || "_.".contains(one))
+    {
+        text.into()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }

@@ -8,6 +8,9 @@ select
   array(
     select relname from pg_class
     where relname in ({tables}) and relnamespace = pg_namespace.oid and relkind = 'r'
-  ) as tables
+  ) as tables,
+  -- A restore creates the primary keys after it has loaded the rows.
+  exists (select from pg_constraint where connamespace = pg_namespace.oid and contype = 'p')
+    as has_keys
 from pg_namespace
 where nspname = 'inboxd'

@@ -18,8 +18,6 @@ select
     select format('drop trigger %I on %s', tgname, name) from pg_trigger
     where tgrelid = source.oid and not tgisinternal
     union all
-    select format('alter table %s disable row level security', name) where relrowsecurity
-    union all
     select format(
       'revoke all on %s from %s cascade', name, coalesce(quote_ident(rolname), 'public')
     )

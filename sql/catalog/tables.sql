@@ -3,7 +3,8 @@
 -- notice every change of the result.
 --
 -- It finds the tables (1) and their relations (2), and describes the relations (4) and the
--- tables (5) with shared lookups (3). It includes locked.sql, sequences.sql and roles.sql.
+-- tables (5) with shared lookups (3). It includes locked.sql, sequences.sql, roles.sql and
+-- publications.sql.
 with marked as materialized (
   select objoid as oid, objsubid
   from pg_description
@@ -57,6 +58,7 @@ parent as materialized (
     left join pg_inherits on inhrelid = marked.oid
     join pg_class on pg_class.oid = case when objsubid > 0 then marked.oid else inhparent end
     where {with_marked} and relkind = 'p' and not relispartition and relpersistence <> 't'
+      and (objsubid > 0 or relname !~ '_filter$')  -- the parent of an inbox's filters
   ))
 ),
 sequences as materialized (
@@ -73,7 +75,7 @@ member (oid, parent, purpose) as (
     select oid from pg_class
     where relname > (prefix || '_f')::name and relname < (prefix || '_m')::name
       and relnamespace = our_schema
-      and substr(relname, length(prefix) + 1) ~ '^_(latest|filter_[0-9]+)$'
+      and substr(relname, length(prefix) + 1) ~ '^_(latest|filter(_[0-9]+)?)$'
     offset 0  -- keeps the index scan
   ) as object
   union all
@@ -86,7 +88,31 @@ member (oid, parent, purpose) as (
   ) as ours
   join pg_class using (oid)
   where {with_marked} and not relispartition and relkind in ('r', 'p')
-    and relname !~ '_filter_[0-9]+$'
+    and relname !~ '_filter(_[0-9]+)?$'
+),
+-- `Descendant`: the partitions at all levels, and the filters.
+descendants as materialized (
+  with recursive tree (oid, parent, purpose) as (
+    select oid, parent, purpose from member
+    where purpose = 'partition' or purpose = 'guard' and oid in (select oid from marked)
+    union all
+    select inhrelid, parent, purpose from tree join pg_inherits on inhparent = oid
+    where purpose = 'partition'
+  )
+  select parent, json_agg(json_build_object(
+    'name', format('%s.%I', relnamespace::regnamespace, relname),
+    'has_messages', purpose = 'partition' and relkind = 'r',
+    'has_row_security', relrowsecurity,
+    'has_policies', relrowsecurity and exists (select from pg_policy where polrelid = tree.oid),
+    'replica_identity', relreplident,
+    'has_identity_index', exists (
+      select from pg_index where indrelid = tree.oid
+        and case relreplident when 'i' then indisreplident else indisprimary end
+    )
+  ) order by relname) as list
+  from tree join pg_class using (oid)
+  where relkind in ('r', 'p')
+  group by parent
 ),
 
 -- 3. Lookups by oid. The first has the privileges of roles other than the owner.
@@ -112,6 +138,7 @@ triggers as not materialized (
       ),
       'kind', tgtype,
       'is_enabled', tgenabled in ('O', 'A'),
+      'fires_always', tgenabled = 'A',
       'has_condition', tgqual is not null,
       'is_for_other_columns', cardinality(tgattr::smallint[]) > 0 and not exists (
         select from pg_attribute
@@ -127,6 +154,31 @@ triggers as not materialized (
 rules as not materialized (
   select ev_class as oid, rulename from pg_rewrite
   where ev_type = '2' or ev_type = '3' and ev_enabled in ('O', 'A')  -- 2: update, 3: insert
+),
+unique_indexes as not materialized (
+  select indrelid as oid, indexrelid, json_build_object(
+    'name', format('%s.%I', index.relnamespace::regnamespace, index.relname),
+    'columns', array(
+      select attname
+      from unnest((indkey::smallint[])[:indnkeyatts - 1]) with ordinality as key (number, position)
+      join pg_attribute on attrelid = indrelid and attnum = number
+      order by position
+    ),
+    'is_primary', indisprimary,
+    'is_plain', indisunique and indisvalid and indimmediate
+      and indpred is null and indexprs is null,
+    'is_unusual', not indimmediate or indisexclusion,
+    'origin', (
+      select json_build_object(
+        'table', format('%s.%I', owner.relnamespace::regnamespace, owner.relname),
+        'name', (select relname from pg_class where oid = root.indexrelid)
+      )
+      from pg_index as root join pg_class as owner on owner.oid = root.indrelid
+      where root.indexrelid = coalesce(pg_partition_root(index.oid), index.oid)
+    )
+  ) as facts
+  from pg_index join pg_class index on index.oid = indexrelid
+  where (indisunique or indisexclusion) and indisready
 ),
 -- The checks and foreign keys of a single partition, without checks that only repeat its bounds.
 own_constraints as (
@@ -174,35 +226,14 @@ relations as materialized (
       relkind = 'p' as is_partitioned,
       relpersistence = 'u' as is_unlogged,
       relreplident as replica_identity,
+      reloptions || array(
+        select 'toast.' || unnest(toast.reloptions) from pg_class as toast
+        where toast.oid = pg_class.reltoastrelid
+      ) as storage_parameters,
       -- Its indexes.
       (select count(*) from pg_index where indrelid = member.oid) as index_count,
-      array(
-        select json_build_object(
-          'name', format('%s.%I', index.relnamespace::regnamespace, index.relname),
-          'columns', array(
-            select attname from pg_attribute
-            where attrelid = indrelid and attnum = any ((indkey::smallint[])[:indnkeyatts - 1])
-          ),
-          'is_primary', indisprimary,
-          'is_plain', indisunique and indisvalid and indimmediate
-            and indpred is null and indexprs is null,
-          'is_unusual', not indimmediate or indisexclusion,
-          'origin', (
-            select json_build_object(
-              'table', format('%s.%I', owner.relnamespace::regnamespace, owner.relname),
-              'name', (select relname from pg_class where oid = root.indexrelid),
-              'is_constraint', exists (
-                select from pg_constraint where conrelid = owner.oid and conindid = root.indexrelid
-              )
-            )
-            from pg_index as root join pg_class as owner on owner.oid = root.indrelid
-            where root.indexrelid = coalesce(pg_partition_root(index.oid), index.oid)
-          )
-        )
-        from pg_index join pg_class index on index.oid = indexrelid
-        where indrelid = member.oid and (indisunique or indisexclusion) and indisready
-        order by indexrelid
-      ) as unique_indexes,
+      array(select facts from unique_indexes where oid = member.oid order by indexrelid)
+        as unique_indexes,
       -- Other objects that can refuse or change a row.
       array(select facts from triggers where oid = member.oid) as triggers,
       array(select rulename from rules where oid = member.oid and relhasrules) as rules,
@@ -287,6 +318,9 @@ facts as (
     relreplident as replica_identity,
     relrowsecurity as has_row_security,
     relforcerowsecurity as forces_row_security,
+    current_setting('server_version_num')::int as server_version,
+    array(select facts from unique_indexes where oid = parent.oid order by indexrelid)
+      as unique_indexes,
     {citus} as citus,
     -- Foreign keys, triggers and rules.
     array(
@@ -333,18 +367,22 @@ facts as (
         )
         from pg_proc
         where pronamespace = our_schema and pronargs = 0 and proname = any (array[
-          prefix || '_guard', prefix || '_day', prefix || '_keep_key', prefix || '_note_change'
+          prefix || '_guard', prefix || '_day', prefix || '_keep_key', prefix || '_note_change',
+          prefix || '_check_ctid'
         ]::name[])
       ),
       'relations', coalesce(of_guard.list, '[]')
     ) end as objects,
-    coalesce(partitions.list, '[]') as partitions
+    coalesce(partitions.list, '[]') as partitions,
+    coalesce(descendants.list, '[]') as descendants
   from parent
+  left join descendants on descendants.parent = oid
   left join relations partitions on partitions.parent = oid and partitions.purpose = 'partition'
   left join relations of_guard on of_guard.parent = oid and of_guard.purpose = 'guard'
   order by oid
 )
 select json_build_object(
   'tables', array(select to_json(facts) from facts),
-  'detached', coalesce((select list from relations where purpose = 'detached'), '[]')
+  'detached', coalesce((select list from relations where purpose = 'detached'), '[]'),
+  'publications', array(select to_json(publication) from ({publications}) as publication)
 )

@@ -43,6 +43,7 @@ definition as (
     where (oid >= 16384 or proacl is not null) and pronamespace in (select oid from namespace)
   union all select xmin from pg_publication
   union all select xmin from pg_publication_rel
+  union all select xmin from pg_depend where refclassid = 'pg_publication'::regclass
   union all select xmin from pg_auth_members
   union all select xmin from pg_db_role_setting
   union all select xmin from pg_database where datname = current_database()

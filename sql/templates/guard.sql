@@ -27,9 +27,26 @@ begin
     end if;
   end if;
 
+  -- Logical replication and the restore of a dump load whole days, also closed ones. A lock for
+  -- each row would fill the lock table. So their rows pass, and the filter is no longer trusted.
+  if pg_catalog.current_setting('session_replication_role') operator(pg_catalog.=) 'replica'
+     or pg_catalog.current_setting('check_function_bodies') operator(pg_catalog.=) 'off'
+       and pg_catalog.current_setting('search_path') operator(pg_catalog.=) ''
+       and pg_catalog.pg_has_role(session_user, current_user, 'member')
+  then
+    -- A subscriber may be read-only for everything but replication, which must not stop.
+    if not coalesce(pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {bypassed},
+         false)
+       and pg_catalog.current_setting('transaction_read_only') operator(pg_catalog.=) 'off'
+    then
+      {report_bypass};
+    end if;
+    return new;
+  end if;
+
   -- 1. One transaction at a time for each key. A key with a null has no hash, and is always new.
   hash := {hash};
-  if pg_catalog.pg_advisory_xact_lock(hash) is null then
+  if pg_catalog.pg_advisory_xact_lock({lock}) is null then
     return new;
   end if;
 
@@ -82,9 +99,12 @@ begin
       exception when sqlstate 'IX000' then
       end;
     end if;
-    -- The limit keeps a damaged sequence from overflowing the date.
-    latest_day := case when known is null then 'infinity'
-      else date 'epoch' + least(pg_sequence_last_value({latest}), 1e6)::integer end;
+    -- After rows have bypassed the guard, the sequence has a value that is beyond all days.
+    latest_day := date 'epoch' + least(pg_sequence_last_value({latest}), {bypassed})::integer;
+    if known is null or latest_day = date 'epoch' + {bypassed} then
+      known := null;
+      latest_day := 'infinity';
+    end if;
     may_be_closed := coalesce(position(substring(int8send(hash) from 5) in known) > 0, true);
 
     -- 4. A duplicate's row moves to the new row's day, where the insert conflicts with it. The
@@ -136,6 +156,16 @@ begin
       -- An adopted table with partitions has no key to try. Its rows are older than the inbox.
       if known is null and not exists (select from pg_class where oid = {name}::regclass) then
         raise serialization_failure using message = 'the snapshot is older than the inbox';
+      end if;
+      -- A rewrite, as by `alter table`, hides all rows of a day from older snapshots, but not from
+      -- the filter. Such a snapshot has the day's old file in pg_class.
+      if day is null and may_be_closed then
+        if exists (
+          select from pg_partition_tree({name}::regclass) join pg_class on oid = relid
+          where relfilenode <> pg_relation_filenode(oid)
+        ) then
+          raise serialization_failure using message = 'the inbox was rewritten after the snapshot';
+        end if;
       end if;
       foreach day in array array[{days}]::date[] loop
         continue when day = new.inbox_day or day > latest_day

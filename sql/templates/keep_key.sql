@@ -1,7 +1,19 @@
--- keep_key: refuses an update of the key, which would escape the guard.
+-- keep_key: refuses an update of the key or of inbox_day, which would escape the guard.
 create or replace function {function}() returns trigger language plpgsql as $body$
 begin
-  raise 'the key of a message cannot be updated'
-    using errcode = 'IX003', hint = 'Delete the row, and insert it with the new key.';
+  if tg_name = 'inboxd_day' and pg_trigger_depth() > 1
+     and current_setting('inboxd.guarded', true) <> ''
+  then
+    return new;  -- the guard moves the row of a duplicate
+  elsif current_query() is null and current_setting('session_replication_role') = 'replica' then
+    return new;  -- logical replication repeats a change, and must not stop
+  elsif tg_name = 'inboxd_key' then
+    raise 'the key of a message cannot be updated'
+      using errcode = 'IX003', hint = 'Delete the row, and insert it with the new key.';
+  elsif new.inbox_day is distinct from old.inbox_day then
+    raise 'inbox_day cannot be updated'
+      using errcode = 'IX003', hint = 'Leave inbox_day out of the statement.';
+  end if;
+  return new;
 end
 $body$

@@ -7,6 +7,10 @@ declare
   state  constant text := coalesce(substring(marker from '^Managed by inboxd: ([{].*)$'), '{}');
   has_rows boolean;
 begin
+  -- A subscriber may be read-only for everything but replication, which must not stop.
+  if current_setting('transaction_read_only') = 'on' then
+    return null;
+  end if;
   execute format('select exists (select from %s)', tg_relid::regclass) into has_rows;
   if (has_rows or tg_op <> 'TRUNCATE') and starts_with(marker, 'Managed by inboxd') then
     execute format('comment on table %s is %L', tg_relid::regclass,

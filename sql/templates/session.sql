@@ -11,6 +11,9 @@ set quote_all_identifiers = off;
 set idle_session_timeout = 0;
 -- A policy that hides rows from the filter would let duplicates through. This makes it an error.
 set row_security = off;
+-- Checks and runs must go on while a synchronous standby is down. A consumer's later commit still
+-- waits until the standby has ours too.
+set synchronous_commit = local;
 set tcp_keepalives_idle = 30;
 set tcp_keepalives_interval = 10;
 set tcp_keepalives_count = 3

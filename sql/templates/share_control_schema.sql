@@ -7,6 +7,5 @@ do $body$ begin
   ) then
     grant usage on schema inboxd to {role};
     grant {privileges} on all tables in schema inboxd to {role};
-    grant select on all sequences in schema inboxd to {role};
   end if;
 end $body$

@@ -24,6 +24,7 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
         name,
         key: options.key.clone(),
         lock_timeout: options.lock_timeout,
+        are_subscribers_ready: options.subscribers_ready,
         audit: context.replica.audit.clone(),
     };
     if options.undo {

@@ -82,9 +82,21 @@ pub(super) enum Command {
     Hold(OnDay),
     /// End the hold on a day.
     Release(OnDay),
-    /// Accept that the messages of a day are lost. Those that are delivered again are processed
-    /// again.
-    Acknowledge(OnDays),
+    /// Accept that the messages of a day are lost, or that a publication is as it should be.
+    ///
+    /// Lost messages that are delivered again are processed again.
+    #[command(after_help = "Examples:
+  inboxd acknowledge 2026-12-21 --reason \"dropped by mistake, no backup\"
+  inboxd acknowledge --publication debezium --reason \"it copes with new tables\"")]
+    Acknowledge(Acknowledge),
+    /// Install the guard again, and build its filter from all days. Consumers go on.
+    ///
+    /// Use it after rows have reached an inbox without the guard, as in a move to another server.
+    /// Repairs all inboxes unless one is named, also during a pause. Inserts are slower until the
+    /// filter is built. The exit code is 1 if that has failed, or if the verdict is failing.
+    #[command(after_help = "Example:
+  inboxd repair --inbox orders --reason \"moved to the new server\"")]
+    Repair(Choice),
     /// Pause maintenance. Inserts go on.
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
@@ -146,6 +158,10 @@ pub(super) struct Adopt {
     /// Do not ask.
     #[arg(long, short)]
     pub(super) yes: bool,
+
+    /// Confirm that each subscriber has the column inbox_day, and a cleanup of its own.
+    #[arg(long, conflicts_with = "undo")]
+    pub(super) subscribers_ready: bool,
 
     /// Show the decision and the steps. Changes nothing.
     #[arg(long, conflicts_with = "undo")]
@@ -219,10 +235,14 @@ pub(super) struct OnDay {
 }
 
 #[derive(Args)]
-pub(super) struct OnDays {
-    /// The UTC days.
-    #[arg(value_name = "YYYY-MM-DD", required = true)]
+pub(super) struct Acknowledge {
+    /// The UTC days that are lost.
+    #[arg(value_name = "YYYY-MM-DD", required_unless_present = "publication")]
     pub(super) days: Vec<Day>,
+
+    /// A publication whose readers cope with the inbox. It is no longer a warning.
+    #[arg(long, value_name = "NAME", conflicts_with = "days")]
+    pub(super) publication: Option<String>,
 
     #[command(flatten)]
     pub(super) choice: Choice,

@@ -9,18 +9,25 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    arguments::{self, Choice, OnDay, OnDays},
-    exit_code, output, print_json, print_text,
+    arguments::{self, Acknowledge, Choice, OnDay},
+    exit_code, output, print_json, print_note, print_text,
 };
 use crate::{
     format,
-    health::{check::check_once, history::Sighting},
-    inbox::{Inbox, Replica},
+    health::{Snapshot, check::check_once, history::Sighting},
+    inbox::{Identifier, Inbox, Replica},
     maintenance::{
-        acknowledge::acknowledge, hold, init, message, observe, pause, preview::preview, run::run,
+        acknowledge::{acknowledge, acknowledge_publication},
+        hold, init, message, observe, pause,
+        preview::preview,
+        repair::repair,
+        run::run,
         unmanage::unmanage,
     },
-    postgres::{Database, Session, Store, store::events::Selection},
+    postgres::{
+        Database, Session, Store,
+        store::{events::Selection, runs::RunRecord},
+    },
 };
 
 /// What all commands need.
@@ -48,6 +55,28 @@ impl Context<'_> {
     }
 
     pub(super) async fn run(&self) -> Result<ExitCode> {
+        let (record, snapshot) = self.run_and_report().await?;
+        Ok(exit_code::of_run(&record, &snapshot))
+    }
+
+    pub(super) async fn repair(mut self, choice: &Choice) -> Result<ExitCode> {
+        self.replica.only.clone_from(&choice.inbox);
+        let (name, audit) = (choice.inbox.as_ref(), &self.replica.audit);
+        repair(
+            &mut self.database.connect().await?,
+            &self.replica,
+            name,
+            audit,
+        )
+        .await?;
+        if !self.json {
+            print_note("inboxd: the guard is installed. Building the filter reads all days.");
+        }
+        let (record, snapshot) = self.run_and_report().await?;
+        Ok(exit_code::of_repair(&record, &snapshot))
+    }
+
+    async fn run_and_report(&self) -> Result<(RunRecord, Snapshot)> {
         let record = run(&self.database, &self.replica, self.stop).await?;
         let snapshot = check_once(&self.database, &self.replica).await;
         if !snapshot.stale {
@@ -58,7 +87,7 @@ impl Context<'_> {
         }
         let text = output::run(&record, &snapshot);
         self.print(&json!({ "run": record, "status": snapshot }), text)?;
-        Ok(exit_code::of_run(&record, &snapshot))
+        Ok((record, snapshot))
     }
 
     pub(super) async fn status(&self) -> Result<ExitCode> {
@@ -115,8 +144,15 @@ impl Context<'_> {
         self.print(&json!({ "inbox": inbox.name(), "day": day }), text)
     }
 
-    pub(super) async fn acknowledge(&self, OnDays { days, choice }: &OnDays) -> Result<()> {
-        let (mut session, inbox) = self.choose(choice).await?;
+    pub(super) async fn acknowledge(&self, options: &Acknowledge) -> Result<()> {
+        let (mut session, inbox) = self.choose(&options.choice).await?;
+        if let Some(publication) = options.publication.clone().map(Identifier) {
+            let name = inbox.name().clone();
+            acknowledge_publication(&mut session, inbox, &publication, &self.replica.audit).await?;
+            let text = format!("The publication {publication} is no longer a warning for {name}.");
+            return self.print(&json!({ "inbox": name, "publication": publication }), text);
+        }
+        let days = &options.days;
         acknowledge(&mut session, &inbox, days, &self.replica.audit).await?;
         let text = format!(
             "The loss of {} in {} is accepted.",

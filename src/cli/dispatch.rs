@@ -52,6 +52,7 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
     match command {
         Command::Init(options) => return context.init(options.dry_run).await,
         Command::Run(_) => return context.run().await,
+        Command::Repair(choice) => return context.repair(choice).await,
         Command::Status => return context.status().await,
         Command::Adopt(options) => return adopt(context, options).await,
         Command::Serve(options) if options.init => {
@@ -62,7 +63,7 @@ async fn on_database(arguments: &Arguments, stop: &CancellationToken) -> Result<
         Command::Plan(options) => context.plan(options).await?,
         Command::Hold(day) => context.hold(day).await?,
         Command::Release(day) => context.release(day).await?,
-        Command::Acknowledge(days) => context.acknowledge(days).await?,
+        Command::Acknowledge(options) => context.acknowledge(options).await?,
         Command::Pause(options) => context.pause(options).await?,
         Command::Resume => context.resume().await?,
         Command::Message(options) => context.message(options).await?,

@@ -2,9 +2,10 @@
 //! keeps its data.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, OpenOptions},
+    io,
     os::unix::{
-        fs::{PermissionsExt, chown},
+        fs::{OpenOptionsExt, PermissionsExt, fchown},
         net::UnixStream,
     },
     path::{Path, PathBuf},
@@ -13,6 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rustix::fs::OFlags;
 use tokio::process::Command;
 use which::which;
 
@@ -142,7 +144,8 @@ impl Embedded {
         if output.status.success() {
             return Ok(());
         }
-        let log = fs::read_to_string(self.folder.join("log")).unwrap_or_default();
+        let log = open(File::options().read(true), &self.folder.join("log"));
+        let log = log.and_then(io::read_to_string).unwrap_or_default();
         let last_lines: Vec<&str> = log.lines().rev().take(5).collect();
         bail!(
             "{program} failed in {}: {}\n{}",
@@ -197,15 +200,24 @@ fn folder(is_root: bool) -> Result<PathBuf> {
 
 fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
     let create = || format!("create the folder {}", folder.display());
+    // The server's account owns the folder, and could point these at any file of root.
+    for path in [folder.to_owned(), folder.join("lock"), folder.join("log")] {
+        ensure!(
+            account.is_none() || !path.is_symlink(),
+            "{} is a symbolic link, which root does not follow: remove it",
+            path.display()
+        );
+    }
     fs::create_dir_all(folder).with_context(create)?;
     fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(create)?;
     if let Some(Account { user, group }) = account {
-        chown(folder, Some(user), Some(group)).with_context(create)?;
+        let opened = open(File::options().read(true), folder).with_context(create)?;
+        fchown(opened, Some(user), Some(group)).with_context(create)?;
     }
-    let lock = File::options()
-        .append(true)
-        .create(true)
-        .open(folder.join("lock"));
+    let lock = open(
+        File::options().append(true).create(true),
+        &folder.join("lock"),
+    );
     let lock = lock.with_context(create)?;
     ensure!(
         lock.try_lock().is_ok(),
@@ -213,6 +225,12 @@ fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
         folder.display()
     );
     Ok(lock)
+}
+
+/// Fails for a symbolic link, also for one that has appeared since the start.
+fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    options.custom_flags(flags.bits().cast_signed()).open(path)
 }
 
 async fn server_account() -> Result<Account> {

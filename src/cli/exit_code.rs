@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::{
     health::{Snapshot, Status},
     inbox::Day,
-    plan::Action,
+    plan::{Action, Phase},
     postgres::store::runs::RunRecord,
 };
 
@@ -38,6 +38,16 @@ pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> ExitCode {
     if failed.any(|record| record.step.action == Action::StorePolicy)
         || snapshot.status == Status::Failing
         || runways.any(|runway| runway < needed_seconds)
+    {
+        return ExitCode::from(ERROR);
+    }
+    ExitCode::SUCCESS
+}
+
+/// A repair succeeds if the new filters are in use, and no inbox is failing.
+pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> ExitCode {
+    let mut failed = run.steps.iter().filter(|record| record.error().is_some());
+    if failed.any(|record| record.step.phase == Phase::Close) || snapshot.status == Status::Failing
     {
         return ExitCode::from(ERROR);
     }

@@ -45,6 +45,11 @@ pub(super) fn setups(setups: &[Setup]) -> String {
     let mut text = comment("After this, `inboxd run` creates the schema inboxd and the next days.");
     for setup in setups {
         text += &comment(&format!("\n{}", setup.inbox.name()));
+        for (name, risk) in setup.inbox.risky_publications() {
+            text += &comment(&format!(
+                "WARNING: a subscriber cannot follow the publication {name}. {risk}."
+            ));
+        }
         text.extend(setup.scripts.iter().map(ToString::to_string));
     }
     text

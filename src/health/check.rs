@@ -12,6 +12,7 @@ use super::{
     Problem, ProblemKind, Snapshot, Status,
     history::backdate,
     snapshot::InboxView,
+    stall,
     test_insert::{TestOutcome, may_test, test_insert},
     verdict::{Evidence, judge},
 };
@@ -90,6 +91,7 @@ impl Checker {
         let tables = Vec::from_iter(observation.inboxes.iter().map(|inbox| &inbox.table));
         let mut evidence = Evidence {
             blockers: blockers::of_inserts(&mut self.session, &tables).await?,
+            stalls: stall::find(&mut self.session, &observation).await?,
             observation,
             last_run,
             failed_inserts: HashMap::new(),

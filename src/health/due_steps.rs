@@ -4,7 +4,7 @@ use chrono::TimeDelta;
 
 use super::{Problem, ProblemKind, remedies};
 use crate::{
-    format::{count, date, rounded},
+    format::{count, date, rounded, time},
     inbox::{Day, Identifier, Inbox, Maintenance, Partition, Stage},
     maintenance::{Observation, preview::script_by_hand},
     plan::{Action, Phase, Step, Target, plan},
@@ -205,7 +205,16 @@ impl<'a> DueSteps<'a> {
                 "Duplicates are still detected, but inserts are slower and open days do not \
                  expire.",
             );
-            self.with_cause(Phase::Close, problem)
+            let problem = self.with_cause(Phase::Close, problem);
+            let records = self.last_run.iter().flat_map(|run| &run.steps);
+            let mut own = records.filter(|record| record.step.inbox == *self.inbox.name());
+            match own.find_map(|record| record.retry) {
+                Some(retry) if self.observation.pause.is_none() => problem.remedy(format!(
+                    "Remove the cause, and run `inboxd run`. The service tries again at {}.",
+                    time(retry.at)
+                )),
+                _ => problem,
+            }
         })
     }
 

@@ -10,6 +10,7 @@ mod remedies;
 mod retention;
 mod run_view;
 pub(crate) mod snapshot;
+mod stall;
 mod test_insert;
 #[cfg(test)]
 mod tests;

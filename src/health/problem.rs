@@ -44,6 +44,7 @@ pub(crate) enum ProblemKind {
     Clock,
     ClosedDatabase,
     Configuration,
+    CtidCheck,
     Database,
     DefaultPartition,
     DetachedPartition,
@@ -64,18 +65,22 @@ pub(crate) enum ProblemKind {
     NoInbox,
     OtherOwner,
     Overdue,
+    Publication,
     Removal,
+    ReplicaIdentity,
     ReplicasDisagree,
     RowSecurity,
     RunFailed,
     Sequence,
     Setting,
     ShortenedRetention,
+    Stall,
     TestInsert,
     TriggersOff,
     UnknownRetention,
     Unlogged,
     Unmarked,
+    Unreadable,
     Unwatched,
 }
 
@@ -98,7 +103,8 @@ pub(crate) struct Problem {
     pub(crate) since: DateTime<Utc>,
     /// The consequence, and the server's own message.
     pub(crate) detail: String,
-    /// What to do. Commands are in backticks, and none of them forgets a message.
+    /// What to do. Commands are in backticks. None of them forgets a message, switches the guard
+    /// off, or disables or drops an object that is not inboxd's.
     pub(crate) remedy: Option<String>,
     /// The statements that are due, with `maintenance = "report"`.
     #[serde(skip_serializing_if = "Option::is_none")]

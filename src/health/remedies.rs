@@ -1,4 +1,7 @@
 //! The consequence and the remedy of each defect, such as a disabled trigger or a missing key.
+//!
+//! No remedy disables or drops an object that is not ours. A tool such as pg_repack may be using it
+//! to carry messages over. The remedy names the object, and leaves the decision to its owner.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +9,16 @@ use super::{Problem, ProblemKind as Kind};
 use crate::{
     format,
     inbox::{
-        Defect, Identifier, IndexOrigin, Key, Lack, MARKER, OnTable, QualifiedName, SessionSetting,
+        Damage, Defect, Identifier, Inbox, Key, Lack, MARKER, OnTable, QualifiedName,
+        SessionSetting,
     },
     postgres::{Sql, key, sql},
 };
 
 const DOUBLED: &str = "Messages that are delivered again can be processed twice.";
 const FAIL: &str = "Inserts fail.";
+const IN_CONSUMER: &str = "Its work belongs in the consumer";
+const USE_NEWEST: &str = "Use the newest inboxd that has worked on this database.";
 const LEFT_ALONE: &str = "inboxd leaves the table alone.";
 
 pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
@@ -37,6 +43,16 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             .remedy(format!(
                 "Run `inboxd adopt {flag}` with its retention. No message is lost."
             )),
+        Defect::NewerVersion => failing(Kind::Misfit).detail(LEFT_ALONE).remedy(USE_NEWEST),
+        Defect::UnreadablePolicy => Problem::warning(Kind::Unreadable, defect)
+            .detail(
+                "It is damaged, or a newer inboxd has stored it. It is left as it is, settings \
+                 have no effect, and no day is removed.",
+            )
+            .remedy(format!(
+                "{USE_NEWEST} If that does not help, correct inboxd's line in the comment of the \
+                 partition column, or delete the line to get the last known policy back."
+            )),
         Defect::RenamedDayColumn(name) => {
             failing(Kind::Misfit).detail(FAIL).remedy(run_sql([sql!(
                 "alter table {inbox} rename {name} to inbox_day",
@@ -44,36 +60,64 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
                 name
             )]))
         }
+        Defect::Guard(Damage::Outdated) => Problem::warning(Kind::Guard, defect)
+            .detail("Messages are processed once, but no further day is opened or closed."),
         Defect::Guard(damage) if damage.can_double_messages() => {
             failing(Kind::Guard).detail("Inserts can fail, and messages can be processed twice.")
         }
         Defect::Guard(_) => failing(Kind::Guard).detail("Inserts can fail."),
         Defect::MissingChangeTrigger(_) => Problem::warning(Kind::Unwatched, defect)
             .detail("The trigger inboxd_change is missing or was changed."),
+        Defect::MissingCtidCheck => Problem::warning(Kind::CtidCheck, defect)
+            .detail("The triggers inboxd_update and inboxd_delete are missing or were changed."),
+        Defect::UnprotectedDays(days) => {
+            Problem::warning(Kind::RowSecurity, defect).detail(format!(
+                "A role that may read {} directly sees the rows that the policies hide.",
+                format::list(days)
+            ))
+        }
+        Defect::WrongIdentity(tables) => {
+            Problem::warning(Kind::ReplicaIdentity, defect).detail(format!(
+                "The replica identity of {} can make a duplicate fail, or stop a subscriber.",
+                format::list(tables)
+            ))
+        }
         Defect::MissingKey { key, tables } => failing(Kind::MissingKey).detail(DOUBLED).remedy(
             run_sql(tables.iter().map(|table| add_key(table, key)))
                 + " This keeps one row of each message, and blocks inserts while it works.",
         ),
-        Defect::OtherUniqueIndexes(indexes) => {
-            let origins = BTreeSet::from_iter(indexes.iter().map(|index| &index.origin));
-            failing(Kind::ForeignIndex)
-                .detail("A new message fails or is skipped if it has the same values there.")
-                .remedy(run_sql(origins.into_iter().map(drop_index)))
-        }
+        Defect::NarrowedKey(keys) => failing(Kind::MissingKey)
+            .detail(
+                "Messages with the same id are skipped, although the rest of their key differs.",
+            )
+            .remedy(run_sql(keys.iter().map(|OnTable { table, name }| {
+                sql!("alter table {table} drop constraint {name}", table, name)
+            }))),
+        Defect::OtherUniqueIndexes(indexes) => failing(Kind::ForeignIndex)
+            .detail("A new message fails or is skipped if it has the same values there.")
+            .remedy(ask_owner(
+                "index",
+                indexes,
+                "An inbox can only have its key unique",
+            )),
         Defect::BeforeTriggers(triggers) => failing(Kind::ForeignTrigger)
             .detail("A message that it drops counts as processed. It also fires for duplicates.")
-            .remedy(disable(triggers)),
+            .remedy(ask_owner("trigger", triggers, IN_CONSUMER)),
         Defect::AfterTriggers(triggers) => Problem::warning(Kind::AfterTrigger, defect)
-            .detail("The row of an earlier day's duplicate moves to today, which is an insert.")
-            .remedy(disable(triggers)),
+            .detail(
+                "The row of an earlier day's duplicate moves to today. Row triggers see a delete \
+                 and an insert, and statement triggers an update.",
+            )
+            .remedy(ask_owner("trigger", triggers, IN_CONSUMER)),
         Defect::Rules(rules) => failing(Kind::ForeignRule)
             .detail("Inserts with `on conflict` fail, and others can be lost.")
-            .remedy(for_each(rules, "drop rule {name} on {table}")),
+            .remedy(ask_owner("rule", rules, IN_CONSUMER)),
         Defect::DayConstraints(constraints) => failing(Kind::ForeignConstraint)
-            .detail("Inserts can fail. Constraints belong on the inbox itself.")
-            .remedy(for_each(
+            .detail("Inserts can fail.")
+            .remedy(ask_owner(
+                "constraint",
                 constraints,
-                "alter table {table} drop constraint {name}",
+                "It belongs on the inbox itself",
             )),
         Defect::UnmarkedDays(days) => Problem::warning(Kind::Unmarked, defect)
             .detail(
@@ -92,10 +136,10 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             )),
         Defect::ForcedRowSecurity => failing(Kind::RowSecurity)
             .detail("The insert of a duplicate fails.")
-            .remedy(run_sql([sql!(
-                "alter table {inbox} no force row level security",
-                inbox
-            )])),
+            .remedy(
+                "Let consumers connect as a role that does not own the inbox. The policies then \
+                 hold for them without being forced, and you can stop forcing them.",
+            ),
         Defect::DefaultPartition(partition) => Problem::warning(Kind::DefaultPartition, defect)
             .detail("PostgreSQL cannot detach partitions concurrently while it exists.")
             .remedy(format!("Move its rows elsewhere, and detach {partition}.")),
@@ -142,26 +186,37 @@ fn add_key(table: &QualifiedName, key: &Key) -> Sql {
     )
 }
 
-fn drop_index(index: &IndexOrigin) -> Sql {
-    let IndexOrigin { table, name, .. } = index;
-    if index.is_constraint {
-        sql!("alter table {table} drop constraint {name}", table, name)
-    } else {
-        sql!("drop index {index}", index = table.sibling(&name.0))
-    }
-}
-
-fn disable(triggers: &[OnTable]) -> String {
-    for_each(triggers, "alter table {table} disable trigger {name}")
-        + " Do its work in the consumer."
-}
-
-fn for_each(objects: &[OnTable], template: &'static str) -> String {
-    run_sql(
-        objects
-            .iter()
-            .map(|OnTable { table, name }| sql!(template, table, name)),
+fn ask_owner(noun: &str, objects: &[OnTable], advice: &str) -> String {
+    let names = objects
+        .iter()
+        .map(|one| format!("{} on {}", one.name, one.table));
+    format!(
+        "Find out who has made the {noun} {}. If a tool such as pg_repack is at work, let it \
+         finish. Otherwise ask its owner to remove it. {advice}.",
+        format::list(&Vec::from_iter(names))
     )
+}
+
+pub(super) fn of_publications(inbox: &Inbox) -> Vec<Problem> {
+    let problem =
+        |(name, risk): (&Identifier, _)| {
+            let summary = format!("a subscriber cannot follow the publication {name}");
+            Problem::warning(Kind::Publication, summary)
+            .detail(format!("{risk}. While it is stopped, its slot keeps WAL on this server."))
+            .remedy(format!(
+                "Give subscribers a publication that lists whole tables, includes deletes, and has \
+                 the option publish_via_partition_root. The steps are in docs/replication.md. \
+                 If all readers cope, as change data capture does with new tables, run \
+                 `inboxd acknowledge --publication {} {}`.",
+                format::shell_word(&name.0),
+                format::inbox_flag(inbox.name())
+            ))
+        };
+    inbox
+        .risky_publications()
+        .into_iter()
+        .map(problem)
+        .collect()
 }
 
 /// A run does not do this, because it acts as the owner, who cannot take another role's objects.
@@ -207,7 +262,11 @@ fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> String {
             "create policy {name} on {inbox} for insert to {role} with check (true)",
             Some(&new_policy),
         ),
-        Lack::ExemptionFrom(policy) => ("drop policy {name} on {inbox}", Some(policy)),
+        Lack::ExemptionFrom(policy) => {
+            return format!(
+                "The policy {policy} refuses every row of {role}: ask its owner to correct it."
+            );
+        }
     };
     run_sql([sql!(template, role, inbox, name)])
 }

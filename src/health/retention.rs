@@ -21,7 +21,7 @@ pub(super) fn problems(inbox: &Inbox, now: DateTime<Utc>) -> Vec<Problem> {
 }
 
 fn unknown(inbox: &Inbox) -> Option<Problem> {
-    inbox.policy().retention.is_none().then(|| {
+    (inbox.policy().retention.is_none() && !inbox.table.has_unreadable_policy()).then(|| {
         Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
             .detail("No policy is stored with the table, so no day is removed.")
             .remedy(format!(

@@ -7,7 +7,10 @@ use chrono::{DateTime, Utc};
 
 use crate::{
     inbox::{Column, DAY_COLUMN, Inbox, Partition},
-    postgres::{DbError, ErrorKind, Role, Script, Session, Sql, citus, ddl, sql, sql_file},
+    postgres::{
+        DbError, ErrorKind, Role, Script, Session, Sql, citus, ddl, guard, sql, sql_file,
+        store::inboxes,
+    },
 };
 
 /// A consumer that delivers the same message at that moment waits for the test.
@@ -32,6 +35,10 @@ pub(super) async fn test_insert(
     inbox: &Inbox,
     now: DateTime<Utc>,
 ) -> Result<TestOutcome, DbError> {
+    // The policies may refuse the owner's rows. With a guard, this is a problem of its own.
+    if inbox.table.has_row_security && inbox.table.forces_row_security {
+        return Ok(TestOutcome::Passed);
+    }
     let script = Script {
         lock_timeout: LOCK_TIMEOUT,
         statement_timeout: STATEMENT_TIMEOUT,
@@ -40,11 +47,35 @@ pub(super) async fn test_insert(
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
         Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
+        Err(error) if error.kind == ErrorKind::AcceptedTwice => {
+            report_exposure(session, inbox, &error).await?;
+            Err(error)
+        }
         // The detail would quote the message, which may be confidential.
         Err(error) => Err(DbError {
             detail: None,
             ..error
         }),
+    }
+}
+
+/// Makes the guard search all days from now on. The next run repairs it and records the exposure.
+async fn report_exposure(
+    session: &mut Session,
+    inbox: &Inbox,
+    error: &DbError,
+) -> Result<(), DbError> {
+    let expose = inboxes::expose_since_unknown(inbox.stored.id, &error.message);
+    let mut statements = vec![expose];
+    statements.extend(inbox.guard.as_ref().map(|_| {
+        let report = guard::report_bypass(&inbox.object_names());
+        sql!("do $body$ begin {report}; end $body$", report)
+    }));
+    let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
+    match session.execute(&script).await {
+        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+        // After any other error, the next test fails again.
+        _ => Ok(()),
     }
 }
 
@@ -62,6 +93,7 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     sql!(
         sql_file!("templates/test_insert"),
         inbox = inbox.name(),
+        guard = inbox.object_names().guard().name,
         range_column = inbox.table.range_column,
         find_sample = Sql::join(days.map(|day| find_sample(inbox, day)), "\n"),
         values = Vec::from_iter(columns.iter().map(|name| sql!("sample.{name}", name))),

@@ -9,9 +9,7 @@ use super::{
     *,
 };
 use crate::{
-    inbox::{
-        Damage, Day, Defect, Identifier, Inbox, OnTable, Partition, Policy, Stage, UniqueIndex,
-    },
+    inbox::{Damage, Day, Defect, Identifier, Inbox, OnTable, Partition, Policy, Stage},
     plan::plan,
     postgres::{
         DbError, ErrorKind,
@@ -65,6 +63,7 @@ fn refused(mut evidence: Evidence) -> Evidence {
         .map(|step| StepRecord {
             step,
             outcome: outcome.clone(),
+            retry: None,
         })
         .collect();
     evidence.last_run = Some(RunRecord {
@@ -182,8 +181,7 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
 
 #[test]
 fn what_can_lose_or_double_messages_is_failing_and_named() {
-    let mut index = UniqueIndex::default();
-    index.origin.name = Identifier("topic_key".into());
+    let index = OnTable::new(&Default::default(), &Identifier("topic_key".into()));
     for (name, defect) in [
         (
             "today",

@@ -3,14 +3,17 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
-    Problem, ProblemKind, due_steps::DueSteps, lock_table, lost_days, remedies, retention,
+    Problem, ProblemKind,
+    due_steps::DueSteps,
+    lock_table, lost_days, remedies, retention,
+    stall::{Stall, Stalls},
 };
 use crate::{
     format,
     inbox::{Citus, Defect, Inbox, QualifiedName},
     maintenance::Observation,
     plan::Phase,
-    postgres::{DbError, ErrorKind, blockers::Blocker, sql, store::runs::RunRecord},
+    postgres::{DbError, ErrorKind, blockers::Blocker, store::runs::RunRecord},
 };
 
 #[derive(Default)]
@@ -18,6 +21,7 @@ pub(super) struct Evidence {
     pub(super) observation: Observation,
     pub(super) failed_inserts: HashMap<QualifiedName, DbError>,
     pub(super) blockers: Vec<Blocker>,
+    pub(super) stalls: Stalls,
     pub(super) last_run: Option<RunRecord>,
 }
 
@@ -26,7 +30,8 @@ pub(super) struct Evidence {
 /// Failing, because inserts fail or messages can be lost or processed twice:
 /// 1. The table does not fit, or differs from what inboxd would have made, except as in warning 5.
 /// 2. It has no partition for this moment.
-/// 3. Inserts wait for a lock, the server is read-only, or a test insert has failed.
+/// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, or a
+///    test insert has failed.
 /// 4. A day that has begun is lost or detached, and nobody has acknowledged that.
 ///
 /// Warnings:
@@ -35,9 +40,9 @@ pub(super) struct Evidence {
 /// 3. The retention is unknown or was shortened, replicas disagree about it, or it does not fit
 ///    the lock table.
 /// 4. The clocks of database and host differ, or the database has no inbox.
-/// 5. The table has an after trigger, a default partition or an unmarked day, or lacks its change
-///    trigger.
+/// 5. The table differs from what inboxd would have made, but each message is processed once.
 /// 6. Maintenance by hand is overdue by a month.
+/// 7. A subscriber cannot follow a publication, and nobody has acknowledged that.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     let Observation {
         now,
@@ -95,12 +100,17 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
             Defect::Guard(damage) if inbox.damage().next() != Some(damage) => continue,
             Defect::Guard(_) => due.with_cause(Phase::RepairGuard, problem),
             Defect::MissingChangeTrigger(_) => due.with_cause(Phase::Configure, problem),
+            Defect::MissingCtidCheck | Defect::UnprotectedDays(_) | Defect::WrongIdentity(_) => {
+                due.with_cause(Phase::Adjust, problem)
+            }
             _ => problem,
         });
     }
     found.extend(due.problems());
     found.extend(lost_days::problems(inbox, observation, &due));
-    found.extend(waiting_inserts(inbox, evidence));
+    let stall = || evidence.stalls.get(&inbox.table.oid).map(Stall::problem);
+    found.extend(waiting_inserts(inbox, evidence).or_else(stall));
+    found.extend(remedies::of_publications(inbox));
     let has_setting = found
         .iter()
         .any(|problem| problem.kind == ProblemKind::Setting);
@@ -145,14 +155,10 @@ fn failed_insert(inbox: &Inbox, error: &DbError) -> Problem {
             .caused_by(error)
             .remedy("Remove the cause that the error names.");
     }
-    // The next run notices this, and builds a new filter.
-    let switch = sql!(
-        "alter table {inbox} disable trigger inboxd_guard, enable trigger inboxd_guard",
-        inbox = inbox.name()
-    );
     Problem::failing(ProblemKind::TestInsert, "duplicates are not recognised")
         .detail("A test has delivered a stored message again, and it was accepted as new.")
-        .remedy(
-            remedies::run_sql([switch]) + " Then run `inboxd run`, which builds the guard again.",
-        )
+        .remedy(format!(
+            "Run `inboxd repair {}`.",
+            format::inbox_flag(inbox.name())
+        ))
 }

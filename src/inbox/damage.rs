@@ -3,9 +3,11 @@
 use sha2::{Digest, Sha256};
 
 use super::{
-    GuardState, Key, Objects, OpenDays, PartitionMarker, QualifiedName, Relation, Table, Trigger,
+    BYPASSED, GuardState, Key, Objects, OpenDays, PartitionMarker, QualifiedName, Relation, Table,
+    Trigger,
 };
 
+pub(crate) const CHECK_CTID: &str = include_str!("../../sql/templates/check_ctid.sql");
 pub(crate) const KEEP_KEY: &str = include_str!("../../sql/templates/keep_key.sql");
 pub(crate) const NOTE_CHANGE: &str = include_str!("../../sql/templates/note_change.sql");
 
@@ -16,18 +18,18 @@ struct Attributes {
     settings: &'static [&'static str],
 }
 
-const OF_KEEP_KEY: Attributes = Attributes {
+const PLAIN: Attributes = Attributes {
     is_definer: false,
     volatility: 'v',
     settings: &[],
 };
 const OF_DAY: Attributes = Attributes {
     volatility: 's',
-    ..OF_KEEP_KEY
+    ..PLAIN
 };
 const OF_GUARD: Attributes = Attributes {
     is_definer: true,
-    ..OF_KEEP_KEY
+    ..PLAIN
 };
 const OF_NOTE_CHANGE: Attributes = Attributes {
     settings: &["search_path=pg_catalog, pg_temp"],
@@ -53,12 +55,16 @@ pub(crate) enum Damage {
     Filter,
     #[error("a past day was attached by hand, or its guard was disabled for a while")]
     UnknownRows,
+    #[error("rows have bypassed the guard, as in a restore or with session_replication_role")]
+    Bypassed,
+    #[error("an older inboxd has installed the guard")]
+    Outdated,
 }
 
 impl Damage {
-    /// A rename and a revoked privilege only make inserts fail.
+    /// A rename and a revoked privilege only make inserts fail. An older guard still works.
     pub(crate) fn can_double_messages(&self) -> bool {
-        !matches!(self, Self::Renamed | Self::Privileges)
+        !matches!(self, Self::Renamed | Self::Privileges | Self::Outdated)
     }
 }
 
@@ -94,20 +100,34 @@ pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
         .filter(|filter| !filter.is_restored(table));
     let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
-    let comparisons = [
-        (has_triggers(table, objects, key), Damage::Triggers),
+    let mut comparisons = vec![
+        (has_guard_trigger(table, objects), Damage::Triggers),
         (default == Some(names.day_function()), Damage::Default),
         function(names.guard(), &state.checksum, OF_GUARD),
         function(names.day_function(), &day_checksum(state.open), OF_DAY),
-        function(names.keep_key(), &body_checksum(KEEP_KEY), OF_KEEP_KEY),
         (state.signature == signature, Damage::Renamed),
         (has_privileges(objects), Damage::Privileges),
         (has_sequence(objects, &state), Damage::Sequence),
         (has_filter(objects, &state), Damage::Filter),
         (!table.partitions.iter().any(is_missed), Damage::UnknownRows),
+        (!is_bypassed(objects, &state), Damage::Bypassed),
     ];
+    if state.is_outdated() {
+        comparisons.push((false, Damage::Outdated));
+    } else {
+        comparisons.extend([
+            (has_all_triggers(table, objects, key), Damage::Triggers),
+            function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN),
+        ]);
+    }
     let differences = comparisons.into_iter().filter(|(is_same, _)| !is_same);
-    differences.map(|(_, damage)| damage).collect()
+    let mut damage = Vec::new();
+    for (_, found) in differences {
+        if !damage.contains(&found) {
+            damage.push(found);
+        }
+    }
+    damage
 }
 
 fn has_function(ours: &Objects, name: &QualifiedName, checksum: &str, wanted: Attributes) -> bool {
@@ -119,15 +139,32 @@ fn has_function(ours: &Objects, name: &QualifiedName, checksum: &str, wanted: At
     })
 }
 
-fn has_triggers(table: &Table, objects: &Objects, key: &Key) -> bool {
+/// The least that a guard of any version needs to be exact.
+fn has_guard_trigger(table: &Table, objects: &Objects) -> bool {
+    let is_guard = |trigger: &&Trigger| trigger.function == objects.names.guard();
+    let copies = table.partitions.iter().flat_map(|day| &day.triggers);
+    let mut all = table.triggers.iter().chain(copies).filter(is_guard);
+    table.triggers.iter().any(|trigger| is_guard(&trigger)) && all.all(|one| one.is_enabled)
+}
+
+fn has_all_triggers(table: &Table, objects: &Objects, key: &Key) -> bool {
     let expected = Trigger::of_guard(&objects.names);
+    // A day's copy is among its triggers only if it is not enabled like the original.
     let mut copies = table.partitions.iter().flat_map(|day| &day.triggers);
     expected
         .iter()
         .all(|trigger| table.triggers.contains(trigger))
         && table.key_trigger_columns == key.names()
         && table.stray_triggers().next().is_none()
-        && copies.all(|copy| copy.is_enabled || expected.iter().all(|ours| ours.name != copy.name))
+        && copies.all(|copy| expected.iter().all(|ours| ours.name != copy.name))
+}
+
+/// See `sql/templates/report_bypass.sql`. After a repair the sequence keeps its value until the
+/// reset, so that value is damage only while a filter is in use.
+fn is_bypassed(objects: &Objects, state: &GuardState) -> bool {
+    let sequence = objects.relation(&objects.names.sequence());
+    sequence.and_then(Relation::marker) == Some(PartitionMarker::damaged())
+        || state.filter.is_some() && objects.latest_day == Some(BYPASSED.into())
 }
 
 fn has_privileges(objects: &Objects) -> bool {
@@ -155,7 +192,9 @@ fn has_filter(objects: &Objects, state: &GuardState) -> bool {
     let is_intact = |found: &Relation| {
         let columns = found.columns.iter().map(|(name, kind)| (&*name.0, &**kind));
         let marker = found.comment.as_deref().and_then(PartitionMarker::parse);
-        columns.eq([("bucket", "bigint"), ("fingerprints", "bytea")])
+        columns
+            .take(2)
+            .eq([("bucket", "bigint"), ("fingerprints", "bytea")])
             && found.is_marked()
             && found
                 .triggers
@@ -180,6 +219,18 @@ pub(super) fn days_without_change_trigger(table: &Table) -> Option<Vec<Qualified
             .map(|day| day.name.clone()),
     );
     (!is_intact || !days.is_empty()).then_some(days)
+}
+
+pub(super) fn has_ctid_check(table: &Table) -> bool {
+    table.objects.as_ref().is_some_and(|ours| {
+        let expected = Trigger::of_ctid_check(&ours.names);
+        has_function(
+            ours,
+            &ours.names.check_ctid(),
+            &body_checksum(CHECK_CTID),
+            PLAIN,
+        ) && expected.iter().all(|one| table.triggers.contains(one))
+    })
 }
 
 /// The checksum of the last function in a statement, whose last line is its dollar quote.

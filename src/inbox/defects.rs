@@ -1,9 +1,11 @@
 //! The one definition of a sound inbox: its differences from what inboxd would have made.
 //! `init`, `adopt`, the plan and the verdict all use it.
 
+use std::collections::BTreeSet;
+
 use super::{
-    Damage, Day, GuardState, Identifier, Key, Lack, OnTable, PartitionBy, QualifiedName, Relation,
-    SessionSetting, StoredPolicy, Table, Trigger, UniqueIndex, access, damage,
+    Adjustment, Damage, Day, GuardState, Identifier, Key, Lack, OnTable, PartitionBy,
+    QualifiedName, Relation, SessionSetting, StoredPolicy, Table, Trigger, access, damage, marker,
 };
 
 /// A difference between a table and what inboxd would have made.
@@ -16,6 +18,8 @@ pub(crate) enum Defect {
     NotManaged,
     #[error("the inbox was made by inboxd 0.2")]
     OldVersion,
+    #[error("a newer inboxd has installed its guard")]
+    NewerVersion,
     #[error("the table is not partitioned by {0}")]
     OtherPartitionKey(PartitionBy),
     #[error("the column inbox_day was renamed")]
@@ -28,6 +32,12 @@ pub(crate) enum Defect {
     Guard(Damage),
     #[error("a truncated day would not be noticed")]
     MissingChangeTrigger(Vec<QualifiedName>),
+    #[error("a delete by ctid would also hit other days")]
+    MissingCtidCheck,
+    #[error("row-level security does not hold for some partitions")]
+    UnprotectedDays(Vec<QualifiedName>),
+    #[error("the replica identity does not suit its publication")]
+    WrongIdentity(Vec<QualifiedName>),
     #[error("a partition has no unique index on the key")]
     MissingKey {
         key: Key,
@@ -35,11 +45,15 @@ pub(crate) enum Defect {
     },
 
     // These need a person.
+    #[error("its stored policy cannot be read")]
+    UnreadablePolicy,
+    #[error("inboxd 0.3 has given days a key on the id alone")]
+    NarrowedKey(Vec<OnTable>),
     #[error("a further unique index drops new messages")]
-    OtherUniqueIndexes(Vec<UniqueIndex>),
+    OtherUniqueIndexes(Vec<OnTable>),
     #[error("a trigger can drop or change messages")]
     BeforeTriggers(Vec<OnTable>),
-    #[error("a row trigger fires again for duplicates")]
+    #[error("a trigger fires for duplicates")]
     AfterTriggers(Vec<OnTable>),
     #[error("a rule rewrites inserts or updates")]
     Rules(Vec<OnTable>),
@@ -89,6 +103,12 @@ pub(crate) fn fit(
     table: &Table,
     wanted: Option<PartitionBy>,
 ) -> Result<(PartitionBy, Key), Defect> {
+    let state = table
+        .guard_function()
+        .and_then(|guard| guard.comment.as_deref());
+    if state.is_some_and(marker::is_newer) {
+        return Err(Defect::NewerVersion);
+    }
     let Some(found) = table.partition_by() else {
         return Err(match (GuardState::of(table), &table.range_column) {
             (Some(_), Some(column)) => Defect::RenamedDayColumn(column.clone()),
@@ -105,10 +125,13 @@ pub(crate) fn fit(
 /// The defects of a table that fits.
 pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
     let is_guarded = table.is_guarded();
+    let can_change_rows = |trigger: &Trigger| trigger.is_before() && trigger.is_for_each_row();
     let before = |trigger: &Trigger| {
-        trigger.is_before() && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
+        can_change_rows(trigger)
+            && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
     };
-    let after = |trigger: &Trigger| !trigger.is_before() && is_guarded && trigger.is_on_insert();
+    let after =
+        |trigger: &Trigger| !can_change_rows(trigger) && is_guarded && trigger.fires_for_moves();
     let is_unmarked = |day: &Relation| day.marker().is_none() && table.has_change_trigger(day);
     let is_unlogged = |day: &Relation| day.is_unlogged && !day.is_adopted();
     let closed_before = GuardState::of(table).map(|state| state.closed_before);
@@ -117,17 +140,28 @@ pub(crate) fn defects(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<De
         other_owner(table),
         missing_key(table, key),
         damage::days_without_change_trigger(table)
-            .filter(|_| table.takes_change_trigger())
+            .filter(|_| table.takes_triggers())
             .map(Defect::MissingChangeTrigger),
-        other_unique_indexes(table, key, stored, closed_before),
-        users_row_triggers(table, before).map(Defect::BeforeTriggers),
-        users_row_triggers(table, after).map(Defect::AfterTriggers),
+        (table.takes_triggers() && !damage::has_ctid_check(table))
+            .then_some(Defect::MissingCtidCheck),
+        days_to_adjust(table, |one| one.row_security == Some(true)).map(Defect::UnprotectedDays),
+        days_to_adjust(table, |one| one.replica_identity.is_some())
+            .filter(|_| !table.publications.is_empty())
+            .map(Defect::WrongIdentity),
+        table
+            .has_unreadable_policy()
+            .then_some(Defect::UnreadablePolicy),
+        narrowed_key(table, key)
+            .or_else(|| other_unique_indexes(table, key, stored, closed_before)),
+        users_triggers(table, before).map(Defect::BeforeTriggers),
+        users_triggers(table, after).map(Defect::AfterTriggers),
         days_where(table, is_unmarked).map(Defect::UnmarkedDays),
         non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences),
         rules(table),
         day_constraints(table, closed_before),
         days_where(table, is_unlogged).map(Defect::UnloggedDays),
-        (table.has_row_security && table.forces_row_security).then_some(Defect::ForcedRowSecurity),
+        (is_guarded && table.has_row_security && table.forces_row_security)
+            .then_some(Defect::ForcedRowSecurity),
         table
             .default_partition()
             .map(|found| Defect::DefaultPartition(found.name.clone())),
@@ -158,6 +192,21 @@ fn missing_key(table: &Table, key: &Key) -> Option<Defect> {
     })
 }
 
+/// Version 0.3 took the id for the whole key of a UUIDv7 inbox, and made it each day's primary key.
+fn narrowed_key(table: &Table, key: &Key) -> Option<Defect> {
+    let indexes = table
+        .attached()
+        .filter(|day| day.is_marked())
+        .flat_map(|day| {
+            key.other_indexes(day).filter(|index| {
+                index.is_primary
+                    && index.columns == table.range_column.as_slice()
+                    && index.origin.table == day.name
+            })
+        });
+    non_empty(indexes.map(|index| index.origin.clone())).map(Defect::NarrowedKey)
+}
+
 fn other_unique_indexes(
     table: &Table,
     key: &Key,
@@ -169,7 +218,8 @@ fn other_unique_indexes(
         let added = key.other_indexes(day).skip(stored.other_keys);
         added.chain(day.unique_indexes.iter().filter(|index| index.is_unusual))
     });
-    non_empty(indexes.cloned()).map(Defect::OtherUniqueIndexes)
+    let origins = BTreeSet::from_iter(indexes.map(|index| index.origin.clone()));
+    non_empty(origins).map(Defect::OtherUniqueIndexes)
 }
 
 fn rules(table: &Table) -> Option<Defect> {
@@ -200,14 +250,19 @@ fn days_where(table: &Table, matches: impl Fn(&Relation) -> bool) -> Option<Vec<
     non_empty(days.map(|day| day.name.clone()))
 }
 
+fn days_to_adjust(table: &Table, matches: fn(&Adjustment) -> bool) -> Option<Vec<QualifiedName>> {
+    let adjustments = table.adjustments().into_iter().filter(matches);
+    non_empty(adjustments.map(|one| one.table))
+}
+
 fn is_open(day: &Relation, closed_before: Option<Day>) -> bool {
     let range = day.range().zip(closed_before);
     range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before.start()))
 }
 
-fn users_row_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<OnTable>> {
+fn users_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<OnTable>> {
     let is_users = |trigger: &Trigger| {
-        !trigger.has_name_of_guard() && table.stray_triggers().all(|ours| ours != trigger)
+        !trigger.has_our_name() && table.stray_triggers().all(|ours| ours != trigger)
     };
     let days = table
         .partitions
@@ -215,9 +270,9 @@ fn users_row_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Opti
         .map(|day| (&day.name, &day.triggers));
     let mut found = Vec::new();
     for (name, triggers) in days.chain([(&table.name, &table.triggers)]) {
-        let active = triggers
-            .iter()
-            .filter(|one| one.is_enabled && one.is_for_each_row());
+        // A statement trigger on a day does not fire for statements on the inbox.
+        let fires = |one: &&Trigger| one.is_for_each_row() || *name == table.name;
+        let active = triggers.iter().filter(|one| one.is_enabled).filter(fires);
         let harmful = active.filter(|trigger| is_users(trigger) && matters(trigger));
         found.extend(harmful.map(|trigger| OnTable::new(name, &trigger.name)));
     }

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use super::{
-    Defect, GuardState, Inbox, Lease, Partition, Policy, QualifiedName, Relation, Replica,
-    SeenPartition, Stage, StoredPolicy, Table, access, defects, fit,
+    Defect, GuardState, Inbox, Lease, Partition, Policy, Publication, QualifiedName, Relation,
+    Replica, SeenPartition, Stage, StoredPolicy, Table, access, defects, fit, marker,
 };
 
 /// The tables that are or should be inboxes.
@@ -17,6 +17,7 @@ pub(crate) struct Candidates {
     pub(crate) tables: Vec<Table>,
     /// The tables with our marker or our change trigger that are not partitions.
     pub(crate) detached: Vec<Relation>,
+    pub(crate) publications: Vec<Publication>,
 }
 
 /// The rows of the control schema about the inboxes.
@@ -121,8 +122,14 @@ fn policy_of(table: &Table, control: &ControlRows) -> StoredPolicy {
         copy.logins.clear();
         copy
     });
+    if table.has_unreadable_policy() {
+        // The copy may be older than the policy, and lack a reason to keep a day.
+        let id = Uuid::new_v5(&Uuid::nil(), name.to_string().as_bytes());
+        return StoredPolicy::new(copy.map_or(id, |copy| copy.id), name, Policy::unknown());
+    }
     match table.stored_policy().or(copy) {
         Some(stored) => StoredPolicy {
+            version: marker::VERSION,
             table: name,
             ..stored
         },
@@ -151,10 +158,8 @@ fn assemble(
         .leases
         .extract_if(.., |lease| lease.inbox == stored.id)
         .collect();
-    if !leases
-        .iter()
-        .any(|lease| lease.replica == replica.id && lease.is_stored)
-    {
+    let is_applied = |lease: &Lease| lease.replica == replica.id && lease.is_stored;
+    if !leases.iter().any(is_applied) && !table.has_unreadable_policy() {
         stored.change(&settings, now);
     }
     stored.logins = access::logins(&table, &stored);

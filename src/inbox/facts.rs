@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use super::{
-    Bound, Day, Identifier, ObjectNames, PartitionBy, PartitionMarker, QualifiedName, Range,
-    RoleFacts, StoredPolicy, Trigger, marker,
+    Bound, Day, Descendant, Identifier, ObjectNames, PartitionBy, PartitionMarker, Publication,
+    QualifiedName, Range, RoleFacts, StoredPolicy, Trigger, marker,
 };
 
 /// The one column that inboxd adds to a table.
@@ -39,6 +39,13 @@ pub(crate) struct Table {
     pub(crate) replica_identity: ReplicaIdentity,
     pub(crate) has_row_security: bool,
     pub(crate) forces_row_security: bool,
+    /// Such as 150004 for 15.4.
+    pub(crate) server_version: u32,
+    /// Those of the parent itself. An inbox with a guard has its key on the partitions.
+    pub(crate) unique_indexes: Vec<UniqueIndex>,
+    /// The publications that include the table or one of our objects for it.
+    #[serde(default)]
+    pub(crate) publications: Vec<Publication>,
     pub(crate) citus: Citus,
     /// The tables at the other end of foreign keys, in both directions.
     pub(crate) related_tables: Vec<QualifiedName>,
@@ -50,6 +57,7 @@ pub(crate) struct Table {
     /// `None` if it has no trigger of ours.
     pub(crate) objects: Option<Objects>,
     pub(crate) partitions: Vec<Relation>,
+    pub(crate) descendants: Vec<Descendant>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -99,15 +107,19 @@ pub(crate) struct Grant {
     pub(crate) bypasses_row_security: bool,
 }
 
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
+/// The columns by which logical replication identifies an updated or deleted row.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 pub(crate) enum ReplicaIdentity {
     #[serde(rename = "f")]
     Full,
     #[serde(rename = "n")]
     Nothing,
+    #[serde(rename = "i")]
+    Index,
+    /// The primary key, if there is one.
     #[default]
-    #[serde(other)]
-    Key,
+    #[serde(rename = "d")]
+    Default,
 }
 
 /// Our objects for an inbox, besides its partitions.
@@ -155,6 +167,8 @@ pub(crate) struct Relation {
     /// Whether it has partitions of its own, as an adopted table may.
     pub(crate) is_partitioned: bool,
     pub(crate) replica_identity: ReplicaIdentity,
+    /// Such as `fillfactor=90`.
+    pub(crate) storage_parameters: Vec<String>,
     pub(crate) index_count: u64,
     pub(crate) unique_indexes: Vec<UniqueIndex>,
     pub(crate) is_unlogged: bool,
@@ -183,19 +197,12 @@ pub(crate) struct UniqueIndex {
     pub(crate) is_plain: bool,
     /// Whether it is deferrable, or an exclusion constraint.
     pub(crate) is_unusual: bool,
-    pub(crate) origin: IndexOrigin,
+    /// The index of the parent that a partition's index belongs to, or else that index itself.
+    pub(crate) origin: OnTable,
 }
 
-/// The index of the parent that a partition's index belongs to, or else that index itself.
+/// A trigger, a rule, an index or a constraint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub(crate) struct IndexOrigin {
-    pub(crate) table: QualifiedName,
-    pub(crate) name: Identifier,
-    pub(crate) is_constraint: bool,
-}
-
-/// A trigger, a rule or a constraint.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct OnTable {
     pub(crate) table: QualifiedName,
     pub(crate) name: Identifier,
@@ -240,7 +247,10 @@ impl Table {
     /// The tables of the guard's filters, also those that it no longer uses.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
         self.guard_relations().filter(|found| {
-            found.is_marked() && found.owner == self.owner.name && found.limits.is_none()
+            found.is_marked()
+                && found.owner == self.owner.name
+                && found.limits.is_none()
+                && !found.is_partitioned
         })
     }
 
@@ -285,6 +295,14 @@ impl Table {
 
     pub(crate) fn stored_policy(&self) -> Option<StoredPolicy> {
         marker::decode(self.policy_comment.as_ref()?).filter(StoredPolicy::is_valid)
+    }
+
+    /// Whether a policy is stored that is damaged, or that a newer inboxd has written.
+    pub(crate) fn has_unreadable_policy(&self) -> bool {
+        self.policy_comment
+            .as_deref()
+            .is_some_and(marker::has_state)
+            && self.stored_policy().is_none()
     }
 
     /// The consumer roles that got their privileges when the policy was stored.

@@ -11,8 +11,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bound, Day, Key, Range, Relation, Table, marker};
 
+/// The value of the guard's sequence after rows have bypassed the guard. As a [`Day::number`], it
+/// is beyond all days.
+pub(crate) const BYPASSED: i32 = 1_000_000;
+
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct GuardState {
+    /// See [`marker::VERSION`]. An older guard has other hashes in its locks and its filter.
+    #[serde(default)]
+    pub(crate) version: u32,
     /// The names and types in the function's text, to notice a change.
     pub(crate) signature: String,
     /// The checksum of the function's body, as it was installed with this state.
@@ -28,6 +35,9 @@ pub(crate) struct GuardState {
     pub(crate) known_days: BTreeSet<Day>,
     /// Without a filter, the guard searches everywhere.
     pub(crate) filter: Option<Filter>,
+    /// Whether `inboxd repair` waits for a new filter, which is then built also during a pause.
+    #[serde(default)]
+    pub(crate) is_filter_requested: bool,
     /// When the days before each of these were closed.
     pub(crate) closings: BTreeMap<Day, DateTime<Utc>>,
     /// The transactions that may use an older function. `None` until they have been listed.
@@ -56,6 +66,7 @@ impl GuardState {
     /// A guard with one open day, which searches everywhere.
     pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
+            version: marker::VERSION,
             signature: String::new(),
             checksum: String::new(),
             seed,
@@ -66,6 +77,7 @@ impl GuardState {
             closed_before: day,
             known_days: [day].into(),
             filter: None,
+            is_filter_requested: false,
             closings: BTreeMap::new(),
             old_transactions: None,
         }
@@ -73,6 +85,10 @@ impl GuardState {
 
     pub(crate) fn of(table: &Table) -> Option<Self> {
         marker::decode(table.guard_function()?.comment.as_ref()?)
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.version < marker::VERSION
     }
 
     pub(crate) fn signature(table: &Table, key: &Key, schema: &str) -> String {
@@ -142,6 +158,7 @@ impl GuardState {
             .retain(|before, _| Bound::At(before.start()) > oldest);
         Self {
             filter: Some(filter),
+            is_filter_requested: false,
             ..self
         }
     }
@@ -215,19 +232,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_open_days_have_no_gap_whatever_the_clock_does(
+        fn inserts_always_have_a_known_partition_and_never_return_to_a_closed_day(
             runs in prop::collection::vec((-40..60_i64, 0..8_i64), 1..30),
         ) {
             let start: Day = "2027-01-01".parse().unwrap();
             let (mut state, mut attached) = (GuardState::new(0, start), BTreeSet::from([start]));
             for (offset, created) in runs {
-                let today = start.plus(offset);
+                let (today, closed_before) = (start.plus(offset), state.closed_before);
                 attached.extend((0..created).map(|ahead| today.plus(ahead)));
                 let open = state.days_to_open(&attached, today);
                 state = state.know(&attached).with_open(open).avoid_before(today).refuse_avoided();
-                let OpenDays { first_open, last_day } = state.open;
-                prop_assert!(state.closed_before <= first_open && first_open <= last_day);
-                prop_assert!(last_without_gap(&state.known_days, first_open, 1) >= Some(last_day));
+
+                prop_assert!(state.closed_before >= closed_before);
+                for clock in (-50..70).map(|offset| start.plus(offset)) {
+                    let day = state.open.current(clock);
+                    prop_assert!(attached.contains(&day) && state.known_days.contains(&day));
+                    prop_assert!(day >= state.closed_before);
+                }
+                if created > 0 && today >= closed_before {
+                    // Each new day takes its own messages, and the days before today take none.
+                    let last = today.plus(created - 1);
+                    prop_assert_eq!(state.open.current(last), last);
+                    prop_assert_eq!(state.closed_before, today);
+                }
             }
         }
     }

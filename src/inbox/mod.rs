@@ -4,6 +4,7 @@ mod access;
 mod damage;
 mod day;
 mod defects;
+mod descendants;
 mod discovery;
 mod facts;
 mod guard_state;
@@ -13,6 +14,7 @@ mod object_names;
 mod partition;
 mod policy;
 mod privileges;
+mod publication;
 mod range;
 mod replica;
 mod runway;
@@ -23,20 +25,22 @@ use chrono::{DateTime, Utc};
 
 pub(crate) use self::{
     access::{Lack, RoleFacts, SessionSetting},
-    damage::{Damage, KEEP_KEY, NOTE_CHANGE, body_checksum},
+    damage::{CHECK_CTID, Damage, KEEP_KEY, NOTE_CHANGE, body_checksum},
     day::Day,
     defects::{Defect, defects, fit},
+    descendants::{Adjustment, Descendant},
     discovery::{Candidates, ControlRows, Misfit, discover},
     facts::{
-        Citus, Column, DAY_COLUMN, Function, Grant, IndexOrigin, Objects, OnTable, Owner, Relation,
+        Citus, Column, DAY_COLUMN, Function, Grant, Objects, OnTable, Owner, Relation,
         ReplicaIdentity, Table, UniqueIndex,
     },
-    guard_state::{Filter, GuardState, OpenDays},
+    guard_state::{BYPASSED, Filter, GuardState, OpenDays},
     key::Key,
     marker::{MARKER, PartitionMarker},
     object_names::ObjectNames,
     partition::{DetachedBy, Expiry, Partition, SeenPartition, Stage},
     policy::{Maintenance, OnExpiry, PartitionBy, Policy, Settings},
+    publication::Publication,
     range::{Bound, Range, first_uuid},
     replica::{Audit, Layer, Lease, Replica, ReplicaKind},
     stored_policy::StoredPolicy,
@@ -74,7 +78,7 @@ impl Inbox {
         let partition_by = settings.partition_by.unwrap_or_default();
         table.range_column = match partition_by {
             PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
-            PartitionBy::MessageId => key.names().pop(),
+            PartitionBy::MessageId => table.range_column.take().or_else(|| key.id_column()),
         };
         stored.policy = stored.policy.with(&settings);
         stored.key = key.names();

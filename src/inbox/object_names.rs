@@ -26,6 +26,12 @@ impl ObjectNames {
         self.prefix.with_suffix("latest")
     }
 
+    /// The partitioned table to which the filters belong. A restore that drops it also drops the
+    /// filters that are newer than its dump.
+    pub(crate) fn filter_parent(&self) -> QualifiedName {
+        self.prefix.with_suffix("filter")
+    }
+
     pub(crate) fn filter(&self, number: u32) -> QualifiedName {
         self.prefix.with_suffix(&format!("filter_{number}"))
     }
@@ -39,7 +45,7 @@ impl ObjectNames {
         self.prefix.with_suffix("day")
     }
 
-    /// The function that refuses an update of the key.
+    /// The function that refuses an update of the key or of `inbox_day`.
     pub(crate) fn keep_key(&self) -> QualifiedName {
         self.prefix.with_suffix("keep_key")
     }
@@ -49,12 +55,18 @@ impl ObjectNames {
         self.prefix.with_suffix("note_change")
     }
 
-    pub(crate) fn functions(&self) -> [QualifiedName; 4] {
+    /// The function that refuses a statement which addresses rows by `ctid` alone.
+    pub(crate) fn check_ctid(&self) -> QualifiedName {
+        self.prefix.with_suffix("check_ctid")
+    }
+
+    pub(crate) fn functions(&self) -> [QualifiedName; 5] {
         [
             self.guard(),
             self.day_function(),
             self.keep_key(),
             self.note_change(),
+            self.check_ctid(),
         ]
     }
 }

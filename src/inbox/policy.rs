@@ -10,6 +10,7 @@ use super::{Identifier, Partition};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Policy {
     /// How long a message is remembered, at least. `None` if it is unknown: nothing expires then.
     #[serde(with = "crate::duration")]

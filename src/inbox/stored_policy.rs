@@ -2,7 +2,10 @@
 //!
 //! They are the last line of the comment on the column by which the table is partitioned.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -11,7 +14,11 @@ use uuid::Uuid;
 use super::{Bound, Identifier, Policy, QualifiedName, Settings, marker};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct StoredPolicy {
+    /// See [`marker::VERSION`].
+    #[serde(default)]
+    pub(crate) version: u32,
     /// The key of the inbox in the control schema.
     pub(crate) id: Uuid,
     /// The name at the last run. `create table … (like inbox including all)` copies the comment.
@@ -23,6 +30,9 @@ pub(crate) struct StoredPolicy {
     /// For each consumer role, the last role that was seen to log in with its privileges.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) logins: BTreeMap<Identifier, Identifier>,
+    /// The publications whose readers cope with the inbox, as an operator has confirmed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) acknowledged_publications: BTreeSet<Identifier>,
     pub(crate) shortened: Option<Shortened>,
     /// The end of the latest removed day of a UUIDv7 inbox. No earlier day is created again.
     pub(crate) removed_until: Bound,
@@ -39,12 +49,14 @@ pub(crate) struct Shortened {
 impl StoredPolicy {
     pub(crate) fn new(id: Uuid, table: QualifiedName, policy: Policy) -> Self {
         Self {
+            version: marker::VERSION,
             id,
             table,
             policy,
             key: Vec::new(),
             other_keys: 0,
             logins: BTreeMap::new(),
+            acknowledged_publications: BTreeSet::new(),
             shortened: None,
             removed_until: Bound::Min,
         }
@@ -56,7 +68,9 @@ impl StoredPolicy {
             retention: self.shortened.map(|was| was.from),
             ..Policy::default()
         };
-        self.policy.out_of_range().is_empty() && former.out_of_range().is_empty()
+        self.version <= marker::VERSION
+            && self.policy.out_of_range().is_empty()
+            && former.out_of_range().is_empty()
     }
 
     /// Applies explicit settings, and records a shorter retention for the verdict.

@@ -1,5 +1,8 @@
-//! A trigger as the catalog has it, and the three that inboxd makes: `inboxd_guard` and
-//! `inboxd_key` on the inbox, and the change trigger `inboxd_change` on each day and filter.
+//! A trigger as the catalog has it, and those that inboxd makes:
+//!
+//! - `inboxd_guard`, `inboxd_key` and `inboxd_day` on the inbox, which are the guard;
+//! - `inboxd_update` and `inboxd_delete` on the inbox, which check statements for `ctid`;
+//! - the change trigger `inboxd_change` on each day and filter.
 
 use serde::Deserialize;
 
@@ -19,13 +22,15 @@ pub(crate) struct Trigger {
     pub(crate) function: QualifiedName,
     kind: u8,
     pub(crate) is_enabled: bool,
+    /// Whether it also fires with `session_replication_role = replica`.
+    fires_always: bool,
     has_condition: bool,
     /// Whether it has `update of`, and `inbox_day` is not among those columns.
     is_for_other_columns: bool,
 }
 
 impl Trigger {
-    pub(super) fn of_guard(names: &ObjectNames) -> [Self; 2] {
+    pub(super) fn of_guard(names: &ObjectNames) -> [Self; 3] {
         let keep_key = Self::new("inboxd_key", names.keep_key(), ROW | UPDATE);
         [
             Self::new("inboxd_guard", names.guard(), ROW | BEFORE | INSERT),
@@ -34,6 +39,14 @@ impl Trigger {
                 is_for_other_columns: true,
                 ..keep_key
             },
+            Self::new("inboxd_day", names.keep_key(), ROW | BEFORE | UPDATE),
+        ]
+    }
+
+    pub(super) fn of_ctid_check(names: &ObjectNames) -> [Self; 2] {
+        [
+            Self::new("inboxd_update", names.check_ctid(), UPDATE),
+            Self::new("inboxd_delete", names.check_ctid(), DELETE),
         ]
     }
 
@@ -54,13 +67,16 @@ impl Trigger {
             function,
             kind,
             is_enabled: true,
+            fires_always: true,
             has_condition: false,
             is_for_other_columns: false,
         }
     }
 
-    pub(super) fn has_name_of_guard(&self) -> bool {
-        ["inboxd_guard", "inboxd_key"].contains(&&*self.name.0)
+    /// Whether it has the name of a trigger that we put on the inbox itself.
+    pub(super) fn has_our_name(&self) -> bool {
+        let suffix = self.name.0.strip_prefix("inboxd_");
+        matches!(suffix, Some("guard" | "key" | "day" | "update" | "delete"))
     }
 
     pub(super) fn is_for_each_row(&self) -> bool {
@@ -71,8 +87,14 @@ impl Trigger {
         self.kind & BEFORE != 0
     }
 
+    /// The move of a duplicate is an update, which PostgreSQL executes as a delete and an insert.
     pub(super) fn fires_for_moves(&self) -> bool {
-        self.kind & (INSERT | DELETE) != 0 || !self.is_for_other_columns
+        let is_on_update = self.kind & UPDATE != 0 && !self.is_for_other_columns;
+        if self.is_for_each_row() {
+            self.kind & (INSERT | DELETE) != 0 || is_on_update && self.is_before()
+        } else {
+            is_on_update
+        }
     }
 
     pub(super) fn is_on_insert(&self) -> bool {
@@ -81,8 +103,8 @@ impl Trigger {
 }
 
 impl Table {
-    /// Citus could not distribute a UUIDv7 inbox whose days have triggers.
-    pub(crate) fn takes_change_trigger(&self) -> bool {
+    /// Citus could not distribute a UUIDv7 inbox that has triggers, or whose days have.
+    pub(crate) fn takes_triggers(&self) -> bool {
         self.is_guarded() || self.citus == Citus::Absent
     }
 
@@ -91,11 +113,10 @@ impl Table {
         objects.is_some_and(|ours| day.triggers.contains(&Trigger::change_on_day(&ours.names)))
     }
 
-    /// The triggers of the guard that were renamed.
+    /// Our triggers on the inbox that were renamed.
     pub(crate) fn stray_triggers(&self) -> impl Iterator<Item = &Trigger> {
         self.triggers.iter().filter(|trigger| {
-            !trigger.has_name_of_guard()
-                && self.functions().any(|ours| ours.name == trigger.function)
+            !trigger.has_our_name() && self.functions().any(|ours| ours.name == trigger.function)
         })
     }
 }

@@ -1,8 +1,9 @@
-//! `inboxd acknowledge`: accepts that the messages of a day are lost, which ends the failure.
+//! `inboxd acknowledge`: accepts that the messages of a day are lost, or that the readers of a
+//! publication cope with the inbox. Either ends a problem.
 
-use super::CommandError;
+use super::{CommandError, policy::no_policy};
 use crate::{
-    inbox::{Audit, Day, Inbox, PartitionMarker, Stage},
+    inbox::{Audit, Day, Identifier, Inbox, PartitionMarker, Stage},
     postgres::{
         Role, Script, Session, catalog, comments,
         store::{events, partitions},
@@ -62,5 +63,32 @@ pub(crate) async fn acknowledge(
         }
     }
     let script = Script::transaction(Role::owner_or_login(&inbox.table.owner), statements);
+    Ok(session.execute(&script).await?)
+}
+
+pub(crate) async fn acknowledge_publication(
+    session: &mut Session,
+    inbox: Inbox,
+    publication: &Identifier,
+    audit: &Audit,
+) -> Result<(), CommandError> {
+    let name = inbox.name().clone();
+    let mut publications = inbox.table.publications.iter();
+    if !publications.any(|one| one.name == *publication) {
+        let text = format!("no publication {publication} includes {name}");
+        return Err(CommandError::NotFound(text));
+    }
+    // The explicit settings of this process are not stored along with it.
+    let mut stored = inbox
+        .table
+        .stored_policy()
+        .ok_or_else(|| no_policy(&name))?;
+    stored.acknowledged_publications.insert(publication.clone());
+    let text = format!("acknowledge the publication {publication} of {name}");
+    let statements = vec![
+        comments::replace_policy(&inbox.table, &stored),
+        events::command(audit, Some(&name), &text),
+    ];
+    let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
     Ok(session.execute(&script).await?)
 }

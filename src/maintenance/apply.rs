@@ -43,6 +43,7 @@ pub(super) async fn apply(
         // Inserts need these.
         Action::Create(_) | Action::Attach(_) => 4,
         Action::RepairGuard | Action::RestoreKey(_) => 10,
+        Action::RepairCtidCheck | Action::Adjust { .. } => 4,
         // The first of its two transactions may have committed.
         Action::Detach(_) => 0,
         _ => 1,
@@ -68,7 +69,11 @@ async fn prepare(
     inbox: &Inbox,
 ) -> Result<Option<Script>, DbError> {
     // Somebody has dropped all our objects, and maybe their schema.
-    if matches!(action, Action::WatchDays | Action::RepairGuard) && inbox.table.objects.is_none() {
+    if matches!(
+        action,
+        Action::WatchDays | Action::RepairGuard | Action::RepairCtidCheck
+    ) && inbox.table.objects.is_none()
+    {
         schemas::require_free_names(session, inbox).await?;
         if let Some(create) = schemas::create_for(session, inbox).await? {
             session.execute(&create).await?;

@@ -4,10 +4,12 @@ use uuid::Uuid;
 
 use crate::{
     inbox::{
-        Column, Day, Identifier, Inbox, Key, Owner, PartitionBy, QualifiedName, Settings,
-        StoredPolicy, Table,
+        Column, Day, Identifier, Inbox, Key, Owner, PartitionBy, QualifiedName, ReplicaIdentity,
+        Settings, StoredPolicy, Table,
     },
-    postgres::{Role, Script, Sql, change_trigger, comments, ddl, guard, sql},
+    postgres::{
+        Role, Script, Sql, change_trigger, comments, ctid_check, ddl, guard, properties, sql,
+    },
 };
 
 /// The inbox as it will be.
@@ -29,7 +31,12 @@ pub(super) fn describe(stored: StoredPolicy, settings: Settings, owner: Identifi
         },
         ..Table::default()
     };
-    Inbox::planned(table, Key { columns: vec![id] }, stored, settings)
+    let mut inbox = Inbox::planned(table, Key { columns: vec![id] }, stored, settings);
+    if inbox.table.is_guarded() {
+        // A subscriber needs this from the first duplicate on, and the rows are small.
+        inbox.table.replica_identity = ReplicaIdentity::Full;
+    }
+    inbox
 }
 
 /// Creates the inbox with its policy and with today's partition, in one transaction.
@@ -51,12 +58,17 @@ pub(super) fn create(inbox: &Inbox, today: Day) -> Script {
         PartitionBy::MessageId => vec![table(sql!("primary key (message_id)"))],
         PartitionBy::InboxDay => [
             guard::create(inbox, today),
-            vec![table(ddl::day_column(inbox)), guard::triggers(inbox)],
+            vec![
+                table(ddl::day_column(inbox)),
+                properties::replica_identity(inbox.name(), inbox.table.replica_identity),
+                guard::triggers(inbox),
+            ],
         ]
         .concat(),
     };
     let statements = [
         parent,
+        ctid_check::create(inbox),
         change_trigger::create_function(inbox),
         ddl::create_day(inbox, today),
         comments::store_policy(inbox),

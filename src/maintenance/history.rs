@@ -40,7 +40,11 @@ pub(super) fn of_step(step: &Step, inbox: &Inbox, audit: &Audit) -> Option<NewEv
         {
             return None;
         }
-        Action::RepairGuard | Action::WatchDays | Action::RestoreKey(_) | Action::Attach(_) => {
+        Action::RepairGuard
+        | Action::WatchDays
+        | Action::RepairCtidCheck
+        | Action::RestoreKey(_)
+        | Action::Attach(_) => {
             let table = step.target().map_or(name, |day| &day.partition);
             (EventKind::Repair, format!("Repaired {}", table.short()))
         }

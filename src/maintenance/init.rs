@@ -1,5 +1,5 @@
-//! `inboxd init`: creates the control schema and new inboxes, and upgrades the guards of the
-//! others. It can be repeated.
+//! `inboxd init`: creates the control schema and new inboxes. If nothing is missing, it changes
+//! nothing, so a deployment can repeat it at any time.
 
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -77,7 +77,7 @@ pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec
     {
         // A renamed inbox must stop searching its old name before a successor takes it.
         if replica.includes(inbox.name()) || inbox.damage().any(|found| *found == Damage::Renamed) {
-            setups.push(update(session, inbox.clone()).await?);
+            setups.push(update(session, inbox.clone(), today).await?);
         }
     }
     let named = replica.named_tables();
@@ -118,11 +118,15 @@ fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<(), DbErro
     Ok(())
 }
 
-/// Creates the control schema again if the database has inboxes, so that they still get their days.
+/// Creates or upgrades the control schema if the database has inboxes, so that they get their days.
 pub(super) async fn restore_control_schema(
     session: &mut Session,
     stop: &CancellationToken,
 ) -> Result<(), DbError> {
+    match Store::open(session).await {
+        Err(error) if error.kind == ErrorKind::NotInitialized => {}
+        store => return store.map(drop),
+    }
     let tables = own_inboxes(session).await?;
     // A service of version 0.2 still needs its own control schema, until its inboxes are adopted.
     if tables.iter().any(|table| table.partition_by().is_some())
@@ -167,9 +171,11 @@ async fn find_inboxes(
     }
 }
 
-async fn update(session: &mut Session, inbox: Inbox) -> Result<Setup, DbError> {
+async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup, DbError> {
     let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
-    scripts.extend(guard::upgrade(&inbox));
+    if inbox.damage().eq([&Damage::Renamed]) {
+        scripts.push(guard::repair(&inbox, today));
+    }
     for role in &inbox.policy().consumer_roles {
         let grant = privileges::grant_to_consumer(inbox.name(), role);
         scripts.push(Script::transaction(
@@ -212,6 +218,7 @@ async fn describe_new(
     };
     let mut inbox = default_table::describe(stored, replica.settings(&name), owner);
     inbox.table.citus = citus::of_new_table(session);
+    inbox.table.publications = catalog::tables(session, &[]).await?.publications;
     let lost = Partition::gone(inbox.object_names().partition(today), today.into());
     inbox.partitions.extend(was_dropped.then_some(lost));
     Ok(inbox)

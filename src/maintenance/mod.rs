@@ -12,6 +12,8 @@ mod observe;
 pub(crate) mod pause;
 pub(crate) mod policy;
 pub(crate) mod preview;
+pub(crate) mod repair;
+pub(crate) mod retry;
 pub(crate) mod run;
 pub(crate) mod unmanage;
 

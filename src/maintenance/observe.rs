@@ -23,6 +23,7 @@ pub(crate) struct Observation {
     /// The difference to the host's clock, if it is beyond the tolerance.
     pub(crate) clock_difference: Option<TimeDelta>,
     pub(crate) is_read_only: bool,
+    pub(crate) lacks_standby: bool,
     pub(crate) counts_rows: bool,
     pub(crate) lock_table: catalog::LockTable,
     pub(crate) pause: Option<Pause>,
@@ -80,6 +81,7 @@ impl Metadata {
             clock_difference: Some(server.now - server.host_time)
                 .filter(|by| by.abs() > CLOCK_TOLERANCE),
             is_read_only: server.is_read_only,
+            lacks_standby: server.lacks_standby,
             counts_rows: server.counts_rows,
             lock_table: server.lock_table,
             pause: store.pause().await?,

@@ -32,6 +32,9 @@ pub(crate) async fn change(
         }],
     );
     let inbox = observe(session, &replica).await?.choose(Some(name))?;
+    if inbox.table.has_unreadable_policy() {
+        return Err(no_policy(name));
+    }
     if let Some(step) = plan::store_policy(&inbox) {
         let mut statements = comments::store_policy(&inbox);
         statements.extend(history::of_step(&step, &inbox, audit).map(|event| event.insert()));
@@ -39,4 +42,10 @@ pub(crate) async fn change(
         session.execute(&script).await?;
     }
     Ok(inbox.stored.policy)
+}
+
+pub(super) fn no_policy(inbox: &QualifiedName) -> CommandError {
+    CommandError::Invalid(format!(
+        "the stored policy of {inbox} cannot be read: `inboxd status` has the remedy"
+    ))
 }

@@ -1,14 +1,17 @@
 //! One run: lock, observe, plan, apply, record. A step that fails stops no other change, and a
 //! second run changes nothing.
 
+use std::time::Instant;
+
+use chrono::{DateTime, Utc};
 use tokio_util::sync::CancellationToken;
 
-use super::{Observation, apply::apply, history, init, observe};
+use super::{Observation, apply::apply, history, init, observe, retry};
 use crate::{
     inbox::{Inbox, Replica},
     plan::{self, Action, Conditions, Phase, Step},
     postgres::{
-        Database, DbError, ErrorKind, Session, Store, lock,
+        Database, DbError, ErrorKind, Session, Store, catalog, lock,
         store::{
             events::{self, NewEvent},
             inboxes, leases, partitions,
@@ -24,11 +27,14 @@ const MAX_PASSES: u32 = 6;
 /// A run that is recorded and has yet to do its work.
 pub(crate) struct Run {
     pub(crate) id: i64,
+    /// Whether it leaves out the steps whose pause after a failure has not ended.
+    pub(crate) is_automatic: bool,
     database: Database,
     session: Session,
     replica: Replica,
     stop: CancellationToken,
     steps: Vec<StepRecord>,
+    steps_of_last_run: Vec<StepRecord>,
 }
 
 /// Does what is due for all inboxes. After `stop` no further step begins.
@@ -47,21 +53,18 @@ impl Run {
         stop: &CancellationToken,
     ) -> Result<Self, DbError> {
         let mut session = database.connect().await?;
-        let id = match Store::open(&mut session).await {
-            Err(error) if error.kind == ErrorKind::NotInitialized => {
-                init::restore_control_schema(&mut session, stop).await?;
-                Store::open(&mut session).await?.begin_run().await?
-            }
-            store => store?.begin_run().await?,
-        };
+        init::restore_control_schema(&mut session, stop).await?;
+        let id = Store::open(&mut session).await?.begin_run().await?;
         let (database, replica, stop) = (database.clone(), replica.clone(), stop.clone());
         Ok(Self {
             id,
+            is_automatic: false,
             database,
             session,
             replica,
             stop,
             steps: Vec::new(),
+            steps_of_last_run: Vec::new(),
         })
     }
 
@@ -87,6 +90,11 @@ impl Run {
         if !lock::acquire_run_lock(&mut self.session, &self.stop).await? {
             return Ok(());
         }
+        let mut store = Store::open(&mut self.session).await?;
+        self.steps_of_last_run = store
+            .last_finished_run()
+            .await?
+            .map_or(Vec::new(), |run| run.steps);
         for pass in 0..MAX_PASSES {
             let steps_before = self.steps.len();
             self.pass(pass == 0).await?;
@@ -114,24 +122,45 @@ impl Run {
             if self.stop.is_cancelled() || self.steps.iter().any(follows_failure) {
                 continue;
             }
-            let outcome = match apply(&mut self.session, &step, inbox).await {
-                Ok(()) => {
-                    tracing::debug!(reason = step.reason, "{step}");
-                    self.record(history::of_step(&step, inbox, &self.replica.audit))
-                        .await?;
-                    StepOutcome::Done
-                }
-                Err(error) if error.kind == ErrorKind::Unreachable => {
-                    return Err(error.context(step));
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "could not {step}");
-                    StepOutcome::Failed(error)
-                }
-            };
-            self.steps.push(StepRecord { step, outcome });
+            let record = self.take(step, inbox, observation.now).await?;
+            self.steps.push(record);
         }
         Ok(())
+    }
+
+    /// Applies a step. One that is postponed keeps the record of its last failure, for the verdict.
+    async fn take(
+        &mut self,
+        step: Step,
+        inbox: &Inbox,
+        now: DateTime<Utc>,
+    ) -> Result<StepRecord, DbError> {
+        let postponed = retry::postponed(&step, &self.steps_of_last_run, now);
+        if let Some(record) = postponed.filter(|_| self.is_automatic) {
+            return Ok(record.clone());
+        }
+        let start = Instant::now();
+        let (outcome, retry) = match apply(&mut self.session, &step, inbox).await {
+            Ok(()) => {
+                tracing::debug!(reason = step.reason, "{step}");
+                self.record(history::of_step(&step, inbox, &self.replica.audit))
+                    .await?;
+                (StepOutcome::Done, None)
+            }
+            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error.context(step)),
+            Err(error) => {
+                tracing::debug!(%error, "could not {step}");
+                let now = catalog::server_state(&mut self.session).await?.now;
+                let last_run = &self.steps_of_last_run;
+                let retry = retry::after_failure(&step, &error, start.elapsed(), last_run, now);
+                (StepOutcome::Failed(error), retry)
+            }
+        };
+        Ok(StepRecord {
+            step,
+            outcome,
+            retry,
+        })
     }
 
     async fn record(&mut self, event: Option<NewEvent>) -> Result<(), DbError> {
@@ -157,7 +186,8 @@ impl Run {
         } = observation.conditions();
         let mut statements = Vec::new();
         for inbox in &observation.inboxes {
-            statements.push(inboxes::save(&inbox.stored));
+            let is_readable = !inbox.table.has_unreadable_policy();
+            statements.extend(is_readable.then(|| inboxes::save(&inbox.stored)));
             statements.extend(leases::renew(&self.replica, inbox));
             statements.extend((clocks_agree && !is_paused).then(|| partitions::save(inbox, now)));
         }

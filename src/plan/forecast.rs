@@ -35,9 +35,11 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     // The catalog's facts would make each run plan the same repairs, so they are forgotten. Only
     // the schema of our objects is kept, for the names of new days.
     inbox.table.partitions.clear();
+    inbox.table.descendants.clear();
+    inbox.table.publications.clear();
     inbox.stored.policy.partition_schema.0 = inbox.object_names().prefix.schema;
     let has_objects = inbox.table.objects.take().is_some();
-    if !steps.is_empty() || has_objects {
+    if (!steps.is_empty() || has_objects) && !inbox.table.has_unreadable_policy() {
         inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
     }
     inbox.defects.clear();

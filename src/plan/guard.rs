@@ -7,7 +7,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::{Action, Phase, Step, Target};
 use crate::{
     format,
-    inbox::{Day, Inbox},
+    inbox::{BYPASSED, Day, Inbox},
 };
 
 /// The time after midnight at which the closing of a day can begin.
@@ -49,6 +49,9 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
             Some(today),
             "the clock has stepped back into closed days",
         ));
+    }
+    if objects.latest_day == Some(BYPASSED.into()) {
+        return Some(step(None, "rows have bypassed the guard"));
     }
     let filter = guard.filter.as_ref()?;
     if filter.is_restored(&inbox.table) {

@@ -17,7 +17,7 @@ pub(crate) use self::{
     repair::store_policy,
     step::{Action, Phase, Step, Target},
 };
-use crate::inbox::Inbox;
+use crate::inbox::{Inbox, StoredPolicy};
 
 /// What a plan depends on besides the inbox.
 #[derive(Debug, Clone, Copy)]
@@ -43,11 +43,11 @@ impl Conditions {
 
 /// Decides what a run does with one inbox, by these rules.
 ///
-/// 1. A changed policy is stored.
+/// 1. A changed policy is stored. One that cannot be read is left alone.
 /// 2. A detached partition that is retained or held is attached again. A removal that is no longer
-///    due is undone. During a pause, only the removals that have begun are undone, and the plan
-///    ends here.
-/// 3. Our objects follow the privileges of the inbox.
+///    due is undone. During a pause, only the removals that have begun are undone. The plan then
+///    ends here, except for the filter that `inboxd repair` has asked for.
+/// 3. Our objects follow the privileges, row-level security and replica identity of the inbox.
 /// 4. The time from today to `ahead` days after it has partitions without a gap. For UUIDv7 ids it
 ///    begins `retention` ago, but a day that was removed is never created again.
 /// 5. Our days and the guard are repaired. A damaged guard is not changed in any other way. It is
@@ -59,9 +59,21 @@ impl Conditions {
 /// 8. A minute after midnight the past days are closed and added to the filter.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
-    steps.extend(repair::store_policy(inbox));
+    // Any DDL during a pause can break the replication for which it was made.
+    let is_changed = |old: StoredPolicy| old.policy != inbox.stored.policy;
+    if !conditions.is_paused || inbox.table.stored_policy().is_none_or(is_changed) {
+        steps.extend(repair::store_policy(inbox));
+    }
     steps.extend(repair::reattach(inbox, conditions));
     if conditions.is_paused {
+        if inbox
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.is_filter_requested)
+        {
+            steps.extend(guard::reset(inbox, conditions.now));
+            steps.extend(guard::close(inbox, conditions.now));
+        }
         return steps;
     }
     steps.extend(repair::follow_privileges(inbox));
@@ -74,6 +86,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         steps.extend(guard::close(inbox, conditions.now));
     }
     steps.extend(repair::days(inbox));
+    steps.extend(repair::adjust_days(inbox));
     steps.extend(expire::remove(inbox, conditions));
     steps.sort_by_key(|step| step.phase);
     steps

@@ -1,17 +1,19 @@
 //! The steps that follow a change by a person: new settings, a grant, a detach, any damage.
 
 use super::{Action, Conditions, Phase, Step, expire::reason_to_attach};
-use crate::inbox::{Defect, Inbox, Policy, Stage};
+use crate::inbox::{Adjustment, Defect, Inbox, Policy, Stage};
 
 pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
     let reason = match inbox.table.stored_policy() {
         Some(old) if old == inbox.stored => return None,
+        None if inbox.table.has_unreadable_policy() => return None,
         Some(old) if old.table != inbox.stored.table => {
             format!("it was renamed from {}", old.table)
         }
         Some(old) if old.policy != inbox.stored.policy => changes(&old.policy, inbox.policy()),
         Some(old) if old.key != inbox.stored.key => "a column of its key was renamed".into(),
         Some(old) if old.logins != inbox.stored.logins => "a consumer can log in".into(),
+        Some(old) if old.version != inbox.stored.version => "an older inboxd has stored it".into(),
         Some(_) => "removed days are never created again".into(),
         None => "the table had none".into(),
     };
@@ -45,7 +47,7 @@ pub(super) fn guard(inbox: &Inbox) -> Option<Step> {
     ))
 }
 
-/// Gives our days their change triggers and their keys again.
+/// Restores the change triggers, the check for `ctid`, and the keys of our days.
 pub(super) fn days(inbox: &Inbox) -> Vec<Step> {
     let mut steps = Vec::new();
     for defect in &inbox.defects {
@@ -54,6 +56,7 @@ pub(super) fn days(inbox: &Inbox) -> Vec<Step> {
             Defect::MissingChangeTrigger(_) => {
                 steps.push(step(Phase::Configure, Action::WatchDays))
             }
+            Defect::MissingCtidCheck => steps.push(step(Phase::Adjust, Action::RepairCtidCheck)),
             Defect::MissingKey { tables, .. } => {
                 let ours = inbox
                     .attached()
@@ -66,6 +69,23 @@ pub(super) fn days(inbox: &Inbox) -> Vec<Step> {
         }
     }
     steps
+}
+
+/// Each table has a step of its own, so that one which is busy does not hold up the others.
+pub(super) fn adjust_days(inbox: &Inbox) -> Vec<Step> {
+    let step = |Adjustment {
+                    table,
+                    row_security,
+                    ..
+                }| {
+        let reason = match row_security {
+            Some(_) => "it needs the same row-level security as the inbox",
+            None if table == *inbox.name() => "its subscribers need replica identity full",
+            None => "it needs the same replica identity as the inbox",
+        };
+        Step::new(inbox, Phase::Adjust, Action::Adjust { table }, reason)
+    };
+    inbox.table.adjustments().into_iter().map(step).collect()
 }
 
 pub(super) fn follow_privileges(inbox: &Inbox) -> Option<Step> {

@@ -23,6 +23,12 @@ pub(crate) enum Action {
     RepairGuard,
     /// Repair the change trigger, which records a truncated day.
     WatchDays,
+    /// Repair the triggers that refuse an update or a delete by `ctid` alone.
+    RepairCtidCheck,
+    /// Give a day the row-level security and the replica identity of the inbox.
+    Adjust {
+        table: QualifiedName,
+    },
     /// Build the unique index of a day again.
     RestoreKey(Target),
     SetPrivileges,
@@ -67,6 +73,7 @@ pub(crate) enum Phase {
     RepairGuard,
     RestoreKey,
     Open,
+    Adjust,
     Remove,
     Close,
 }
@@ -81,7 +88,7 @@ impl Action {
 }
 
 impl Step {
-    pub(super) fn new(
+    pub(crate) fn new(
         inbox: &Inbox,
         phase: Phase,
         action: Action,
@@ -112,7 +119,8 @@ impl Step {
     /// Whether both steps are part of one change, such as the detach and the drop of a partition.
     pub(crate) fn belongs_with(&self, other: &Self) -> bool {
         (&self.inbox, self.phase, self.target()) == (&other.inbox, other.phase, other.target())
-            && (self.phase != Phase::Configure || self.action == other.action)
+            && (!matches!(self.phase, Phase::Configure | Phase::Adjust)
+                || self.action == other.action)
     }
 }
 
@@ -123,6 +131,8 @@ impl fmt::Display for Step {
             Action::StorePolicy => "store the policy of",
             Action::RepairGuard => "repair the guard of",
             Action::WatchDays => "watch the days of",
+            Action::RepairCtidCheck => "repair the ctid check of",
+            Action::Adjust { ref table } => return write!(f, "adjust {table}"),
             Action::RestoreKey(_) => "restore the key of",
             Action::SetPrivileges => "set privileges for",
             Action::Create(_) => "create",

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::{
     DbError, ErrorKind, Role, Session, Sql, citus, script::STATEMENT_TIMEOUT, sql, sql_file,
 };
-use crate::inbox::{Candidates, GuardState, Identifier, QualifiedName, Table};
+use crate::inbox::{Candidates, GuardState, Identifier, Publication, QualifiedName, Table};
 
 /// The argument of `pg_has_role` that stands for `set role`.
 pub(super) const SET_ROLE_PRIVILEGE: &str =
@@ -19,6 +19,8 @@ pub(crate) struct ServerState {
     #[serde(default = "crate::clock::now")]
     pub(crate) host_time: DateTime<Utc>,
     pub(crate) is_read_only: bool,
+    /// Whether commits need a synchronous standby, and none is connected.
+    pub(crate) lacks_standby: bool,
     /// The setting `track_counts`.
     pub(crate) counts_rows: bool,
     #[serde(flatten)]
@@ -35,6 +37,9 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState, D
     let query = sql!(
         "select clock_timestamp() as now,
            current_setting('transaction_read_only')::boolean as is_read_only,
+           current_setting('synchronous_standby_names') <> ''
+             and not exists (select from pg_stat_replication where (sync_priority > 0) is not false)
+             as lacks_standby,
            current_setting('track_counts')::boolean as counts_rows,
            current_setting('max_locks_per_transaction')::int as locks_per_connection,
            current_setting('max_connections')::int as connections"
@@ -113,6 +118,7 @@ async fn read(
         locked = sql!(sql_file!("catalog/locked")),
         sequences = sql!(sql_file!("catalog/sequences")),
         roles = sql!(sql_file!("catalog/roles")),
+        publications = sql!(sql_file!("catalog/publications")),
         citus = sql!(citus::STATE),
         set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
     );
@@ -124,9 +130,13 @@ async fn read(
         names = Sql::json(&names),
         with_marked,
     );
-    session
+    let mut candidates: Candidates = session
         .fetch_json(&Role::Login, query, STATEMENT_TIMEOUT)
-        .await
+        .await?;
+    for table in &mut candidates.tables {
+        table.publications = Publication::of_table(&candidates.publications, table);
+    }
+    Ok(candidates)
 }
 
 pub(crate) async fn may_create_in(

@@ -5,7 +5,7 @@ use super::{Part, Sql, ddl, privileges, sql};
 use crate::inbox::{Inbox, NOTE_CHANGE, ObjectNames, QualifiedName};
 
 pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
-    if !inbox.table.takes_change_trigger() {
+    if !inbox.table.takes_triggers() {
         return Vec::new();
     }
     let function = inbox.object_names().note_change();
@@ -17,7 +17,7 @@ pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
 
 pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
     let trigger = || trigger(&inbox.object_names(), day, "truncate");
-    inbox.table.takes_change_trigger().then(trigger)
+    inbox.table.takes_triggers().then(trigger)
 }
 
 pub(super) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {

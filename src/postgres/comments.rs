@@ -1,7 +1,9 @@
 //! The statements that change our comments: the policy of an inbox, and the marker of a day.
 
 use super::{Sql, keep_while, privileges, sql, sql_file};
-use crate::inbox::{Identifier, Inbox, PartitionMarker, QualifiedName, Table, marker};
+use crate::inbox::{
+    Identifier, Inbox, PartitionMarker, QualifiedName, StoredPolicy, Table, marker,
+};
 
 pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
     sql!("comment on table {partition} is null", partition)
@@ -10,8 +12,7 @@ pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
 /// Stores the policy with the table, and puts new consumer roles and a new condition into effect.
 pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     let (table, policy) = (&inbox.table, inbox.policy());
-    let comment = inbox.stored.to_comment(table.policy_comment.as_deref());
-    let mut statements = vec![replace_policy_comment(table, &comment)];
+    let mut statements = vec![replace_policy(table, &inbox.stored)];
     let granted = table.stored_consumer_roles();
     let new_roles = policy
         .consumer_roles
@@ -20,6 +21,10 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     statements.extend(new_roles.map(|role| privileges::grant_to_consumer(&table.name, role)));
     statements.extend(keep_while::compile(inbox));
     statements
+}
+
+pub(crate) fn replace_policy(table: &Table, stored: &StoredPolicy) -> Sql {
+    replace_policy_comment(table, &stored.to_comment(table.policy_comment.as_deref()))
 }
 
 pub(crate) fn remove_policy(table: &Table) -> Sql {

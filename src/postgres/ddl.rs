@@ -6,16 +6,16 @@
 use std::time::Duration;
 
 use super::{
-    Part, Role, Script, Sql, ToSql, change_trigger, citus, comments, keep_while, key,
+    Part, Role, Script, Sql, ToSql, change_trigger, citus, comments, ctid_check, keep_while, key,
     lock::PAUSE_LOCK,
-    privileges,
+    privileges, properties,
     script::{LOCK_TIMEOUT, SCAN_TIMEOUT, SHORT_LOCK_TIMEOUT},
     sql, sql_file, store,
 };
 use crate::{
     inbox::{
         Bound, Day, DetachedBy, Inbox, PartitionBy, PartitionMarker, QualifiedName, Range,
-        ReplicaIdentity, Stage, Table, first_uuid, marker,
+        Relation, ReplicaIdentity, Stage, Table, first_uuid, marker,
     },
     plan::{Action, Target},
 };
@@ -27,19 +27,14 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
         Action::StorePolicy => comments::store_policy(inbox),
         Action::SetPrivileges => privileges::correct(table),
         Action::WatchDays => return Some(script_of(table, change_trigger::repair(inbox))),
+        Action::RepairCtidCheck => ctid_check::repair(inbox),
+        Action::Adjust { table: name } => properties::adjust(name, table),
         Action::Create(target) => [create(target, inbox), attach(target, inbox)].concat(),
         Action::Attach(target) => {
             [lock_if_unused(&target.partition), attach(target, inbox)].concat()
         }
         Action::Detach(target) => return Some(script_of(table, detach(target, inbox))),
-        Action::Finalize(Target { partition, .. }) => {
-            let finalize = sql!(
-                "alter table {inbox} detach partition {partition} finalize",
-                inbox = table.name,
-                partition
-            );
-            [lock_if_unused(partition), vec![finalize]].concat()
-        }
+        Action::Finalize(Target { partition, .. }) => finalize(partition, inbox),
         Action::Drop(Target { partition, .. }) => [
             check_removal(partition, inbox, Stage::Detached(DetachedBy::Run)),
             drop_table(partition),
@@ -128,34 +123,45 @@ fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
             inbox = table.name,
         ),
         sql!(
-            "alter table {partition} {add_key}",
-            partition,
-            add_key = key::constraint(&inbox.key)
-        ),
-        sql!(
             "comment on table {partition} is {marker}",
             partition,
             marker = marker.to_comment()
         ),
     ]);
     statements.extend(change_trigger::create_on_day(inbox, partition));
-    statements.extend(copy_other_keys(partition, inbox));
-    if matches!(table.replica_identity, ReplicaIdentity::Full) {
-        statements.push(sql!(
-            "alter table {partition} replica identity full",
-            partition
-        ));
+    // If the parent has the key, the attach adds it.
+    let inherited = inbox.key.find_index(&table.unique_indexes);
+    statements.extend(inherited.is_none().then(|| {
+        let add_key = key::constraint(&inbox.key);
+        sql!("alter table {partition} {add_key}", partition, add_key)
+    }));
+    if let Some(newest) = table.partitions.iter().max_by_key(|day| day.range()) {
+        statements.extend(copy_other_keys(partition, newest, inbox));
+        statements.extend(properties::copy_storage_parameters(partition, newest));
     }
+    let has_primary_key = table.unique_indexes.iter().any(|index| index.is_primary)
+        || inherited.is_none() && !inbox.key.is_nullable();
+    let identity = table.identity_of_day(has_primary_key);
+    if identity != ReplicaIdentity::Default {
+        statements.push(properties::replica_identity(partition, identity));
+    }
+    statements.extend(
+        table
+            .has_row_security
+            .then(|| properties::row_security(partition, true)),
+    );
     statements.extend(privileges::restrict(table, vec![partition]));
     statements
 }
 
-/// Gives a new day the further unique keys of an adopted table, as the newest day has them.
-fn copy_other_keys(partition: &QualifiedName, inbox: &Inbox) -> Option<Sql> {
-    let days = inbox.table.partitions.iter();
-    let others = inbox.key.other_indexes(days.max_by_key(|day| day.range())?);
-    let adopted = others.take(inbox.stored.other_keys);
-    let indexes = Vec::from_iter(adopted.map(|index| index.name.quoted()));
+/// Gives a new day the further unique keys of an adopted table, except those of the parent.
+fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
+    let adopted = inbox
+        .key
+        .other_indexes(newest)
+        .take(inbox.stored.other_keys);
+    let own = adopted.filter(|index| index.origin.table != *inbox.name());
+    let indexes = Vec::from_iter(own.map(|index| index.name.quoted()));
     let template = sql_file!("templates/copy_unique_indexes");
     (!indexes.is_empty()).then(|| sql!(template, indexes, partition = partition.quoted()))
 }
@@ -231,6 +237,31 @@ fn detach(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Part> {
             Part::Standalone(sql!("{detach} concurrently", detach)),
         ]
     }
+}
+
+/// `finalize` locks the partition, and then waits for all older snapshots. A transaction that still
+/// sees the partition would queue behind that lock, so the wait is short while there can be one.
+fn finalize(partition: &QualifiedName, inbox: &Inbox) -> Vec<Sql> {
+    let limit_wait = sql!(
+        "select set_config('statement_timeout', {timeout}::text, true)
+from pg_inherits, pg_stat_activity
+where inhrelid = {partition}::regclass and datname = current_database()
+  and pid <> pg_backend_pid() and backend_xmin is not null
+  and (age(backend_xmin) >= age(pg_inherits.xmin) or {visits_all})",
+        timeout = SHORT_LOCK_TIMEOUT,
+        partition = partition.quoted(),
+        // Without a filter, the trial inserts of any snapshot visit every day.
+        visits_all = inbox
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.filter.is_none()),
+    );
+    let finalize = sql!(
+        "alter table {inbox} detach partition {partition} finalize",
+        inbox = inbox.name(),
+        partition
+    );
+    [lock_if_unused(partition), vec![limit_wait, finalize]].concat()
 }
 
 /// Citus refuses a concurrent detach. And that statement evaluates the partition's checks, but

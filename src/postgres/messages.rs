@@ -79,7 +79,8 @@ pub(crate) async fn delete(
         hash = inbox
             .guard
             .as_ref()
-            .map(|guard| key::hash(&inbox.key, &values, guard.seed)),
+            .map(|guard| key::hash(&inbox.key, &values, guard.seed))
+            .map(|hash| key::lock(&inbox.key, &values, hash)),
         matches = key::matches(&inbox.key, &values),
         event,
     );

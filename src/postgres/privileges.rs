@@ -87,16 +87,22 @@ fn revoke_all(relations: Option<Sql>, function: Option<String>, schema: Option<&
 
 /// Lets a role of `consumer_roles` insert and read.
 pub(crate) fn grant_to_consumer(inbox: &QualifiedName, role: &Identifier) -> Sql {
-    // The inbox's owner may not own the schema, so that grant is only tried if it is needed.
+    // Each grant is only tried if it is needed. The inbox's owner may not own the schema, and any
+    // DDL breaks a blue/green deployment.
     sql!(
         "do $body$ begin
-  grant insert, select on {inbox} to {role};
+  if not has_table_privilege({role_name}, {inbox_name}, 'insert')
+     or not has_table_privilege({role_name}, {inbox_name}, 'select')
+  then
+    grant insert, select on {inbox} to {role};
+  end if;
   if not has_schema_privilege({role_name}, {schema_name}, 'usage') then
     grant usage on schema {schema} to {role};
   end if;
 end $body$",
         inbox,
         role,
+        inbox_name = inbox.quoted(),
         role_name = role.0,
         schema = Identifier(inbox.schema.clone()),
         schema_name = inbox.schema,

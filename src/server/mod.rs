@@ -58,8 +58,13 @@ pub(crate) async fn serve(
         cron.clone(),
         worker.clone(),
     );
-    let database_name = database.to_string();
-    let api = Api::new(snapshots.clone(), worker, watchdog, database, replica);
+    let api = Api::new(
+        snapshots.clone(),
+        worker,
+        watchdog,
+        database.clone(),
+        replica,
+    );
 
     let stop = shutdown.child_token();
     let mut tasks = JoinSet::new();
@@ -71,10 +76,7 @@ pub(crate) async fn serve(
     });
     tasks.spawn(until(stop.clone(), observer.run(config.observer_interval)));
     if let Some(url) = config.webhook_url {
-        tasks.spawn(until(
-            stop.clone(),
-            webhook::run(url, database_name, snapshots),
-        ));
+        tasks.spawn(until(stop.clone(), webhook::run(url, database, snapshots)));
     }
     supervise(tasks, &stop).await
 }

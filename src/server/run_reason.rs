@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use crate::{
     health::Snapshot,
     inbox::{QualifiedName, Replica},
-    maintenance::{Observation, run::is_responsible},
+    maintenance::{Observation, retry, run::is_responsible},
     plan::{Phase, Step, plan},
-    postgres::{DbError, ErrorKind},
+    postgres::DbError,
 };
 
 /// The time between runs for a reason that the first run did not remove.
@@ -30,25 +30,20 @@ pub(super) enum RunReason {
 /// Every step is urgent, except for:
 ///
 /// 1. A removal.
-/// 2. A step that has failed because of the stored rows. Each attempt may read a whole day.
+/// 2. A step whose pause after a costly failure has not ended.
 pub(super) fn of_inboxes(
     snapshot: &Snapshot,
     observation: &Observation,
     replica: &Replica,
 ) -> Vec<RunReason> {
-    let has_failed_on_rows = |step: &Step| {
-        let records = snapshot.last_run.iter().flat_map(|run| &run.steps);
-        records
-            .filter(|record| record.step == *step)
-            .filter_map(|record| record.error())
-            .any(|error| error.kind == ErrorKind::InvalidData)
-    };
+    let last_run = snapshot.last_run.as_ref().map_or(&[][..], |run| &run.steps);
+    let is_postponed = |step: &Step| retry::postponed(step, last_run, observation.now).is_some();
     let mut reasons = Vec::new();
     for inbox in &observation.inboxes {
         let urgent = plan(inbox, observation.conditions())
             .into_iter()
             .filter(|step| is_responsible(replica, inbox, step))
-            .filter(|step| step.phase != Phase::Remove && !has_failed_on_rows(step));
+            .filter(|step| step.phase != Phase::Remove && !is_postponed(step));
         reasons.extend(urgent.map(RunReason::UrgentStep));
         let exposure = inbox.exposure(observation.now);
         match (exposure, observation.stored_exposure(inbox)) {

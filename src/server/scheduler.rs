@@ -4,7 +4,13 @@
 //! The scheduler's job only wakes the worker. tokio-cron-scheduler lets runs overlap, and never
 //! starts a job again after a panic.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::sync::{mpsc, watch};
 use tokio_cron_scheduler::{Job, JobScheduler};
@@ -23,6 +29,8 @@ const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) struct Worker {
     wake: mpsc::Sender<()>,
+    /// Whether an operator has asked for the next run.
+    is_requested: Arc<AtomicBool>,
     progress: watch::Receiver<Progress>,
 }
 
@@ -38,8 +46,14 @@ struct Progress {
 }
 
 impl Worker {
+    /// Starts a run for an operator, which also tries the steps that the service has postponed.
+    pub(super) async fn request(&mut self) -> Result<i64, DbError> {
+        self.is_requested.store(true, Ordering::SeqCst);
+        self.start().await
+    }
+
     /// Starts a run, unless one is in progress, and returns its number.
-    pub(super) async fn start(&mut self) -> Result<i64, DbError> {
+    async fn start(&mut self) -> Result<i64, DbError> {
         let mut progress = self.progress.borrow().clone();
         if !progress.is_running {
             // If the channel is full, the worker has been woken already.
@@ -91,6 +105,7 @@ pub(super) struct Scheduler {
     heartbeat: Heartbeat,
     woken: mpsc::Receiver<()>,
     wake: mpsc::Sender<()>,
+    is_requested: Arc<AtomicBool>,
     progress: watch::Sender<Progress>,
 }
 
@@ -109,9 +124,18 @@ impl Scheduler {
             heartbeat,
             woken,
             wake: wake.clone(),
+            is_requested: Arc::default(),
             progress: sender,
         };
-        (scheduler, Worker { wake, progress })
+        let is_requested = scheduler.is_requested.clone();
+        (
+            scheduler,
+            Worker {
+                wake,
+                is_requested,
+                progress,
+            },
+        )
     }
 
     /// Does a run now and whenever the pattern fires. After `shutdown` the current step still ends.
@@ -149,7 +173,8 @@ impl Scheduler {
                 error: begun.as_ref().err().cloned().or(progress.error.take()),
             }
         });
-        let Ok(run) = begun else { return };
+        let Ok(mut run) = begun else { return };
+        run.is_automatic = !self.is_requested.swap(false, Ordering::SeqCst);
         // In a task of its own a panic ends the run, and not the worker.
         let result = tokio::spawn(run.finish()).await;
         let error = match result {

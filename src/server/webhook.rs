@@ -1,13 +1,24 @@
 //! Posts each change of the verdict as JSON. Chat services such as Slack show the `text` as it is.
+//!
+//! A change is posted once. Of several replicas, the one with the webhook's lock posts, and the
+//! database remembers the last post over a restart.
 
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Serialize;
+use sha2::{Digest, Sha256};
+use tokio::time::timeout;
 
 use super::observer::Snapshots;
-use crate::health::{Problem, Snapshot, Status};
+use crate::{
+    health::{Problem, Snapshot, Status},
+    postgres::{Database, DbError, Session, Store, lock, store::webhooks},
+};
+
+/// An alarm about the database must not wait long for that database.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
@@ -21,31 +32,96 @@ struct Message<'a> {
     problems: &'a [Problem],
 }
 
+/// What this replica knows about the posts to a webhook. It keeps its last knowledge while the
+/// database is away, so the replica that has posted so far also posts the outage and its end.
+struct Ledger {
+    database: Database,
+    id: i32,
+    session: Option<Session>,
+    has_lock: bool,
+    is_responsible: bool,
+    posted: String,
+    /// Whether this replica has posted something that the database does not have yet.
+    is_unsaved: bool,
+}
+
 /// Posts until the shutdown. While the receiver is down, only the latest change is kept.
 pub(super) async fn run(
     url: SecretString,
-    database_name: String,
+    database: Database,
     mut snapshots: Snapshots,
 ) -> anyhow::Result<()> {
     // An error means that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().timeout(TIMEOUT).build()?;
-    // A start with a healthy database is not posted.
-    let mut posted = Status::Healthy.to_string();
+    let mut ledger = Ledger::new(database, &url);
     while let Some(snapshot) = snapshots.next().await {
         let text = text(&snapshot);
-        if text != posted {
+        // If the database has just come back, this replica must not take over with an old alarm.
+        if !ledger.is_unsaved && !snapshot.stale {
+            ledger.synchronize().await;
+        }
+        if ledger.is_responsible && text != ledger.posted {
             let message = Message {
-                text: format!("inboxd, {database_name}: {text}"),
+                text: format!("inboxd, {}: {text}", ledger.database),
                 status: snapshot.status,
                 problems: &snapshot.problems,
             };
             if post(&client, &url, &message).await {
-                posted = text;
+                (ledger.posted, ledger.is_unsaved) = (text, true);
             }
+        }
+        if ledger.is_unsaved {
+            ledger.synchronize().await;
         }
     }
     Ok(())
+}
+
+impl Ledger {
+    fn new(database: Database, url: &SecretString) -> Self {
+        let hash = Sha256::digest(url.expose_secret());
+        Self {
+            database,
+            id: i32::from_be_bytes([hash[0] >> 1, hash[1], hash[2], hash[3]]),
+            session: None,
+            has_lock: false,
+            is_responsible: true,
+            // The first start with a healthy database is not posted.
+            posted: Status::Healthy.to_string(),
+            is_unsaved: false,
+        }
+    }
+
+    /// Stores this replica's last post, or reads that of any replica. The verdict reports errors.
+    async fn synchronize(&mut self) {
+        let _ = timeout(DATABASE_TIMEOUT, self.try_to_synchronize()).await;
+    }
+
+    async fn try_to_synchronize(&mut self) -> Result<(), DbError> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                self.has_lock = false;
+                self.database.connect().await?
+            }
+        };
+        if session.backend.is_read_only {
+            return Ok(());
+        }
+        self.has_lock = self.has_lock || lock::try_webhook_lock(&mut session, self.id).await?;
+        let mut store = Store::open(&mut session).await?;
+        if self.is_unsaved {
+            let save = webhooks::save(self.id, &self.posted);
+            store.write(vec![save]).await?;
+            self.is_unsaved = false;
+        } else if let Some(posted) = store.posted_verdict(self.id).await? {
+            self.posted = posted;
+        }
+        self.is_responsible = self.has_lock;
+        self.session = Some(session);
+        Ok(())
+    }
 }
 
 /// Returns whether the receiver has accepted the message. If not, the next snapshot leads to

@@ -53,7 +53,13 @@ async fn rich_table() -> Scenario {
 async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
     let scenario = rich_table().await;
     scenario
-        .ok(&["adopt", "--yes", "--retention=2d", "--removal-delay=0s"])
+        .ok(&[
+            "adopt",
+            "--yes",
+            "--retention=2d",
+            "--removal-delay=0s",
+            "--subscribers-ready",
+        ])
         .await;
     let orders = scenario.admin.as_role("orders");
     for _ in 0..2 {
@@ -220,8 +226,7 @@ async fn a_uuidv7_key_of_any_name_needs_no_guard() {
         scenario
             .app
             .value::<i64>(
-                "select count(*) from pg_trigger
-                 where pg_get_triggerdef(oid) !~ 'BEFORE TRUNCATE ON'"
+                "select count(*) from pg_trigger where pg_get_triggerdef(oid) ~ 'EACH ROW|INSERT'"
             )
             .await,
         0

@@ -49,6 +49,14 @@ const SERVE: &str = r#"inboxd() {
 }
 "#;
 
+/// Without a database, a command ends with one of these errors once it has read its arguments.
+const ARE_ARGUMENTS_VALID: &str = r#"inboxd() {
+    output=$(env -u DATABASE_URL PG_BINDIR=/ inboxd "$@" 2>&1) || true
+    echo "$output" >&2
+    [[ $output =~ "no database is configured"|"contains no initdb" || $* == *--help ]]
+}
+"#;
+
 /// Reads the dependency of a consumer, and resolves it.
 const DEPENDENCY: &str = r#"bash -euo pipefail -c '
     mkdir src; touch src/lib.rs
@@ -141,7 +149,7 @@ fn snippets(markdown: &str) -> Vec<(String, String)> {
                     .clone()
                     .map(|language| (language, text.into_string())),
             ),
-            Event::Code(text) if text.contains(['…', '<']) => {} // stands for any value
+            Event::Code(text) if text.contains(['…', '<', '[']) => {} // stands for any value
             Event::Code(text) => match text.split_once(' ') {
                 Some(("inboxd", _)) => snippets.push(("arguments".into(), text.into_string())),
                 Some(("insert" | "update" | "delete" | "create", _)) => {
@@ -192,8 +200,9 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
                 .collect::<Vec<_>>()
                 .join("\n"),
         ),
-        // `--help` comes last, so that everything before it must be valid.
-        "arguments" => ("bash -e", format!("{snippet} --help")),
+        // The bare name of a command stands for any use of it.
+        "arguments" if snippet.split(' ').count() == 2 => ("bash -e", format!("{snippet} --help")),
+        "arguments" => ("bash -e", format!("{ARE_ARGUMENTS_VALID}{snippet}")),
         "sql" => {
             let replace = |sql: String, (from, to): (&str, &str)| sql.replace(from, to);
             (
@@ -264,11 +273,10 @@ async fn every_command_and_snippet_works() {
         .execute("create role inboxd login; create role orders login")
         .await;
     let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
-    // `orms.rs` and `tests/deployments` run the snippets of their pages.
-    for page in pages(false)
-        .iter()
-        .filter(|page| !page.ends_with("orms.md") && !page.ends_with("installing.md"))
-    {
+    // `orms.rs`, `tests/deployments` and `neighbours` run the snippets of their pages.
+    let run_elsewhere = ["orms.md", "installing.md", "replication.md"];
+    let is_run_here = |page: &&PathBuf| !run_elsewhere.iter().any(|name| page.ends_with(name));
+    for page in pages(false).iter().filter(is_run_here) {
         for (language, mut snippet) in snippets(&std::fs::read_to_string(page).unwrap()) {
             unused.retain(|text| !snippet.contains(text));
             for (text, _) in NOT_RUN {
@@ -299,4 +307,23 @@ async fn every_command_and_snippet_works() {
         }
     }
     assert!(unused.is_empty(), "no longer in the documents: {unused:?}");
+}
+
+#[tokio::test]
+async fn a_command_between_the_words_fails_with_a_wrong_value() {
+    let server = Server::start(&[]);
+    let database = server.database().await;
+    for (value, is_valid) in [("7d", true), ("banana", false), ("1h", false)] {
+        let (command, input) = runner("arguments", format!("inboxd run --retention {value}"));
+        let output = run_in_shell(&server, &database, command, &input).await;
+        assert_eq!(output.status.success(), is_valid, "{output:?}");
+    }
+}
+
+#[test]
+fn no_page_tells_anybody_to_disable_a_trigger() {
+    for page in pages(false) {
+        let text = std::fs::read_to_string(&page).unwrap().to_lowercase();
+        assert!(!text.contains("disable trigger"), "{}", page.display());
+    }
 }

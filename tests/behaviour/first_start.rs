@@ -137,6 +137,26 @@ async fn sample_messages_show_as_messages_and_duplicates() {
 }
 
 #[tokio::test]
+async fn a_symbolic_link_in_the_folder_of_the_private_server_is_not_followed() {
+    let is_root = rustix::process::geteuid().is_root();
+    // Only root has more rights than the owner of the folder. Nobody follows a link as the lock.
+    let links = ["inboxd/lock", "inboxd/log", "inboxd"];
+    for link in &links[..if is_root { 3 } else { 1 }] {
+        let folder = tempfile::tempdir().unwrap();
+        let (link, target) = (folder.path().join(link), folder.path().join("elsewhere"));
+        std::fs::create_dir_all(link.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        let program = inboxd(&nowhere(), &["serve", "--embedded"]);
+        program
+            .env("XDG_DATA_HOME", folder.path())
+            .run()
+            .await
+            .fails(1, "symbolic link");
+        assert!(!target.exists());
+    }
+}
+
+#[tokio::test]
 async fn sample_messages_never_go_to_a_configured_database() {
     let program = inboxd(&nowhere(), &["serve", "--sample-messages"]);
     program.run().await.fails(2, "--embedded");

@@ -63,6 +63,10 @@ async fn each_closed_day_is_known_whether_the_filter_was_copied_or_rebuilt() {
         let messages = "set local session_replication_role = replica;
             insert into inbox select gen_random_uuid(), n % 1000 from generate_series(1, 100000) n";
         scenario.admin.execute(messages).await;
+        // The guard has noticed that shortcut, which would have each filter built from all days.
+        let forget = "select setval('inbox_latest', current_date - date 'epoch');
+                      comment on sequence inbox_latest is 'Managed by inboxd'";
+        scenario.admin.execute(forget).await;
         scenario.live_days(1).await;
         let again = "begin; insert into inbox select message_id, 'again' from inbox
                      where topic = '0' on conflict do nothing; rollback";
@@ -131,7 +135,7 @@ async fn what_would_escape_the_guard_is_refused_with_a_code() {
             "insert into inbox values (gen_random_uuid(), '', null, current_date - 1)",
             "IX002",
         ),
-        ("update inbox set inbox_day = current_date - 1", "IX002"),
+        ("update inbox set inbox_day = current_date - 1", "IX003"),
         (
             "update inbox set message_id = gen_random_uuid() where inbox_day < current_date",
             "IX003",

@@ -7,15 +7,8 @@ use crate::support::{eventually, scenario::Scenario};
 
 const DISABLE_GUARD: &str = "alter table inbox disable trigger inboxd_guard";
 
-/// The events of one kind, the oldest first.
-async fn events(scenario: &Scenario, kind: &str) -> Vec<Value> {
-    let all = scenario.ok(&["history", "--json"]).await.json();
-    let all = all.as_array().unwrap().iter().rev();
-    all.filter(|event| event["kind"] == kind).cloned().collect()
-}
-
 async fn only_event(scenario: &Scenario, kind: &str) -> Value {
-    let [event] = events(scenario, kind).await.try_into().unwrap();
+    let [event] = scenario.events(kind).await.try_into().unwrap();
     event
 }
 
@@ -149,8 +142,8 @@ async fn only_runs_that_changed_something_are_recorded_and_old_events_are_pruned
     scenario.run().await;
     assert_eq!(only_event(&scenario, "policy").await["reason"], "audit");
     scenario.live_days(2).await;
-    assert_eq!(events(&scenario, "policy").await, [(); 0].map(Value::from));
-    assert_eq!(events(&scenario, "run").await.len(), 3);
+    assert_eq!(scenario.events("policy").await, [(); 0].map(Value::from));
+    assert_eq!(scenario.events("run").await.len(), 3);
 }
 
 #[tokio::test]

@@ -44,9 +44,7 @@ async fn a_dropped_day_is_back_after_a_restore_from_a_backup() {
         .execute(&format!("drop table {FIRST_PARTITION}"))
         .await;
     assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
-    // The guard would refuse the rows of a closed day.
-    let restore = format!("set session_replication_role = replica;\n{backup}");
-    scenario.admin.psql(&restore).await.unwrap();
+    scenario.app.psql(&backup).await.unwrap();
     scenario.run().await;
     assert_eq!(scenario.deliver(1).await, Ok(0));
 }

@@ -359,7 +359,7 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let status = inboxd(&as_role("inboxd"), &["status"]).run().await;
     assert_eq!(status.code, Some(2), "{status:?}");
     assert!(
-        status.stdout.contains("no force row level security"),
+        status.stdout.contains("forced row-level security"),
         "{status:?}"
     );
     database

@@ -3,6 +3,7 @@
 //!
 //! The changes are in `sabotage/*.sql`, one in each paragraph. `{today}` and `{yesterday}` are
 //! partitions. A change whose remedy is not a command is followed by `-- undo:` and a statement.
+//! No remedy removes an object of the user. It must name the object if that is called `mine`.
 
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, ConnectOptions};
@@ -120,7 +121,12 @@ impl<'a> Victim<'a> {
             .iter()
             .filter_map(|problem| problem["remedy"].as_str());
         for command in remedies.flat_map(|remedy| remedy.split('`').skip(1).step_by(2)) {
-            if let Some(arguments) = command.strip_prefix("inboxd ") {
+            if ["drop ", "disable "]
+                .iter()
+                .any(|word| command.contains(word))
+            {
+                return Err(format!("a remedy can do harm: {command}"));
+            } else if let Some(arguments) = command.strip_prefix("inboxd ") {
                 self.acknowledged
                     .extend(arguments.strip_prefix("acknowledge"));
                 self.inboxd(&Vec::from_iter(arguments.split(' '))).await;
@@ -163,6 +169,10 @@ impl<'a> Victim<'a> {
             // A run that is still at work would outdate the remedies.
             drop(service);
             status = self.inboxd(&["status", "--json"]).await.json();
+            let problems = status["problems"].to_string();
+            if undo.contains("mine") && !problems.contains("mine") {
+                return Err(format!("the object is not named: {problems}"));
+            }
             self.follow_remedies(&status).await?;
             execute(&self.database, undo).await.unwrap();
             status = self.inboxd(&["status", "--json"]).await.json();

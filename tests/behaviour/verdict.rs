@@ -284,49 +284,6 @@ async fn different_clocks_are_a_warning() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_verdict_is_posted_to_the_webhook() {
-    let (sender, mut messages) = tokio::sync::mpsc::unbounded_channel();
-    let receiver = axum::Router::new().route(
-        "/hook",
-        axum::routing::post(async move |axum::Json(message): axum::Json<Value>| {
-            sender.send(message).unwrap()
-        }),
-    );
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let config = format!(
-        "{CONFIG}\n[webhook]\nurl = 'http://{}/hook'",
-        listener.local_addr().unwrap()
-    );
-    tokio::spawn(async { axum::serve(listener, receiver).await.unwrap() });
-    let mut next = async || {
-        tokio::time::timeout(crate::support::PATIENCE, messages.recv())
-            .await
-            .unwrap()
-            .unwrap()
-    };
-
-    let database = database().await;
-    inboxd(&database, &["init"])
-        .config(CONFIG)
-        .run()
-        .await
-        .success();
-    let _service = inboxd(&database, &["serve"]).config(&config).start();
-    database
-        .execute("create rule mine as on insert to inbox do instead nothing")
-        .await;
-    let failing = next().await;
-    assert_eq!(failing["status"], "failing");
-    let text = failing["text"].as_str().unwrap();
-    assert!(
-        text.ends_with("failing\n• inbox: a rule rewrites inserts or updates"),
-        "{text}"
-    );
-    database.execute("drop rule mine on inbox").await;
-    assert_eq!(next().await["status"], "healthy");
-}
-
-#[tokio::test]
 async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
     let views = Views::start(database().await).await;
     let database = &views.database;

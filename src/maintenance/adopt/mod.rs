@@ -49,6 +49,8 @@ pub(crate) struct Adoption {
     pub(crate) settings: Settings,
     /// The longest that inserts wait at a time.
     pub(crate) lock_timeout: Duration,
+    /// Whether the operator has confirmed that the subscribers of the table are prepared.
+    pub(crate) are_subscribers_ready: bool,
     pub(crate) audit: Audit,
 }
 
@@ -59,6 +61,9 @@ pub(crate) struct AdoptionPlan {
     /// `None` if the table has partitions already.
     pub(crate) worth: Option<Worth>,
     pub(crate) warnings: Vec<String>,
+    /// What the operator must confirm, if the table is published.
+    #[serde(skip)]
+    subscribers: Option<String>,
     /// Empty if the table is an inbox already.
     pub(crate) steps: Vec<AdoptionStep>,
 }
@@ -68,14 +73,7 @@ impl Adoption {
     pub(crate) async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan, DbError> {
         let table = catalog::table(session, &self.name).await?;
         if let Ok((partition_by, key)) = fit(&table, self.settings.partition_by) {
-            if !self.key.is_empty()
-                && (self.key.len() != key.columns.len() || !key.is_within(&self.key))
-            {
-                return Err(DbError::refused(
-                    format!("the key of {} is {key}, and cannot be changed", self.name),
-                    "Leave out --key",
-                ));
-            }
+            let key = self.key_of_partitioned(&table, partition_by, key)?;
             return self.plan_to_manage(session, table, partition_by, key).await;
         }
         let source = Source::read(session, &table).await?;
@@ -95,13 +93,16 @@ impl Adoption {
             lock_timeout: self.lock_timeout,
         };
         steps.extend(switch.steps());
-        let mut warnings = Vec::from_iter(warnings::of_old_table(&switch));
+        let subscribers = refusals::of_subscribers(&source);
+        let mut warnings = Vec::from_iter(subscribers.iter().map(|text| format!("{text}.")));
+        warnings.extend(warnings::of_old_table(&switch));
         warnings.extend(warnings::collect(session, &inbox, &source).await);
         Ok(AdoptionPlan {
             key: inbox.key.names(),
             bytes: source.bytes,
             worth,
             warnings,
+            subscribers,
             steps,
         })
     }
@@ -113,7 +114,13 @@ impl Adoption {
         progress: impl Fn(&str),
     ) -> Result<(), DbError> {
         let table = self.lock(&mut session).await?;
+        let subscribers = self.plan(&mut session).await?.subscribers;
+        if let Some(reason) = subscribers.filter(|_| !self.are_subscribers_ready) {
+            return Err(DbError::refused("nothing was changed", reason));
+        }
         Store::install(&mut session, &[&table]).await?;
+        // The steps can take hours, and the other inboxes need their runs meanwhile.
+        lock::release_run_lock(&mut session).await?;
         // Each step is planned again, because the table may have changed during the last one.
         while let Some(step) = self.plan(&mut session).await?.steps.first() {
             progress(&step.title);
@@ -125,6 +132,7 @@ impl Adoption {
     pub(crate) async fn undo(&self, mut session: Session) -> Result<(), DbError> {
         let table = self.lock(&mut session).await?;
         let step = undo::plan(&mut session, &table, self.lock_timeout).await?;
+        Store::install(&mut session, &[&table]).await?;
         apply_step(&mut session, &table, &step).await?;
         self.record(&mut session, "undo the adoption of").await
     }
@@ -138,13 +146,37 @@ impl Adoption {
         Store::open(session).await?.write(vec![event]).await
     }
 
-    /// Waits for runs, and for a statement of an adoption that was interrupted.
+    /// Waits for other adoptions, also for a statement of one that was killed, and then for runs.
     async fn lock(&self, session: &mut Session) -> Result<Table, DbError> {
+        lock::acquire_adoption_lock(session).await?;
         lock::acquire_run_lock(session, &CancellationToken::new()).await?;
         // A killed process's statement then ends soon. Not every platform has this setting.
         let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
         let _ = session.fetch_value::<String>(&Role::Login, check).await;
         catalog::table(session, &self.name).await
+    }
+
+    /// The key of a table that is partitioned as an inbox is. `--key` can choose another one only
+    /// for a UUIDv7 table that is not an inbox yet, and never a narrower one than the table has.
+    fn key_of_partitioned(
+        &self,
+        table: &Table,
+        partition_by: PartitionBy,
+        found: Key,
+    ) -> Result<Key, DbError> {
+        let wanted = Key::new(table, &self.key);
+        if self.key.is_empty() || wanted.as_ref().is_some_and(|key| key.is_same(&found)) {
+            return Ok(found);
+        }
+        let can_choose = partition_by == PartitionBy::MessageId && !table.is_managed();
+        let mut own = Key::all_with_id(table).into_iter();
+        let chosen = wanted.and_then(|wanted| own.find(|key| key.is_same(&wanted)));
+        chosen.filter(|_| can_choose).ok_or_else(|| {
+            DbError::refused(
+                format!("the key of {} is {found}, and cannot be changed", self.name),
+                "Leave out --key",
+            )
+        })
     }
 
     /// The key of a table that can be adopted.
@@ -187,6 +219,8 @@ impl Adoption {
         let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
         let parent = Table {
             objects: None,
+            range_column: None,
+            unique_indexes: Vec::new(),
             partitions: Vec::new(),
             ..table.clone()
         };

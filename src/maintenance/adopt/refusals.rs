@@ -2,6 +2,7 @@
 
 use super::facts::{Dependent, Source};
 use crate::{
+    format,
     inbox::{Defect, Identifier, Key, Settings, Table},
     postgres::sql,
 };
@@ -69,11 +70,24 @@ pub(super) fn of_publication(key: &Key, source: &Source) -> Option<String> {
     ))
 }
 
+/// A subscriber would stop at the new column, or at a message that returns after the retention.
+pub(super) fn of_subscribers(source: &Source) -> Option<String> {
+    (!source.publications.is_empty()).then(|| {
+        format!(
+            "The publication {} includes the table. Each subscriber needs the column \
+             `inbox_day date` before the adoption. It also needs a cleanup of its own, because the \
+             drop of a day is not replicated. Confirm both with --subscribers-ready",
+            format::list(&source.publications)
+        )
+    })
+}
+
 /// The further reason with `partition_by = "message_id"`.
 pub(super) fn of_uuid_key(key: &Key, source: &Source) -> Option<String> {
-    let reason = if !matches!(&key.columns[..], [column] if column.is_uuid() && column.is_not_null)
-    {
-        "its key is not one UUID"
+    let reason = if key.id_column().is_none() {
+        "its key has no UUID"
+    } else if key.is_nullable() {
+        "its key can be null"
     } else if source.unique_indexes.len() > 1 {
         "it has further unique keys"
     } else if source.is_partitioned || source.bytes > MAX_BYTES_BY_ID {

@@ -17,7 +17,8 @@ use crate::{
     },
     plan::Target,
     postgres::{
-        Part, Sql, change_trigger, comments, ddl, guard, privileges, sql, sql_file, store::inboxes,
+        Part, Sql, change_trigger, comments, ctid_check, ddl, guard, privileges, properties, sql,
+        sql_file, store::inboxes,
     },
 };
 
@@ -147,6 +148,7 @@ impl Switch<'_> {
             self.attach(&old, old_end),
             statements(&self.definitions.properties),
             comments::store_policy(inbox),
+            ctid_check::create(inbox),
         ]
         .concat();
         before.extend(change_trigger::create_function(inbox));
@@ -195,7 +197,7 @@ impl Switch<'_> {
             .iter()
             .filter(|leaf| !leaf.has_replica_identity);
         let mut statements: Vec<_> = without_identity
-            .map(|leaf| replica_identity(&leaf.name, ReplicaIdentity::Full))
+            .map(|leaf| properties::replica_identity(&leaf.name, ReplicaIdentity::Full))
             .collect();
         statements.extend([
             rename(table, &in_transit),
@@ -213,7 +215,7 @@ impl Switch<'_> {
                     .map(|name| sql!(" tablespace {name}", name))
                     .unwrap_or_default(),
             ),
-            replica_identity(table, self.table.replica_identity),
+            properties::replica_identity(table, self.table.replica_identity),
             privileges::revoke_all_on_relations(&[table]),
             move_sequences(&in_transit, table),
             rename(&in_transit, old),
@@ -254,18 +256,5 @@ pub(super) fn move_sequences(from: &QualifiedName, to: &QualifiedName) -> Sql {
         sql_file!("templates/move_sequences"),
         from = from.quoted(),
         to = to.quoted()
-    )
-}
-
-pub(super) fn replica_identity(table: &QualifiedName, identity: ReplicaIdentity) -> Sql {
-    let identity = match identity {
-        ReplicaIdentity::Full => "full",
-        ReplicaIdentity::Nothing => "nothing",
-        ReplicaIdentity::Key => "default",
-    };
-    sql!(
-        "alter table {table} replica identity {identity}",
-        table,
-        identity = sql!(identity)
     )
 }

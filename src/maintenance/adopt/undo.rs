@@ -5,12 +5,13 @@ use std::time::Duration;
 use super::{
     AdoptionStep,
     facts::{Definitions, Source, statements},
-    switch::{IN_TRANSIT, move_sequences, rename, replica_identity},
+    switch::{IN_TRANSIT, move_sequences, rename},
 };
 use crate::{
     inbox::{Day, GuardState, Relation, ReplicaIdentity, Table},
     postgres::{
-        DbError, Part, Session, Sql, change_trigger, keep_while, privileges, sql, store::inboxes,
+        DbError, Part, Session, Sql, change_trigger, keep_while, privileges, properties, sql,
+        store::inboxes,
     },
 };
 
@@ -39,6 +40,15 @@ pub(super) async fn plan(
         ));
     }
     let (old, day) = old_table(table)?;
+    if let Some(publication) = table.publications.iter().find(|one| one.names(table)) {
+        return Err(DbError::refused(
+            format!(
+                "the publication {} would lose {}",
+                publication.name, table.name
+            ),
+            "Stop the consumers, take the table out of it, undo the adoption, and add it again",
+        ));
+    }
     // With `> day`, PostgreSQL would read the old table too.
     let check = sql!(
         "if exists (select from {table} where inbox_day >= {day} + 1) then
@@ -101,7 +111,7 @@ fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql>
         privileges::revoke_all_on_relations(&[table]),
     ]);
     if matches!(old.replica_identity, ReplicaIdentity::Full) {
-        locked.push(replica_identity(table, facts.replica_identity));
+        locked.push(properties::replica_identity(table, facts.replica_identity));
     }
     locked.extend(statements(&definitions.properties));
     locked
@@ -116,11 +126,12 @@ fn drop_guard(table: &Table) -> Vec<Sql> {
         .stored_policy()
         .map(|stored| keep_while::function(&guard.names, &stored));
     let functions = Vec::from_iter(guard.names.functions().into_iter().chain(condition));
-    let mut statements = Vec::from_iter(
-        table
-            .filters()
-            .map(|filter| sql!("drop table {filter}", filter = filter.name)),
-    );
+    let parent = table
+        .guard_relations()
+        .filter(|found| found.is_partitioned && found.is_marked());
+    let filters = table.filters().chain(parent);
+    let mut statements =
+        Vec::from_iter(filters.map(|filter| sql!("drop table {name}", name = filter.name)));
     statements.push(sql!(
         "drop function if exists {functions};\ndrop sequence if exists {sequence}",
         functions,

@@ -19,7 +19,7 @@ const STATEMENTS: [(&str, &str); 3] = [
         r"^\s*(insert|with).*on\s+conflict\s*(\(|on\s+constraint)",
     ),
     (
-        "Stop your cleanup job. One that deletes by `ctid` would also delete rows of today.",
+        "Stop your cleanup job. One that deletes by `ctid` will fail.",
         r"\mdelete\M.*\mctid\M|\mctid\M.*\mdelete\M",
     ),
     (
@@ -64,6 +64,11 @@ pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Sourc
              see docs/orms.md."
                 .into(),
         );
+    }
+    if let (PartitionBy::MessageId, Some(id)) = (inbox.partition_by, &inbox.table.range_column) {
+        warnings.push(format!(
+            "It is partitioned by the time in {id}, which must be a UUIDv7."
+        ));
     }
     warnings.push("A duplicate still raises 23505, but names another constraint.".into());
     warnings.push(format!(
@@ -148,12 +153,13 @@ fn of_usage(inbox: &Inbox, source: &Source) -> Vec<String> {
                 .into(),
         );
     }
-    if !source.publications.is_empty() {
+    for (name, risk) in inbox.risky_publications() {
         warnings.push(format!(
-            "The publication {} includes the table. A subscriber stops at the new column and at \
-             the new tables, and a publication that names the table stays with the old one.",
-            format::list(&source.publications)
+            "The publication {name} will not suit a subscriber. {risk}."
         ));
+    }
+    if !source.publications.is_empty() {
+        warnings.push("A publication that names the table stays with the old one.".into());
     }
     if !inbox.table.related_tables.is_empty() {
         warnings.push(format!(

@@ -5,10 +5,10 @@
 use super::Guard;
 use crate::{
     clock,
-    inbox::{Bound, Filter, MARKER},
+    inbox::{Bound, Filter, MARKER, QualifiedName},
     postgres::{
         DbError, ErrorKind, Script, Session, Sql, ToSql, catalog, change_trigger, ddl, key,
-        privileges, script::SCAN_TIMEOUT, sql, sql_file,
+        privileges, properties, script::SCAN_TIMEOUT, sql, sql_file,
     },
 };
 
@@ -46,6 +46,7 @@ impl Guard {
         let mut statements = self.create_filter(&filter, base.as_ref());
         let table = self.names.filter(filter.number);
         statements.push(change_trigger::create_on_filter(&self.names, &table));
+        statements.extend(self.attach_filter(filter.number));
         // Retention counts from this time, so a clock that is behind must not decide it.
         let now = catalog::server_state(session).await?.now.max(clock::now());
         statements.extend(self.save(self.state.clone().use_filter(filter, now, oldest)));
@@ -65,7 +66,15 @@ impl Guard {
             .map(|filter| &filter.name)
             .filter(|name| Some(*name) != current.as_ref())
         {
-            match self.execute(session, ddl::drop_table(old)).await {
+            let lock_parent = self.has_filter_parent().then(|| {
+                let parent = self.names.filter_parent();
+                sql!(
+                    "lock table only {parent} in access exclusive mode nowait",
+                    parent
+                )
+            });
+            let drop = lock_parent.into_iter().chain(ddl::drop_table(old));
+            match self.execute(session, drop.collect()).await {
                 Err(error) if error.kind != ErrorKind::Busy => return Err(error),
                 _ => {}
             }
@@ -83,19 +92,15 @@ impl Guard {
 
     fn create_filter(&self, new: &Filter, base: Option<&Filter>) -> Vec<Sql> {
         let filter = self.names.filter(new.number);
-        let comment = format!("{MARKER}: the fingerprints of past messages");
-        let create = vec![
-            // A filter has no dead rows and is dropped in two days, so a vacuum gains nothing.
+        // A filter has no dead rows and is dropped in two days, so a vacuum gains nothing.
+        let options = sql!("with (autovacuum_vacuum_insert_threshold = -1)");
+        let fill = vec![
             sql!(
-                "create table {filter} (bucket bigint not null, fingerprints bytea not null)
-                 with (autovacuum_vacuum_insert_threshold = -1)",
-                filter
+                "alter table {filter} alter fingerprints set storage plain,
+                 alter number set default {number}",
+                filter,
+                number = new.number,
             ),
-            sql!(
-                "alter table {filter} alter fingerprints set storage plain",
-                filter
-            ),
-            sql!("comment on table {filter} is {comment}", filter, comment),
             sql!(
                 sql_file!("templates/filter"),
                 filter,
@@ -111,7 +116,62 @@ impl Guard {
                 until = new.until,
             ),
         ];
-        [create, privileges::restrict(&self.table, vec![&filter])].concat()
+        [self.create_table(&filter, options), fill].concat()
+    }
+
+    /// Makes a filter a partition of their parent, which is created with the first one. If the
+    /// user has a table of that name, the filter stays on its own.
+    fn attach_filter(&self, number: u32) -> Vec<Sql> {
+        let parent = self.names.filter_parent();
+        let mut statements = Vec::new();
+        if self
+            .table
+            .guard_relations()
+            .all(|found| found.name != parent)
+        {
+            statements = self.create_table(&parent, sql!("partition by list (number)"));
+        } else if !self.has_filter_parent() {
+            return statements;
+        }
+        statements.push(sql!(
+            "alter table {parent} attach partition {filter} for values in ({number})",
+            parent,
+            filter = self.names.filter(number),
+            number,
+        ));
+        statements
+    }
+
+    /// Whether the parent of the filters exists, and is as we have made it.
+    fn has_filter_parent(&self) -> bool {
+        let wanted = [
+            ("bucket", "bigint"),
+            ("fingerprints", "bytea"),
+            ("number", "integer"),
+        ];
+        self.table.guard_relations().any(|found| {
+            let columns = found.columns.iter().map(|(name, kind)| (&*name.0, &**kind));
+            found.is_partitioned && found.is_marked() && columns.eq(wanted)
+        })
+    }
+
+    /// A filter, or the parent of the filters.
+    fn create_table(&self, name: &QualifiedName, options: Sql) -> Vec<Sql> {
+        let comment = format!("{MARKER}: the fingerprints of past messages");
+        let mut statements = vec![
+            sql!(
+                "create table {name} (
+                   bucket bigint not null, fingerprints bytea not null, number integer not null
+                 ) {options}",
+                name,
+                options,
+            ),
+            sql!("comment on table {name} is {comment}", name, comment),
+        ];
+        let is_protected = self.table.has_row_security;
+        statements.extend(is_protected.then(|| properties::row_security(name, true)));
+        statements.extend(privileges::restrict(&self.table, vec![name]));
+        statements
     }
 
     fn free_filter_number(&self) -> u32 {

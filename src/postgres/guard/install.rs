@@ -2,7 +2,7 @@
 
 use super::Guard;
 use crate::{
-    inbox::{Damage, Day, GuardState, Inbox, KEEP_KEY, MARKER},
+    inbox::{Damage, Day, GuardState, Inbox, KEEP_KEY, MARKER, marker},
     postgres::{Script, Sql, ddl, key, privileges, sql, sql_file},
 };
 
@@ -35,22 +35,19 @@ pub(crate) fn triggers(inbox: &Inbox) -> Sql {
     )
 }
 
-/// Replaces the functions by those of this version of inboxd. `None` if a run must repair them.
-pub(crate) fn upgrade(inbox: &Inbox) -> Option<Script> {
-    let mut guard = Guard::new(inbox, inbox.guard.clone()?);
-    let is_sound = inbox.damage().all(|damage| *damage == Damage::Renamed);
-    is_sound.then(|| Script::transaction(guard.role(), guard.save(guard.state.clone())))
-}
-
-/// Replaces a damaged guard by one that searches everywhere, in one transaction. It locks the
-/// inbox only for the parts that need it.
+/// Replaces a damaged or older guard by one that searches everywhere, in one transaction. It locks
+/// the inbox only for the parts that need it.
 pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
     let attached = inbox.table.attached_days();
     let state = inbox.guard.clone().unwrap_or_else(|| {
         let day = attached.range(today..).next().or(attached.last());
         GuardState::new(fastrand::i64(0..), day.copied().unwrap_or(today))
     });
-    let mut guard = Guard::new(inbox, state.search_everywhere().know(&attached));
+    let state = GuardState {
+        version: marker::VERSION,
+        ..state.search_everywhere().know(&attached)
+    };
+    let mut guard = Guard::new(inbox, state);
     let table = inbox.name();
     let has = |damage| inbox.damage().any(|found| *found == damage);
 
@@ -69,7 +66,8 @@ pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
     if has(Damage::Sequence) {
         locked.push(guard.restore_sequence());
     }
-    if has(Damage::Triggers) {
+    // An older guard has other locks for the same keys. With the table locked, nobody holds one.
+    if has(Damage::Triggers) || has(Damage::Outdated) {
         locked.push(triggers(inbox));
     }
 
@@ -85,7 +83,7 @@ pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
 
 impl Guard {
     fn create(&mut self) -> Vec<Sql> {
-        let [guard, day, keep_key, _] = self.names.functions();
+        let [guard, day, keep_key, ..] = self.names.functions();
         let mut statements = [self.create_sequence(), self.save(self.state.clone())].concat();
         statements.extend([
             sql!(KEEP_KEY, function = keep_key),
@@ -149,16 +147,31 @@ mod tests {
         let today = "2027-03-01".parse().unwrap();
         for (damage, mode) in [
             (Damage::Triggers, Some("share row exclusive")),
+            (Damage::Outdated, Some("share row exclusive")),
             (Damage::Default, Some("access exclusive")),
             (Damage::Filter, None),
         ] {
             let mut inbox = Inbox::example("inbox", Policy::default(), [today]);
             inbox.defects.push(Defect::Guard(damage));
-            let script = repair(&inbox, today).to_string();
-            let lock = script.split_once("timeout = 80;\nlock table \"public\".\"inbox\" in ");
-            assert_eq!(lock.and_then(|(_, rest)| rest.split(" mode").next()), mode);
-            let before = lock.map_or(&*script, |(before, _)| before);
-            assert!(!before.contains("alter table") && !before.contains("replace trigger"));
+            let statements = repair(&inbox, today).statements();
+            let statements = Vec::from_iter(statements.iter().map(Sql::to_string));
+            // The first statement behind which inserts queue, and the one before it.
+            let first = statements.windows(2).find(|pair| {
+                let starts = [
+                    "lock table",
+                    "alter table",
+                    "alter sequence",
+                    "drop trigger",
+                ];
+                let is_blocking = starts.iter().any(|start| pair[1].starts_with(start));
+                (is_blocking || pair[1].contains("replace trigger"))
+                    && !pair[1].contains("share update exclusive")
+            });
+            let expected = mode.map(|mode| {
+                let lock = format!(r#"lock table "public"."inbox" in {mode} mode"#);
+                vec!["set local statement_timeout = 80".into(), lock]
+            });
+            assert_eq!(first, expected.as_deref());
         }
     }
 }

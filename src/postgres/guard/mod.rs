@@ -10,16 +10,28 @@ mod writers;
 
 pub(crate) use self::{
     closing::close_before,
-    install::{create, create_day_function, repair, triggers, upgrade},
+    install::{create, create_day_function, repair, triggers},
     opening::{open, open_by_hand},
-    reset::reset,
+    reset::{request_filter, reset},
 };
 use super::{
     DbError, Role, Script, Session, Sql, ToSql, catalog, key, lock::SEQUENCE_LOCKS, sql, sql_file,
 };
 use crate::inbox::{
-    Damage, GuardState, Inbox, Key, ObjectNames, QualifiedName, Table, body_checksum, marker,
+    BYPASSED, Damage, GuardState, Inbox, Key, ObjectNames, PartitionMarker, QualifiedName, Table,
+    body_checksum, marker,
 };
+
+/// The PL/pgSQL statements that make the guard search all days, until a run has repaired it.
+pub(crate) fn report_bypass(names: &ObjectNames) -> Sql {
+    sql!(
+        sql_file!("templates/report_bypass"),
+        sequence = names.sequence(),
+        sequence_name = names.sequence().quoted(),
+        bypassed = BYPASSED,
+        marker = PartitionMarker::damaged().to_comment(),
+    )
+}
 
 struct Guard {
     table: Table,
@@ -42,6 +54,11 @@ impl Guard {
     async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self, DbError> {
         let table = catalog::table(session, inbox).await?;
         match (&table.objects, Key::of(&table), GuardState::of(&table)) {
+            // Only a repair may change the hash, because it waits for the holders of older locks.
+            (_, _, Some(state)) if state.is_outdated() => Err(DbError::refused(
+                Damage::Outdated.to_string(),
+                "Run `inboxd run`",
+            )),
             (Some(objects), Some(key), Some(state)) => Ok(Self {
                 names: objects.names.clone(),
                 table,
@@ -113,6 +130,9 @@ impl Guard {
             inbox = self.table.name,
             name = self.table.name.quoted(),
             hash = key::hash(&self.key, &new, *seed),
+            lock = key::lock(&self.key, &new, sql!("hash")),
+            bypassed = BYPASSED,
+            report_bypass = report_bypass(&self.names),
             same_key = key::matches(&self.key, &new),
             conflict_target = format!("({})", self.key.names().to_sql()),
             first_open = open.first_open,

@@ -2,7 +2,7 @@
 
 use super::Guard;
 use crate::{
-    inbox::{Day, OpenDays, QualifiedName},
+    inbox::{Day, GuardState, OpenDays, QualifiedName},
     postgres::{DbError, Session, sql},
 };
 
@@ -39,4 +39,17 @@ pub(crate) async fn reset(
     );
     let statements = [guard.save(state), vec![lower]].concat();
     guard.execute(session, statements).await
+}
+
+/// Lets the next run build a filter, even if maintenance is paused.
+pub(crate) async fn request_filter(
+    session: &mut Session,
+    inbox: &QualifiedName,
+) -> Result<(), DbError> {
+    let request = |state| GuardState {
+        is_filter_requested: true,
+        ..state
+    };
+    let mut guard = Guard::load(session, inbox).await?;
+    guard.change(session, request).await
 }

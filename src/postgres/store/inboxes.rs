@@ -64,6 +64,15 @@ pub(crate) fn expose(id: Uuid, cause: &str) -> Sql {
     )
 }
 
+/// For a fault that the catalog does not show. Earlier checks of the catalog then prove nothing.
+pub(crate) fn expose_since_unknown(id: Uuid, cause: &str) -> Sql {
+    sql!(
+        "update inboxd.inboxes set exposed_by = {cause}, exact_at = null where id = {id}",
+        id,
+        cause
+    )
+}
+
 pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
     sql!(
         "update inboxd.inboxes set exact_at = {at}, exposed_by = null
@@ -76,7 +85,8 @@ pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
 /// Shortens an exposure. The observer has seen the inbox more recently than the last run.
 pub(crate) fn was_exact_at(id: Uuid, at: DateTime<Utc>) -> Sql {
     sql!(
-        "update inboxd.inboxes set exact_at = greatest(exact_at, {at}) where id = {id}",
+        "update inboxd.inboxes set exact_at = greatest(exact_at, {at})
+         where id = {id} and (exact_at is not null or exposed_by is null)",
         id,
         at
     )

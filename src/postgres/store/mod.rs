@@ -10,11 +10,14 @@ pub(crate) mod pause;
 pub(crate) mod problems;
 pub(crate) mod runs;
 pub(crate) mod schema;
+pub(crate) mod webhooks;
+
+use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{DbError, Role, Script, Session, Sql};
+use super::{DbError, ErrorKind, Part, Role, Script, Session, Sql, sql};
 
 /// A session that has found the control schema complete, and acts as its owner if it can.
 pub(crate) struct Store<'a> {
@@ -28,6 +31,28 @@ impl Store<'_> {
         self.session
             .execute(&Script::transaction(self.role.clone(), statements))
             .await
+    }
+
+    /// Whether a commit with the server's usual durability returns within this time.
+    pub(crate) async fn can_commit(&mut self, limit: Duration) -> Result<bool, DbError> {
+        // The row lock is written to the WAL, and blocks nobody. statement_timeout does not apply to
+        // an ordinary commit. Within a `do` block it does, and ends the wait with a warning.
+        let write = sql!(
+            "do $body$ begin
+               set local synchronous_commit to default;
+               perform from inboxd.runs order by id desc limit 1 for key share skip locked;
+               commit;
+             end $body$"
+        );
+        let script = Script {
+            statement_timeout: limit,
+            ..Script::new(self.role.clone(), vec![Part::Standalone(write)])
+        };
+        let start = Instant::now();
+        match self.session.execute(&script).await {
+            Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+            _ => Ok(start.elapsed() < limit),
+        }
     }
 
     /// Leaves out rows that inboxd cannot have written, so that they do not stop maintenance.

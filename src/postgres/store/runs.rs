@@ -25,13 +25,24 @@ pub(crate) struct StepRecord {
     #[serde(flatten)]
     pub(crate) step: Step,
     pub(crate) outcome: StepOutcome,
+    /// Only for a step that has failed, and is too costly to try again at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retry: Option<Retry>,
+}
+
+/// When the service tries a failed step again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Retry {
+    /// The number of attempts that have failed in a row.
+    pub(crate) failures: u32,
+    pub(crate) at: DateTime<Utc>,
 }
 
 #[derive(Debug, Clone, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StepOutcome {
     Done,
-    /// The next run tries it again.
+    /// A later run tries it again.
     Failed(DbError),
 }
 

@@ -18,7 +18,7 @@ use crate::{
 
 static MIGRATIONS: Migrator = sqlx::migrate!();
 
-const TABLES: [&str; 7] = [
+const TABLES: [&str; 8] = [
     "events",
     "inboxes",
     "leases",
@@ -26,6 +26,7 @@ const TABLES: [&str; 7] = [
     "pause",
     "problems",
     "runs",
+    "webhooks",
 ];
 
 /// Only the control schema of inboxd 0.2 has this table.
@@ -36,6 +37,7 @@ struct ControlSchema {
     owner: Owner,
     version: Option<i64>,
     tables: Vec<String>,
+    has_keys: bool,
 }
 
 impl ControlSchema {
@@ -53,6 +55,16 @@ impl ControlSchema {
             return Err(DbError::refused(
                 "a newer inboxd has upgraded this database",
                 "Use the newest version",
+            ));
+        }
+        // Any row or object that we added now would make the rest of the restore fail.
+        if schema
+            .as_ref()
+            .is_some_and(|schema| !schema.has_keys && !schema.tables.is_empty())
+        {
+            return Err(DbError::refused(
+                "the database is being restored: the schema inboxd has no primary keys yet",
+                "Let the restore finish",
             ));
         }
         Ok(schema)

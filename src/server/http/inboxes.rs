@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     health::snapshot::{InboxView, PartitionView, Snapshot},
-    inbox::{Day, Policy, QualifiedName, Settings},
-    maintenance::{self, acknowledge::acknowledge, hold, policy},
+    inbox::{Day, Identifier, Policy, QualifiedName, Settings},
+    maintenance::{self, acknowledge, hold, policy},
 };
 
 /// A list.
@@ -123,7 +123,26 @@ pub(super) async fn acknowledge_day(
 ) -> Result<StatusCode, ApiError> {
     let (mut slot, inbox) = api.inbox(&name).await?;
     let audit = actor.audit(&body.reason);
-    acknowledge(&mut slot.session, &inbox, &[day], &audit).await?;
+    acknowledge::acknowledge(&mut slot.session, &inbox, &[day], &audit).await?;
+    api.snapshots.refresh().await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Accepts that the readers of a publication cope with the inbox, which ends the warning.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
+    params(("name" = String, Path), ("publication" = String, Path)),
+    request_body = Reason, responses((status = 204))
+)]
+pub(super) async fn acknowledge_publication(
+    State(api): State<Api>,
+    Extension(actor): Extension<Actor>,
+    Path((name, publication)): Path<(QualifiedName, String)>,
+    Body(body): Body<Reason>,
+) -> Result<StatusCode, ApiError> {
+    let (mut slot, inbox) = api.inbox(&name).await?;
+    let (publication, audit) = (Identifier(publication), actor.audit(&body.reason));
+    acknowledge::acknowledge_publication(&mut slot.session, inbox, &publication, &audit).await?;
     api.snapshots.refresh().await;
     Ok(StatusCode::NO_CONTENT)
 }

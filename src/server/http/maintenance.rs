@@ -1,4 +1,4 @@
-//! The plan, the runs and the pause.
+//! The plan, the runs, repairs and the pause.
 
 use axum::{
     Extension, Json,
@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     health::RunView,
+    inbox::QualifiedName,
     maintenance::{
         self,
         preview::{PlannedStep, preview},
@@ -101,17 +102,39 @@ pub(super) async fn runs(
 pub(super) async fn start_run(
     State(api): State<Api>,
     Extension(actor): Extension<Actor>,
-) -> Result<(StatusCode, [(HeaderName, String); 1]), ApiError> {
-    let id = api.worker.clone().start().await?;
+) -> Result<Started, ApiError> {
+    let id = api.worker.clone().request().await?;
     let event = events::command(&actor.audit(""), None, &format!("start run {id}"));
     Store::open(&mut api.connect().await?.session)
         .await?
         .write(vec![event])
         .await?;
-    Ok((
-        StatusCode::ACCEPTED,
-        [(header::LOCATION, format!("/v1/runs/{id}"))],
-    ))
+    Ok(started(id))
+}
+
+/// Installs the guard of an inbox again, and starts a run that builds its filter from all days.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/repair", params(("name" = String, Path), ReasonQuery),
+    responses((status = 202, headers(("location" = String))))
+)]
+pub(super) async fn repair(
+    State(api): State<Api>,
+    Extension(actor): Extension<Actor>,
+    Path(name): Path<QualifiedName>,
+    Query(query): Query<ReasonQuery>,
+) -> Result<Started, ApiError> {
+    let (mut slot, audit) = (api.connect().await?, actor.audit(&query.reason));
+    maintenance::repair::repair(&mut slot.session, &api.replica, Some(&name), &audit).await?;
+    // The session holds the run lock.
+    drop(slot);
+    Ok(started(api.worker.clone().request().await?))
+}
+
+type Started = (StatusCode, [(HeaderName, String); 1]);
+
+fn started(run: i64) -> Started {
+    let location = format!("/v1/runs/{run}");
+    (StatusCode::ACCEPTED, [(header::LOCATION, location)])
 }
 
 /// One run.

@@ -140,6 +140,8 @@ fn endpoints() -> OpenApiRouter<Api> {
         .routes(routes!(inboxes::read, inboxes::unmanage))
         .routes(routes!(inboxes::change_policy))
         .routes(routes!(inboxes::acknowledge_day))
+        .routes(routes!(inboxes::acknowledge_publication))
+        .routes(routes!(maintenance::repair))
         .routes(routes!(events::events))
         .routes(routes!(inboxes::partitions))
         .routes(routes!(inboxes::hold_day, inboxes::release_day))

@@ -15,7 +15,12 @@ async fn an_undo_gives_the_table_back_as_it_was_with_the_rows_since() {
     let before = definition().await;
     for number in [2, 3] {
         scenario
-            .ok(&["adopt", "--yes", "--keep-while=done_at is null"])
+            .ok(&[
+                "adopt",
+                "--yes",
+                "--keep-while=done_at is null",
+                "--subscribers-ready",
+            ])
             .await;
         scenario.live_days(1).await;
         assert_eq!(scenario.deliver(number).await, Ok(1));

@@ -19,7 +19,8 @@ alter table inbox enable row level security
 
 alter table inbox enable row level security;
 create policy yes on inbox using (true);
-create policy never on inbox as restrictive for insert with check (false)
+create policy mine on inbox as restrictive for insert with check (false)
+-- undo: drop policy mine on inbox
 
 alter role worker nologin
 

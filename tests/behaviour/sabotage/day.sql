@@ -25,19 +25,26 @@ alter table {today} disable trigger all
 
 alter table {today} drop constraint {today}_pkey
 
-alter table {today} add exclude (topic with =) where (right(message_id::text, 2) in ('1f', '65'))
+alter table {today} add constraint mine
+exclude (topic with =) where (right(message_id::text, 2) in ('1f', '65'))
+-- undo: alter table {today} drop constraint mine
 
-alter table {today} add check (topic = 'other') not valid
+alter table {today} add constraint mine check (topic = 'other') not valid
+-- undo: alter table {today} drop constraint mine
 
 create table topics (name text primary key);
-alter table {today} add foreign key (topic) references topics not valid
+alter table {today} add constraint mine foreign key (topic) references topics not valid
+-- undo: alter table {today} drop constraint mine
 
 create table notes as select message_id from {yesterday};
-alter table notes add foreign key (message_id) references {yesterday}
+alter table notes add constraint mine foreign key (message_id) references {yesterday}
+-- undo: alter table notes drop constraint mine
 
 create trigger mine before insert on {today} for each row execute function swallow()
+-- undo: drop trigger mine on {today}
 
 create trigger mine before delete on {yesterday} for each row execute function swallow()
+-- undo: drop trigger mine on {yesterday}
 
-create publication mine for table inbox; alter table {yesterday} replica identity nothing
--- undo: alter table {yesterday} replica identity default
+create publication mine for table inbox with (publish_via_partition_root);
+alter table {yesterday} replica identity nothing

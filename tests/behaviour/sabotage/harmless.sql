@@ -34,13 +34,19 @@ truncate inbox_2027_03_04
 create trigger mine before insert on inbox for each row execute function swallow();
 alter table inbox disable trigger mine
 
-create view recent as table inbox; create publication mine for table inbox
+create view recent as table inbox;
+create publication mine for table inbox with (publish_via_partition_root)
 
 alter function inbox_guard cost 50; grant select on inbox to other
 
 revoke insert on inbox from consumers; grant insert (message_id, topic) on inbox to consumers
 
-alter table inbox enable row level security; create policy mine on inbox using (topic = 'test')
+alter table inbox enable row level security; create policy mine on inbox using (topic = 'test');
+do $$ declare name regclass; begin
+  for name in select oid from pg_class where relname ~ '^inbox_[2f]' and relkind in ('r', 'p') loop
+    execute format('alter table %s enable row level security', name);
+  end loop;
+end $$
 
 alter role worker set statement_timeout = '5min';
 alter database shop set default_transaction_isolation = serializable;

@@ -22,11 +22,13 @@ revoke execute on function inbox_day from public
 
 drop table {filter}
 
-alter table {filter} rename bucket to number
+drop table inbox_filter
+
+alter table inbox_filter rename bucket to slot
 
 update {filter} set fingerprints = ''
 
-alter table {filter} alter fingerprints type bytea using ''
+alter table inbox_filter alter fingerprints type bytea using ''
 
 revoke all on {filter} from app
 

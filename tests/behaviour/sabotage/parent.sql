@@ -27,22 +27,35 @@ alter table inbox rename inbox_day to day
 alter table inbox owner to other; revoke all on inbox from other
 
 alter table inbox enable row level security, force row level security
+-- undo: alter table inbox no force row level security, disable row level security
 
 create trigger mine before insert on inbox for each row execute function swallow()
+-- undo: drop trigger mine on inbox
 
 create trigger mine before update on inbox for each row execute function swallow()
+-- undo: drop trigger mine on inbox
 
 create constraint trigger mine after insert on inbox initially deferred
 for each row execute function refuse()
-
-create trigger mine after insert on inbox execute function refuse()
 -- undo: drop trigger mine on inbox
 
+create trigger theirs after insert on inbox execute function refuse()
+-- undo: drop trigger theirs on inbox
+
+create function note() returns trigger
+language plpgsql as 'begin insert into public.dropped default values; return null; end';
+create trigger theirs after insert on inbox execute function note()
+-- undo: drop trigger theirs on inbox
+
 create rule mine as on insert to inbox do instead nothing
+-- undo: drop rule mine on inbox
 
-create unique index on inbox (topic, inbox_day) where right(message_id::text, 2) in ('1f', '65')
+create unique index mine on inbox (topic, inbox_day)
+where right(message_id::text, 2) in ('1f', '65')
+-- undo: drop index mine
 
-alter table inbox add unique (message_id, inbox_day) deferrable
+alter table inbox add constraint mine unique (message_id, inbox_day) deferrable
+-- undo: alter table inbox drop constraint mine
 
 alter table inbox add constraint mine check (topic <> 'test') not valid
 -- undo: alter table inbox drop constraint mine

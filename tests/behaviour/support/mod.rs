@@ -17,6 +17,7 @@ mod program;
 mod proxy;
 pub(crate) mod scenario;
 mod tests;
+pub(crate) mod traffic;
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;

@@ -16,6 +16,17 @@ use super::{Clock, Database, free_port};
 /// The account `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
 
+const INITDB: &str = "-D data -U postgres -A trust -E UTF8 --locale=C --no-sync";
+
+const USUAL_SETTINGS: [(&str, &str); 5] = [
+    ("listen_addresses", "127.0.0.1"),
+    ("max_connections", "200"),
+    ("fsync", "off"),
+    ("timezone", "UTC"),
+    // Tests name partitions without their schema.
+    ("search_path", "public, inboxd_partitions"),
+];
+
 /// Runs until its standard input closes, which also happens when the test process dies. Then stops
 /// the server and removes its folder. Arguments: the folder, then the command that stops the
 /// server. It tries twice, because a server that is starting still writes files.
@@ -27,6 +38,7 @@ pub(crate) struct Server {
     pub(crate) port: u16,
     pub(crate) clock: Clock,
     pub(crate) folder: PathBuf,
+    programs: PathBuf,
     cleanup: Child,
 }
 
@@ -47,20 +59,15 @@ impl Server {
     fn configured(settings: &[(&str, &str)]) -> Self {
         // A copy takes a fraction of the time of `initdb`.
         static TEMPLATE: OnceLock<Server> = OnceLock::new();
-        let initdb = "-D data -U postgres -A trust -E UTF8 --locale=C --no-sync";
-        let template =
-            TEMPLATE.get_or_init(|| Self::create("initdb", &initdb.split(' ').collect::<Vec<_>>()));
+        let template = TEMPLATE
+            .get_or_init(|| Self::create(programs(), "initdb", &Vec::from_iter(INITDB.split(' '))));
         let data = template.folder.join("data");
-        let server = Self::create("/bin/cp", &["-a", data.to_str().unwrap(), "data"]);
-        let usual = [
-            ("listen_addresses", "127.0.0.1"),
-            ("max_connections", "200"),
-            ("fsync", "off"),
-            ("timezone", "UTC"),
-            // Tests name partitions without their schema.
-            ("search_path", "public, inboxd_partitions"),
-        ];
-        for (name, value) in usual.iter().chain(settings) {
+        let server = Self::create(
+            programs(),
+            "/bin/cp",
+            &["-a", data.to_str().unwrap(), "data"],
+        );
+        for (name, value) in USUAL_SETTINGS.iter().chain(settings) {
             server.configure(name, value);
         }
         server
@@ -69,12 +76,42 @@ impl Server {
     /// Starts a copy of this server that follows it by streaming replication.
     pub(crate) fn standby(&self) -> Self {
         let standby = Self::create(
+            programs(),
             "pg_basebackup",
             &["-D", "data", "-N", "-c", "fast", "-d", &self.address()],
         );
         standby.clock.set(self.clock.now());
         standby.follow(self);
         standby
+    }
+
+    /// Stops this server, and starts PostgreSQL 18 with its data, which `pg_upgrade` has converted.
+    pub(crate) fn upgrade(&self) -> Self {
+        let initdb = Vec::from_iter(INITDB.split(' ').chain(["--no-data-checksums"]));
+        let new = Self::create(
+            "/var/tmp/inboxd-postgresql-18/bin".into(),
+            "initdb",
+            &initdb,
+        );
+        self.stop();
+        let mut upgrade = program(
+            &new.programs,
+            "pg_upgrade",
+            &["-U", "postgres"],
+            &new.folder,
+        );
+        upgrade
+            .arg("-b")
+            .arg(&self.programs)
+            .args(["-D", "data", "--no-sync"]);
+        upgrade.arg("-d").arg(self.folder.join("data"));
+        must_succeed(upgrade);
+        for (name, value) in USUAL_SETTINGS {
+            new.configure(name, value);
+        }
+        new.clock.set(self.clock.now());
+        new.resume();
+        new
     }
 
     /// Starts this stopped server as a standby.
@@ -85,7 +122,7 @@ impl Server {
     }
 
     pub(crate) fn promote(&self) {
-        must_succeed(pg_ctl(&["promote"], &self.folder));
+        must_succeed(pg_ctl(&self.programs, &["promote"], &self.folder));
     }
 
     fn address(&self) -> String {
@@ -93,13 +130,13 @@ impl Server {
     }
 
     /// Creates a server whose data this program writes.
-    fn create(name: &str, arguments: &[&str]) -> Self {
+    fn create(programs: PathBuf, name: &str, arguments: &[&str]) -> Self {
         let folder = tempfile::Builder::new()
             .prefix("inboxd-test-")
             .tempdir()
             .unwrap()
             .keep();
-        let stop = pg_ctl(&["-m", "immediate", "stop"], &folder);
+        let stop = pg_ctl(&programs, &["-m", "immediate", "stop"], &folder);
         let cleanup = Command::new("sh")
             .args(["-c", CLEANUP, "sh"])
             .arg(&folder)
@@ -120,10 +157,11 @@ impl Server {
             port: free_port(),
             clock,
             folder,
+            programs,
             cleanup,
         };
 
-        must_succeed(program(name, arguments, &server.folder));
+        must_succeed(program(&server.programs, name, arguments, &server.folder));
         server.configure("port", &server.port.to_string());
         server.configure("unix_socket_directories", server.folder.to_str().unwrap());
         server
@@ -142,19 +180,27 @@ impl Server {
     }
 
     fn start_command(&self) -> Command {
-        let mut start = pg_ctl(&["-l", "log", "-w", "start"], &self.folder);
+        let mut start = pg_ctl(&self.programs, &["-l", "log", "-w", "start"], &self.folder);
         start.envs(self.clock.environment());
         start
     }
 
     /// Ends all sessions and stops the server.
     pub(crate) fn stop(&self) {
-        must_succeed(pg_ctl(&["-m", "fast", "stop"], &self.folder));
+        must_succeed(pg_ctl(
+            &self.programs,
+            &["-m", "fast", "stop"],
+            &self.folder,
+        ));
     }
 
     /// Stops the server as a crash would. The next start recovers from the WAL.
     pub(crate) fn crash(&self) {
-        must_succeed(pg_ctl(&["-m", "immediate", "stop"], &self.folder));
+        must_succeed(pg_ctl(
+            &self.programs,
+            &["-m", "immediate", "stop"],
+            &self.folder,
+        ));
     }
 
     /// What the server logged.
@@ -214,8 +260,8 @@ fn programs() -> PathBuf {
 }
 
 /// One of the server's programs, run in `folder` by an account that may run it.
-fn program(name: &str, arguments: &[&str], folder: &Path) -> Command {
-    let path = programs().join(name);
+fn program(programs: &Path, name: &str, arguments: &[&str], folder: &Path) -> Command {
+    let path = programs.join(name);
     let mut command = if is_root() {
         let mut command = Command::new("setpriv");
         command
@@ -230,8 +276,13 @@ fn program(name: &str, arguments: &[&str], folder: &Path) -> Command {
     command
 }
 
-fn pg_ctl(arguments: &[&str], folder: &Path) -> Command {
-    program("pg_ctl", &[&["-D", "data"], arguments].concat(), folder)
+fn pg_ctl(programs: &Path, arguments: &[&str], folder: &Path) -> Command {
+    program(
+        programs,
+        "pg_ctl",
+        &[&["-D", "data"], arguments].concat(),
+        folder,
+    )
 }
 
 fn must_succeed(mut command: Command) {

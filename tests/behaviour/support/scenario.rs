@@ -1,11 +1,13 @@
 //! A server under a clock of its own, and a database that belongs to the role `app`.
 
+use std::path::Path;
+
 use chrono::{TimeDelta, TimeZone, Utc};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
 use uuid::Uuid;
 
-use super::{Database, Output, Program, Server, Service, consumer::code, inboxd};
+use super::{Database, Output, PATIENCE, Program, Server, Service, consumer::code, inboxd};
 
 /// Every scenario begins at noon of this day.
 pub(crate) const FIRST_DAY: &str = "2027-03-01";
@@ -105,13 +107,18 @@ impl Scenario {
 
     /// A run while `app` repeats a statement, which must never wait long for a lock.
     pub(crate) async fn run_beside(&self, statement: &str) -> Output {
+        self.try_run_beside(statement).await.success()
+    }
+
+    /// As [`Scenario::run_beside`], for a run that may fail.
+    pub(crate) async fn try_run_beside(&self, statement: &str) -> Output {
         let run = tokio::spawn(self.inboxd(&["run", "--json"]).run());
         while !run.is_finished() {
             self.app
                 .execute(&format!("set local lock_timeout = '1s'; {statement}"))
                 .await;
         }
-        run.await.unwrap().success()
+        run.await.unwrap()
     }
 
     /// The titles of the problems that `inboxd status` reports.
@@ -139,6 +146,33 @@ impl Scenario {
             Some(arguments) => drop(self.ok(&arguments.split(' ').collect::<Vec<_>>()).await),
             None => self.admin.execute(command).await,
         }
+    }
+
+    /// The events of one kind in the history, the oldest first.
+    pub(crate) async fn events(&self, kind: &str) -> Vec<Value> {
+        let all = self.ok(&["history", "--json"]).await.json();
+        let all = all.as_array().unwrap().iter().rev();
+        all.filter(|event| event["kind"] == kind).cloned().collect()
+    }
+
+    /// Runs a script with bash. It can call `inboxd`, for which the variables set `DATABASE_URL`.
+    pub(crate) async fn shell(
+        &self,
+        script: &str,
+        variables: &[(&str, &str)],
+    ) -> std::process::Output {
+        let folder = Path::new(env!("CARGO_BIN_EXE_inboxd")).parent().unwrap();
+        let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
+        let mut bash = tokio::process::Command::new("bash");
+        bash.args(["-euo", "pipefail", "-c", script])
+            .current_dir(&self.server.folder)
+            .env("PATH", path)
+            .env("DATABASE_URL", &self.app.url)
+            .envs(variables.iter().copied())
+            .envs(self.server.clock.environment())
+            .kill_on_drop(true);
+        let output = tokio::time::timeout(PATIENCE, bash.output()).await;
+        output.expect(script).unwrap()
     }
 
     /// Lets days pass without a run.

@@ -1,0 +1,46 @@
+-- stalls: the transactions that write to the inboxes, and what each of them waits for.
+with lock as materialized (select * from pg_locks where pid is distinct from pg_backend_pid()),
+writer as (
+  select distinct relation as inbox, virtualtransaction as id, pid from lock
+  where relation = any ({inboxes}::oid[]) and mode = 'RowExclusiveLock'
+    and database = (select oid from pg_database where datname = current_database())
+)
+select
+  inbox::bigint,
+  id,
+  -- Without pg_read_all_stats, the state of another role's session is hidden. Its locks are not.
+  writer.pid is not null and state is null as is_hidden,
+  case
+    -- A duplicate waits for its first delivery: for the guard's lock, or without a guard for the
+    -- other transaction. A wait for a row is of the same type, but has a lock on the tuple too.
+    when awaited.locktype = case
+        when exists (select from pg_attribute where attrelid = inbox and attname = 'inbox_day')
+        then 'advisory' else 'transactionid'
+      end
+      -- The guard's keys have 64 random bits, unlike the numbers that most applications use.
+      and (awaited.locktype <> 'advisory' or awaited.objsubid = 1
+        and awaited.classid::bigint not in (0, 4294967295))
+      and blockers <@ array(select coalesce(pid, 0) from writer)  -- 0 is a prepared transaction
+      and not exists (select from lock where pid = writer.pid and locktype = 'tuple')
+      then null
+    when awaited.locktype is not null then format(
+      'Session %s waits for a lock on %s, because of session %s.', writer.pid,
+      coalesce(awaited.relation::regclass::text, case awaited.locktype
+        when 'advisory' then 'an advisory key' else 'a row'
+      end),
+      array_to_string(blockers, ', '))
+    -- A handler that computes, sleeps or calls another service is slow, and not stuck.
+    when state = 'active' and wait_event_type not in ('Client', 'Timeout')
+      then format('Session %s waits for %s (%s).', writer.pid, wait_event, wait_event_type)
+  end as wait,
+  (
+    select coalesce(sum(pg_stat_get_live_tuples(inhrelid)), 0) from pg_inherits
+    where inhparent = inbox
+  ) as committed_rows
+from writer
+left join pg_stat_activity as activity on activity.pid = writer.pid
+left join lock as awaited on awaited.pid = writer.pid and not awaited.granted
+left join lateral (
+  select pg_blocking_pids(awaited.pid) as blockers where awaited.pid is not null
+) as blocked on true
+where application_name is distinct from 'inboxd'

@@ -1,0 +1,21 @@
+//! `inboxd.webhooks`: the verdict that each webhook got last.
+
+use super::Store;
+use crate::postgres::{DbError, Sql, sql};
+
+impl Store<'_> {
+    /// `None` if nothing was ever posted.
+    pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>, DbError> {
+        let query = sql!("select verdict from inboxd.webhooks where id = {id}", id);
+        self.session.fetch_value(&self.role, query).await
+    }
+}
+
+pub(crate) fn save(id: i32, verdict: &str) -> Sql {
+    sql!(
+        "insert into inboxd.webhooks (id, verdict) values ({id}, {verdict})
+         on conflict (id) do update set verdict = excluded.verdict",
+        id,
+        verdict
+    )
+}

@@ -1,0 +1,258 @@
+//! Subscribers on another server, with the commands of docs/replication.md.
+
+use super::*;
+use crate::support::{Server, eventually};
+
+/// A stepped clock would end the connection between the two servers.
+const SETTINGS: [(&str, &str); 4] = [
+    ("wal_level", "logical"),
+    ("wal_sender_timeout", "0"),
+    ("wal_receiver_timeout", "0"),
+    ("wal_retrieve_retry_interval", "50ms"),
+];
+
+struct Pair {
+    publisher: Scenario,
+    subscriber: Scenario,
+}
+
+impl Pair {
+    async fn new() -> Self {
+        let publisher = three_days(Scenario::on(Server::start(&SETTINGS)).await).await;
+        let subscriber = Scenario::on(Server::start(&SETTINGS)).await;
+        subscriber.skip_days(2);
+        Self {
+            publisher,
+            subscriber,
+        }
+    }
+
+    /// Runs a script of the page, for which `inboxd` works on the scenario's database.
+    async fn follow(&self, heading: &str, index: usize, scenario: &Scenario) {
+        let page = include_str!("../../../docs/replication.md");
+        let section = page
+            .split("\n## ")
+            .find(|text| text.starts_with(heading))
+            .unwrap();
+        let block = section.split("```sh\n").nth(index + 1).unwrap();
+        self.shell(block.split("```").next().unwrap(), scenario)
+            .await;
+    }
+
+    async fn shell(&self, script: &str, scenario: &Scenario) {
+        let urls = [
+            ("PUBLISHER", &*self.publisher.admin.url),
+            ("SUBSCRIBER", &*self.subscriber.admin.url),
+        ];
+        succeeded(scenario.shell(script, &urls).await);
+    }
+
+    async fn live_a_day(&self) {
+        self.subscriber.skip_days(1);
+        self.publisher.live_days(1).await;
+    }
+
+    /// Waits until the subscriber has the same rows, as far as they are within the retention.
+    async fn assert_caught_up(&self) {
+        let rows = "select
+            concat(md5(string_agg(message_id::text || inbox_day, '' order by message_id)))
+            from inbox where inbox_day >= current_date - 7";
+        let expected: String = self.publisher.admin.value(rows).await;
+        eventually("the subscriber", async || {
+            (self.subscriber.admin.value::<String>(rows).await == expected).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_subscriber_of_the_root_follows_for_longer_than_the_retention() {
+    let pair = Pair::new().await;
+    let (publisher, heading) = (&pair.publisher, "A permanent subscriber");
+    pair.follow(heading, 0, publisher).await;
+    pair.assert_caught_up().await;
+    for day in 0..12 {
+        let traffic = Traffic::start(&publisher.app, usual_claim, STORED + day * 1_000).await;
+        pair.live_a_day().await;
+        assert_eq!(traffic.stop().await.errors, BTreeSet::new());
+        pair.assert_caught_up().await;
+        pair.follow(heading, 1, publisher).await;
+        if let 2 | 4 = day {
+            let identity = if day == 2 { "default" } else { "nothing" };
+            let change = format!("alter table inbox replica identity {identity}");
+            publisher.app.execute(&change).await;
+            let problem = "inbox: the replica identity does not suit its publication";
+            assert_eq!(publisher.problems().await, [problem]);
+            publisher.follow_remedy().await;
+        }
+        assert_eq!(publisher.problems().await, [""; 0]);
+    }
+    // Most of the first messages have expired, and return now.
+    let returned = deliver_all(&publisher.app, usual_claim, 0..STORED).await;
+    assert!(returned.unwrap() > 0);
+    pair.assert_caught_up().await;
+    let log = pair.subscriber.server.log();
+    assert!(!log.contains("ERROR"), "{log}");
+}
+
+#[tokio::test]
+async fn a_publication_of_all_tables_is_a_warning_until_it_is_replaced() {
+    let pair = Pair::new().await;
+    let publisher = &pair.publisher;
+    let subscribe = r#"psql $PUBLISHER -c "create table orders (id int primary key)"
+        pg_dump --schema-only $PUBLISHER | psql -q -v ON_ERROR_STOP=1 $SUBSCRIBER
+        psql $PUBLISHER -c "create publication everything for all tables"
+        psql $SUBSCRIBER -c "create subscription everything connection '$PUBLISHER'
+            publication everything""#;
+    pair.shell(subscribe, publisher).await;
+    let synchronizing = "select bool_and(srsubstate = 'r') from pg_subscription_rel";
+    pair.subscriber
+        .wait_for(&format!("select where ({synchronizing})"))
+        .await;
+    let problem = "inbox: a subscriber cannot follow the publication everything";
+    assert_eq!(publisher.problems().await, [problem]);
+
+    let traffic = Traffic::start(&publisher.app, usual_claim, STORED).await;
+    pair.live_a_day().await;
+    let has_stopped = async || {
+        pair.subscriber
+            .server
+            .log()
+            .contains("does not exist")
+            .then_some(())
+    };
+    eventually("the subscriber to stop", has_stopped).await;
+    pair.follow("If a publication is for all tables", 0, publisher)
+        .await;
+    for _ in 0..3 {
+        pair.live_a_day().await;
+    }
+    traffic.assert_exact(&publisher.admin).await;
+    pair.assert_caught_up().await;
+    assert_eq!(publisher.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
+    let pair = Pair::new().await;
+    let (old, new, heading) = (
+        &pair.publisher,
+        &pair.subscriber,
+        "Moving to another server",
+    );
+    let traffic = Traffic::start(&old.app, usual_claim, STORED).await;
+    pair.follow(heading, 0, old).await;
+    pair.live_a_day().await;
+    old.ok(&["init"]).await;
+    let log = traffic.assert_exact(&old.admin).await;
+    old.admin
+        .execute("insert into work (number) values (-1)")
+        .await;
+    new.wait_for("select from work where number = -1").await;
+    new.wait_for("select where (select bool_and(srsubstate = 'r') from pg_subscription_rel)")
+        .await;
+    pair.assert_caught_up().await;
+
+    let first = log.acknowledged.last().unwrap() + 1;
+    let traffic = Traffic::start(&new.app, usual_claim, first).await;
+    pair.follow(heading, 1, new).await;
+    new.skip_days(1);
+    assert!(!new.run().await.done("create").is_empty());
+    traffic.assert_exact(&new.admin).await;
+    assert_eq!(
+        deliver_all(&new.app, usual_claim, log.acknowledged).await,
+        Ok(0)
+    );
+    assert_eq!(new.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_copy_of_the_guard_does_not_stop_a_read_only_subscriber() {
+    let pair = Pair::new().await;
+    let subscribe = r#"pg_dump --schema-only $PUBLISHER | psql -q -v ON_ERROR_STOP=1 $SUBSCRIBER
+        psql $PUBLISHER -c "create publication move for all tables"
+        psql $SUBSCRIBER -c "alter database postgres set default_transaction_read_only = on" \
+            -c "create subscription move connection '$PUBLISHER' publication move""#;
+    pair.shell(subscribe, &pair.publisher).await;
+    deliver_all(&pair.publisher.app, usual_claim, 0..STORED + 10)
+        .await
+        .unwrap();
+    let synchronized = "select bool_and(srsubstate = 'r') from pg_subscription_rel";
+    pair.subscriber
+        .wait_for(&format!("select where ({synchronized})"))
+        .await;
+    pair.assert_caught_up().await;
+}
+
+#[tokio::test]
+async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_acknowledged() {
+    let scenario = three_days(Scenario::empty().await).await;
+    for (definition, text) in [
+        (
+            "for all tables with (publish_via_partition_root)",
+            "a new table each day",
+        ),
+        (
+            "for tables in schema inboxd_partitions",
+            "a new table each day",
+        ),
+        ("for tables in schema public", "a new table each day"),
+        ("for table inbox_2027_03_03", "single days"),
+        (
+            "for table inbox with (publish_via_partition_root, publish = 'insert')",
+            "deletes",
+        ),
+    ] {
+        let name = format!("feed_{}", definition.len());
+        scenario
+            .admin
+            .execute(&format!("create publication {name} {definition}"))
+            .await;
+        let status = scenario.inboxd(&["status"]).run().await;
+        assert!(
+            status.code == Some(1) && status.stdout.contains(text),
+            "{status:?}"
+        );
+        scenario.follow_remedy().await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+    }
+    let unknown = scenario
+        .inboxd(&["acknowledge", "--publication=other"])
+        .run()
+        .await;
+    unknown.fails(1, "no publication other includes public.inbox");
+}
+
+#[tokio::test]
+async fn init_and_adopt_name_a_publication_before_they_change_anything() {
+    let scenario = Scenario::empty().await;
+    scenario
+        .admin
+        .execute("create publication everything for all tables")
+        .await;
+    scenario
+        .app
+        .execute("create table events (id int primary key)")
+        .await;
+    for command in [
+        &["init", "--dry-run"][..],
+        &["adopt", "--inbox=events", "--dry-run"],
+    ] {
+        let output = scenario.ok(command).await;
+        assert!(output.stdout.contains("a new table each day"), "{output:?}");
+    }
+    let adopt = ["adopt", "--inbox=events", "--yes", "--subscribers-ready"];
+    scenario
+        .inboxd(&adopt[..3])
+        .run()
+        .await
+        .fails(1, "--subscribers-ready");
+    assert!(!scenario.exists("inboxd.runs").await);
+    for command in [&["init"][..], &adopt] {
+        let output = scenario.ok(command).await;
+        assert!(
+            output.stdout.contains("cannot follow the publication"),
+            "{output:?}"
+        );
+    }
+}

@@ -1,0 +1,101 @@
+//! The webhook gets each change of the verdict once.
+
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use crate::support::{PATIENCE, Service, scenario::Scenario};
+
+const BREAK: &str = "create rule mine as on insert to inbox do instead nothing";
+const CURE: &str = "drop rule mine on inbox";
+
+struct Receiver {
+    config: String,
+    messages: mpsc::UnboundedReceiver<Value>,
+}
+
+impl Receiver {
+    async fn start() -> Self {
+        let (sender, messages) = mpsc::unbounded_channel();
+        let receive =
+            async move |axum::Json(message): axum::Json<Value>| sender.send(message).unwrap();
+        let router = axum::Router::new().route("/hook", axum::routing::post(receive));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = format!(
+            "observer.interval = '200ms'\nwebhook.url = 'http://{}/hook'",
+            listener.local_addr().unwrap()
+        );
+        tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
+        Self { config, messages }
+    }
+
+    fn serve(&self, scenario: &Scenario) -> Service {
+        scenario.inboxd(&["serve"]).config(&self.config).start()
+    }
+
+    /// The next message is this verdict. All services then have it, and have had time to post it.
+    async fn expect(&mut self, verdict: &str, services: &[Service]) -> Value {
+        let message = tokio::time::timeout(PATIENCE, self.messages.recv()).await;
+        let message = message.unwrap().unwrap();
+        assert_eq!(message["status"], verdict, "{message}");
+        for service in services {
+            service.wait_for_verdict(verdict).await;
+        }
+        message
+    }
+}
+
+async fn wait_until_stored(scenario: &Scenario, verdict: &str) {
+    let stored = format!("select from inboxd.webhooks where verdict ^@ '{verdict}'");
+    scenario.wait_for(&stored).await;
+}
+
+#[tokio::test]
+async fn two_replicas_post_each_change_once_also_an_outage_of_the_database() {
+    let (scenario, mut receiver) = (Scenario::inbox().await, Receiver::start().await);
+    let services = [receiver.serve(&scenario), receiver.serve(&scenario)];
+    scenario
+        .wait_for(
+            "select from pg_stat_activity where usename = 'app' and query ~ 'd.webhooks' offset 1",
+        )
+        .await;
+
+    scenario.app.execute(BREAK).await;
+    let text = receiver.expect("failing", &services).await["text"].to_string();
+    assert!(
+        text.ends_with("failing\\n• inbox: a rule rewrites inserts or updates\""),
+        "{text}"
+    );
+    scenario.app.execute(CURE).await;
+    receiver.expect("healthy", &services).await;
+    wait_until_stored(&scenario, "healthy").await;
+
+    scenario.server.stop();
+    receiver.expect("failing", &services).await;
+    scenario.server.resume();
+    receiver.expect("healthy", &services).await;
+
+    // Any second all-clear would come before this.
+    scenario.app.execute(BREAK).await;
+    receiver.expect("failing", &services).await;
+}
+
+#[tokio::test]
+async fn a_restart_repeats_no_alarm_and_posts_the_all_clear() {
+    let (scenario, mut receiver) = (Scenario::inbox().await, Receiver::start().await);
+    scenario.app.execute(BREAK).await;
+    let first = receiver.serve(&scenario);
+    receiver.expect("failing", &[]).await;
+    wait_until_stored(&scenario, "failing").await;
+    drop(first);
+
+    let second = receiver.serve(&scenario);
+    for _ in 0..3 {
+        second
+            .status_after("/observed_at", scenario.server.clock.now())
+            .await;
+    }
+    drop(second);
+    scenario.app.execute(CURE).await;
+    let _third = receiver.serve(&scenario);
+    receiver.expect("healthy", &[]).await;
+}
