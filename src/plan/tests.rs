@@ -180,7 +180,80 @@ fn a_clock_that_leaps_does_not_use_up_the_delay() {
     assert_eq!(inbox.partitions[0].expiry, None);
 }
 
+/// An inbox with a guard, after its first run at noon of 2026-12-22.
+fn guarded() -> Inbox {
+    let mut inbox = inbox(&["2026-12-22"]);
+    inbox.guard = Some(GuardState::new(0, "2026-12-22".parse().unwrap()));
+    inbox.apply_closings();
+    run(&mut inbox, at("2026-12-22T12:00:00Z"));
+    inbox
+}
+
+const OPEN: &str = "open the next days of public.inbox";
+const FILTER: &str = "build the filter of public.inbox";
+
+#[test]
+fn a_day_is_opened_after_it_is_created_and_closed_a_minute_after_midnight() {
+    let mut inbox = guarded();
+    assert_eq!(
+        run(&mut inbox, at("2026-12-23T00:00:30Z")),
+        ["create 2026_12_25", OPEN]
+    );
+    assert_eq!(run(&mut inbox, at("2026-12-23T00:01:00Z")), [FILTER]);
+}
+
+#[test]
+fn a_damaged_guard_is_repaired_and_not_changed_in_any_other_way() {
+    let mut inbox = guarded();
+    inbox.defects.push(Defect::Guard(Damage::Filter));
+    assert_eq!(
+        run(&mut inbox, at("2026-12-23T12:00:00Z")),
+        ["create 2026_12_25", "repair the guard of public.inbox"]
+    );
+}
+
+#[test]
+fn a_pause_allows_only_the_filter_that_a_repair_has_asked_for() {
+    for (is_filter_requested, expected) in [(false, &[][..]), (true, &[FILTER])] {
+        let mut inbox = guarded();
+        inbox.guard = inbox.guard.map(|guard| GuardState {
+            is_filter_requested,
+            ..guard.search_everywhere()
+        });
+        let paused = Conditions {
+            is_paused: true,
+            ..Conditions::at(at("2026-12-23T12:00:00Z"))
+        };
+        assert_eq!(
+            Vec::from_iter(plan(&inbox, paused).iter().map(Step::to_string)),
+            expected
+        );
+    }
+}
+
 proptest! {
+    #[test]
+    fn a_guarded_day_stays_for_the_retention_after_its_last_possible_insert(
+        hours in prop::collection::vec(prop_oneof![0i64..30, 100i64..400], 1..40),
+    ) {
+        let (mut inbox, mut now) = (guarded(), at("2026-12-22T12:30:00Z"));
+        let mut last_inserts = std::collections::BTreeMap::new();
+        for hours in hours {
+            for _ in 0..hours {
+                now += TimeDelta::hours(1);
+                prop_assert!(inbox.accepts_messages(now));
+                // The simulation dates a closing shortly after midnight back to midnight.
+                last_inserts.insert(inbox.insert_time(now), now - TimeDelta::hours(2));
+            }
+            run(&mut inbox, now);
+            prop_assert_eq!(inbox.insert_time(now), Day::containing(now).start());
+            for (day, last_insert) in &last_inserts {
+                let is_kept = inbox.attached().any(|kept| kept.range.contains(*day));
+                prop_assert!(is_kept || *last_insert + (72 + 24) * HOUR <= now);
+            }
+        }
+    }
+
     #[test]
     fn inserts_always_find_one_partition_and_nothing_leaves_early(
         foreign in prop::collection::vec((-60i64..60, 1i64..40), 0..4),
