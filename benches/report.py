@@ -115,9 +115,10 @@ def render_speed(results, folder):
             rows.append([name, cell(panels[title][name]),
                          *(cell([turn[what] for turn in turns])
                            for what in ("rate", "p99_ms", "cpu_us") for turns in (rivals, bases))])
+        share, other = f"share of the {result['base']}'s rate", result["base"].split()[0]
         sections.append(markdown(title, [
-            "share of the ordinary table's rate", "messages/s", "ordinary", "p99, ms", "ordinary",
-            "CPU time, µs", "ordinary"], rows))
-        sections.append(render_nights(f"{title}, at night", result["nights"]))
-    plots.bars(folder / "speed.svg", "Share of an ordinary table's rate (median and range)", panels)
+            share, "messages/s", other, "p99, ms", other, "CPU time, µs", other], rows))
+        if result["nights"]:
+            sections.append(render_nights(f"{title}, at night", result["nights"]))
+    plots.bars(folder / "speed.svg", f"{share.capitalize()} (median and range)", panels)
     return "\n".join(sections)

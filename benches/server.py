@@ -83,6 +83,7 @@ class Server:
     """A private PostgreSQL. It refuses to run as root, and runs as `postgres` then."""
 
     program = None  # see `use_program`
+    baseline = None  # an earlier version, which keeps the database `baseline`
 
     def __init__(self, folder, clock):
         self.folder, self.clock, self.process, self.user = folder, clock, None, {}
@@ -122,6 +123,7 @@ class Server:
         """Starts a client of this server, for which `inbox` is the given table."""
         search_path = f"{table.schema},public" if table else "public"
         environment = self.environment | {
+            "PGDATABASE": table.database if table else "postgres",
             "PGOPTIONS": f"-c search_path={search_path} -c client_min_messages=error {settings}"}
         return subprocess.Popen(command, env=environment | options.pop("env", {}), **options)
 
@@ -135,12 +137,13 @@ class Server:
         wait(psql)
         return output
 
-    def inboxd(self, *arguments):
-        wait(self.start_inboxd(*arguments))
+    def inboxd(self, *arguments, database="postgres"):
+        wait(self.start_inboxd(*arguments, database=database))
 
-    def start_inboxd(self, *arguments, **variables):
-        url = {"DATABASE_URL": f"postgres://postgres@localhost/postgres?host={self.folder}"}
-        return self.spawn([self.program, *arguments], stdout=self.log, stderr=self.log,
+    def start_inboxd(self, *arguments, database="postgres", **variables):
+        url = {"DATABASE_URL": f"postgres://postgres@localhost/{database}?host={self.folder}"}
+        program = self.baseline if database == "baseline" else self.program
+        return self.spawn([program, *arguments], stdout=self.log, stderr=self.log,
                           env=self.clock.environment | url | variables)
 
     @contextlib.contextmanager

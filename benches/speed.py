@@ -10,11 +10,11 @@ import signal
 import subprocess
 import tempfile
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import tables
-from server import private_server, progress, wait, wait_until
+from server import Server, private_server, progress, wait, wait_until
 
 NUMBER = ":number::bigint"
 WITH_WORK = """
@@ -28,6 +28,8 @@ SELECT_FIRST = f"""
     select from inbox where message_id = {tables.RANDOM.values.format(NUMBER)};
     {{insert}};
     commit;"""
+UPDATE = f"""
+    update inbox set topic = 'done' where message_id = {tables.RANDOM.values.format(NUMBER)};"""
 
 NEWEST_FILTER = """
     select max(oid)::regclass from pg_class
@@ -42,6 +44,7 @@ class Load:
     pair: tuple = (tables.ORDINARY, tables.INBOXD)
     batch: int = 1
     is_replay: bool = False
+    is_update: bool = False
     settings: str = ""
 
 
@@ -56,6 +59,7 @@ LOADS = {
     "batch": Load("batch of 200", batch=200),
     "select": Load("select, then insert", SELECT_FIRST),
     "replay": Load("replay of yesterday", is_replay=True),
+    "update": Load("update by key", UPDATE, is_update=True),
 }
 
 
@@ -64,6 +68,9 @@ class Comparison:
         self.server, self.retention, self.options = server, retention, options
         self.per_day = options.messages // retention
         self.loads = [LOADS[name] for name in options.loads]
+        if options.baseline:
+            self.loads = [replace(load, pair=(tables.BASELINE, tables.INBOXD))
+                          for load in self.loads if load.pair == Load.pair]
         used = itertools.chain([tables.INBOXD], *(load.pair for load in self.loads))
         self.next_number = dict.fromkeys(used, retention * self.per_day + self.per_day // 2)
 
@@ -71,9 +78,11 @@ class Comparison:
         server = self.server
         server.clock.set(days=-1, hours=12)  # an adopted table takes the rows of two days
         server.start(fsync="off", full_page_writes="off", max_wal_size="2GB", work_mem="256MB")
-        server.sql("create extension pg_prewarm",
-                   "create table accounts (id int primary key, balance int default 0)",
-                   "insert into accounts select generate_series(1, 100000)")
+        server.sql("create database baseline")
+        for table in tables.INBOXD, tables.BASELINE:
+            server.sql("create extension pg_prewarm",
+                       "create table accounts (id int primary key, balance int default 0)",
+                       "insert into accounts select generate_series(1, 100000)", table=table)
         tables.define_uuid_v7(server, self.per_day)
         for table in self.next_number:
             table.create(server, self.retention)
@@ -86,7 +95,8 @@ class Comparison:
                 table.clean_at_night(server, self.retention)
                 first = day * self.per_day
                 server.sql(*table.fill(first, min(first + self.per_day, noon), order), table=table)
-        server.sql("vacuum analyze")
+        for table in tables.INBOXD, tables.BASELINE:
+            server.sql("vacuum analyze", table=table)
         server.stop(signal.SIGINT)
         server.clock.set(days=self.retention, hours=12)
         if self.options.fsync == "on":
@@ -109,11 +119,13 @@ class Comparison:
         if load.is_replay:  # a duplicate moves to today, so each can be used once
             messages = min(messages, self.per_day // options.runs)
             first = (self.retention - 1) * self.per_day + run * messages
+        elif load.is_update:  # of today's first messages, as a worker does
+            messages, first = min(messages, self.per_day // 2), self.retention * self.per_day
         elif table.key == tables.ASCENDING:  # the ids must stay within today
             messages = min(messages, self.per_day // 2 // options.runs)
         statements = max(messages // options.clients // load.batch, 1)
         sent = statements * options.clients * load.batch
-        new = 0 if load.is_replay else sent
+        new = 0 if load.is_replay or load.is_update else sent
         self.next_number[table] += new
         expected_rows = self.count_rows(table) + new
         self.warm(table)
@@ -221,6 +233,7 @@ def measure(options):
     least = 2 * max(options.retention) * options.runs * options.clients
     if options.messages < least:
         raise SystemExit(f"a day has too few messages for all turns: use --messages {least}")
+    Server.baseline = options.baseline and options.baseline.resolve()
     results = {}
     for retention in options.retention:
         with private_server(options.folder) as server:
@@ -228,6 +241,8 @@ def measure(options):
             comparison.fill()
             results[retention] = {
                 "messages": options.messages,
+                "base": "earlier version" if options.baseline else "ordinary table",
                 "loads": {load.name: comparison.compare(load) for load in comparison.loads},
-                "nights": [comparison.spend_night(run) for run in range(options.runs)]}
+                "nights": [comparison.spend_night(run)
+                           for run in range(0 if options.baseline else options.runs)]}
     return results

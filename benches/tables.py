@@ -37,6 +37,7 @@ class Table:
     schema: str
     name: str
     key: Key = RANDOM
+    database: str = "postgres"
 
     def create(self, server, retention):
         server.sql(f"create schema {self.schema}",
@@ -98,16 +99,23 @@ class Inboxd(Table):
             super().create(server, retention)
             command = ["adopt", "--yes"]
         else:
-            server.sql(f"create schema {self.schema}")
+            server.sql(f"create schema {self.schema}", table=self)
             column = "message_id" if self.key == ASCENDING else "inbox_day"
             command = ["init", f"--partition-by={column}"]
         # Retention counts from a day's closing. With an hour less, the one run of a night removes
         # the same day as the other tables do. inboxd takes no less than a day.
         server.inboxd(*command, f"--inbox={self.schema}.inbox", f"--partition-schema={self.schema}",
-                      f"--retention={max(retention * 24 - 1, 24)}h", "--removal-delay=0s")
+                      f"--retention={max(retention * 24 - 1, 24)}h", "--removal-delay=0s",
+                      database=self.database)
 
     def clean_at_night(self, server, retention):
-        server.inboxd("run", f"--inbox={self.schema}.inbox")
+        server.inboxd("run", f"--inbox={self.schema}.inbox", database=self.database)
+
+    def fill(self, first, end, order=""):
+        """The guard notices rows that bypass it. Each filter would then be built from all days."""
+        forget = ("select setval('inbox_latest', current_date - date 'epoch')",
+                  "comment on sequence inbox_latest is 'Managed by inboxd'")
+        return super().fill(first, end, order) + (() if self.key == ASCENDING else forget)
 
 
 ORDINARY = NightlyDelete("ordinary", "nightly DELETE")
@@ -118,5 +126,6 @@ ORDINARY_V7 = NightlyDelete("ordinary_v7", "UUIDv7, nightly DELETE", ASCENDING)
 INBOXD_V7 = Inboxd("inboxd_v7", "UUIDv7, inboxd", ASCENDING)
 ORDINARY_TEXT = NightlyDelete("ordinary_text", "text key, nightly DELETE", TEXT)
 INBOXD_TEXT = Inboxd("guarded_text", "text key, inboxd", TEXT)
+BASELINE = Inboxd("guarded", "an earlier inboxd", database="baseline")
 
 COMPARED = ORDINARY, SMALL_DELETES, PARTMAN, INBOXD, ORDINARY_V7, INBOXD_V7
