@@ -9,7 +9,10 @@ select
   inbox::bigint,
   id,
   -- Without pg_read_all_stats, the state of another role's session is hidden. Its locks are not.
-  writer.pid is not null and state is null as is_hidden,
+  -- A session that waits for the disk may be stuck, or only be reading a lot.
+  (writer.pid is not null and state is null or wait_event_type in ('IO', 'LWLock')) is true
+    as is_in_doubt,
+  wait_event is not distinct from 'SyncRep' as is_committing,
   case
     -- A duplicate waits for its first delivery: for the guard's lock, or without a guard for the
     -- other transaction. A wait for a row is of the same type, but has a lock on the tuple too.
@@ -29,9 +32,8 @@ select
         when 'advisory' then 'an advisory key' else 'a row'
       end),
       array_to_string(blockers, ', '))
-    -- A handler that computes, sleeps or calls another service is slow, and not stuck.
-    when state = 'active' and wait_event_type not in ('Client', 'Timeout')
-      then format('Session %s waits for %s (%s).', writer.pid, wait_event, wait_event_type)
+    when wait_event = 'SyncRep'
+      then format('Session %s waits for a synchronous standby (SyncRep).', writer.pid)
   end as wait,
   (
     select coalesce(sum(pg_stat_get_live_tuples(inhrelid)), 0) from pg_inherits

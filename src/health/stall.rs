@@ -38,7 +38,7 @@ pub(super) enum Stall {
 /// An inbox in which nothing is known to have committed since the watch began.
 struct Suspect {
     committed_rows: i64,
-    /// The writers that were waiting or hidden, when there last were any.
+    /// The writers at the last poll that found one waiting or in doubt.
     writers: Vec<Writer>,
     polls_without: u32,
 }
@@ -65,7 +65,7 @@ pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<S
     Ok(stalls)
 }
 
-/// The inboxes that always have a writer which is waiting or hidden, and no sign of a commit.
+/// The inboxes that always have a writer which is waiting or in doubt, and no sign of a commit.
 async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, Suspect>, DbError> {
     let (start, mut last) = (Instant::now(), stalls::writers(session, inboxes).await?);
     let suspect = |writer: &Writer| Suspect {
@@ -90,21 +90,20 @@ async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, S
 
 impl Suspect {
     fn is_still_stalled(&mut self, before: &[&Writer], now: &[&Writer]) -> bool {
-        // A writer that was waiting and is gone has probably timed out, which is no progress.
-        let has_ended =
-            |old: &&Writer| old.wait.is_none() && now.iter().all(|one| one.id != old.id);
+        // A writer that was waiting for a lock and is gone has probably timed out.
+        let has_committed = |old: &&Writer| {
+            (old.wait.is_none() || old.is_committing) && now.iter().all(|one| one.id != old.id)
+        };
         // Short transactions fall between two polls. The count of rows shows their commits.
         let has_new_rows = now
             .iter()
             .any(|one| one.committed_rows != self.committed_rows);
-        let waiting = Vec::from_iter(now.iter().filter(|one| one.may_be_waiting()));
-        if waiting.is_empty() {
-            self.polls_without += 1;
-        } else {
-            (self.writers, self.polls_without) =
-                (waiting.into_iter().copied().cloned().collect(), 0);
+        self.polls_without += 1;
+        if now.iter().any(|one| one.may_be_waiting()) {
+            self.writers = now.iter().map(|one| (*one).clone()).collect();
+            self.polls_without = 0;
         }
-        !before.iter().any(has_ended) && !has_new_rows && self.polls_without <= MAX_GAP
+        !before.iter().any(has_committed) && !has_new_rows && self.polls_without <= MAX_GAP
     }
 }
 

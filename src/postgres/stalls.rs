@@ -11,9 +11,11 @@ pub(crate) struct Writer {
     pub(crate) inbox: u32,
     /// The virtual id of the transaction.
     pub(crate) id: String,
-    /// Whether we may not see the state of its session.
-    is_hidden: bool,
-    /// What it waits for, as a sentence. `None` also if it waits for another delivery of a message.
+    /// Whether it waits for the disk, or we may not see the state of its session.
+    is_in_doubt: bool,
+    pub(crate) is_committing: bool,
+    /// Its wait for a lock or a standby, as a sentence. `None` also for a duplicate that waits for
+    /// its first delivery.
     pub(crate) wait: Option<String>,
     /// The server's count of the inbox's rows. Sessions that commit update it about once a second.
     pub(crate) committed_rows: i64,
@@ -21,7 +23,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn may_be_waiting(&self) -> bool {
-        self.wait.is_some() || self.is_hidden
+        self.wait.is_some() || self.is_in_doubt
     }
 }
 

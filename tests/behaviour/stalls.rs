@@ -68,7 +68,7 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
         .run()
         .await
         .stdout;
-    assert!(seen.contains("waits for SyncRep"), "{seen}");
+    assert!(seen.contains("waits for a synchronous standby"), "{seen}");
 
     require_standby(&scenario, "*").await;
     assert_eq!(consumer.await.unwrap(), Ok(1));
