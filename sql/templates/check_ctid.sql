@@ -24,7 +24,8 @@ begin
     $pattern$;
     -- The part of a statement that chooses the rows of this table.
     from_target constant pg_catalog.text := format(
-      $pattern$\m(?:update|delete\s+from|merge\s+into)\s+(?:\S+\.)?"?%s(?!\w)(.*)$pattern$,
+      $pattern$(?x) \m(?:update | delete\s+from | merge\s+into)\M \s*
+        (?: (?:"[^"]*" | \w+) \s*\.\s* )* "?%s(?!\w) (.*)$pattern$,
       regexp_replace(lower(tg_table_name), '[^[:alnum:]_]', '.', 'g'));
     harmless_uses constant pg_catalog.text :=
       $pattern$\morder\s+by\s+[\w."]*ctid|\mreturning\M[^)]*$pattern$;

@@ -30,6 +30,9 @@ async fn a_statement_by_ctid_alone_is_refused_however_it_is_sent() {
             format!("UPDATE public.Inbox SET topic = '' WHERE CTID = ANY (ARRAY({OLD}))"),
             format!("with old as ({OLD}) delete from inbox i using old where i.ctid = old.ctid"),
             "delete from inbox where ctid = '(0,9)'".into(),
+            r#"alter schema public rename to "my shop";
+                delete from"my shop" . "inbox" where ctid < '(0,9)'"#
+                .into(),
             format!("{delete} -- no tableoid"),
             format!("select tableoid from inbox; {delete}"),
             format!("set session_replication_role = replica; {delete}"),

@@ -3,7 +3,7 @@
 use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
 use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 
-use super::{Clock, PATIENCE, eventually, succeeded};
+use super::{Clock, PATIENCE, eventually, postgres::programs, succeeded};
 
 /// A database for one test.
 #[derive(Clone)]
@@ -85,7 +85,8 @@ impl Database {
 
     /// The output of `pg_dump`, which must succeed.
     pub(crate) async fn dump(&self, flags: &[&str]) -> String {
-        let output = tokio::process::Command::new("pg_dump")
+        // An older `pg_dump` refuses a newer server.
+        let output = tokio::process::Command::new(programs().join("pg_dump"))
             .args(flags)
             .arg(&self.url)
             .output()

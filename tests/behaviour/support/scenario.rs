@@ -7,7 +7,10 @@ use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
 use uuid::Uuid;
 
-use super::{Database, Output, PATIENCE, Program, Server, Service, consumer::code, inboxd};
+use super::{
+    Database, Output, PATIENCE, Program, Server, Service, consumer::code, inboxd,
+    postgres::programs,
+};
 
 /// Every scenario begins at noon of this day.
 pub(crate) const FIRST_DAY: &str = "2027-03-01";
@@ -162,7 +165,8 @@ impl Scenario {
         variables: &[(&str, &str)],
     ) -> std::process::Output {
         let folder = Path::new(env!("CARGO_BIN_EXE_inboxd")).parent().unwrap();
-        let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
+        let path = std::env::var("PATH").unwrap();
+        let path = format!("{}:{}:{path}", folder.display(), programs().display());
         let mut bash = tokio::process::Command::new("bash");
         bash.args(["-euo", "pipefail", "-c", script])
             .current_dir(&self.server.folder)
