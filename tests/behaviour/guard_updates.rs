@@ -80,7 +80,8 @@ async fn a_statement_that_only_mentions_ctid_or_stays_within_a_day_works() {
             20,
         ),
         (
-            "create table t (); with gone as (delete from t where ctid = '(0,1)') delete from inbox",
+            "create table t ();
+             with gone as (delete from t where ctid = '(0,1)') delete from inbox",
             40,
         ),
         ("update inbox set topic = 'it''s a ctid' /* ctid */", 40),

@@ -35,8 +35,8 @@ impl Store<'_> {
 
     /// Whether a commit with the server's usual durability returns within this time.
     pub(crate) async fn can_commit(&mut self, limit: Duration) -> Result<bool, DbError> {
-        // The row lock is written to the WAL, and blocks nobody. statement_timeout does not apply to
-        // an ordinary commit. Within a `do` block it does, and ends the wait with a warning.
+        // The row lock is written to the WAL, and blocks nobody. statement_timeout does not apply
+        // to an ordinary commit. Within a `do` block it does, and ends the wait with a warning.
         let write = sql!(
             "do $body$ begin
                set local synchronous_commit to default;
