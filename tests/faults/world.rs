@@ -141,9 +141,13 @@ impl World {
         for fault in standing {
             fault.end(&mut self).await;
         }
-        if self.held.is_some() {
-            self.hold_or_release().await;
+        // The lock of the last day's fault may outlast the first attempt.
+        for _ in 0..3 {
+            if self.held.is_some() {
+                self.hold_or_release().await;
+            }
         }
+        assert_eq!(self.held, None, "the hold could not be released");
         for day in days + 1..=days + 12 {
             self.begin_day(day);
             for time in [TimeDelta::minutes(90), TimeDelta::hours(13)] {
