@@ -5,8 +5,9 @@ use tokio::sync::mpsc;
 
 use crate::support::{PATIENCE, Service, scenario::Scenario};
 
-const BREAK: &str = "create rule mine as on insert to inbox do instead nothing";
-const CURE: &str = "drop rule mine on inbox";
+/// It concerns only tomorrow, so a test insert at that moment adds no verdict of its own.
+const BREAK: &str = "create unique index mine on inbox_2027_03_02 (topic)";
+const CURE: &str = "drop index mine";
 
 struct Receiver {
     config: String,
@@ -62,7 +63,7 @@ async fn two_replicas_post_each_change_once_also_an_outage_of_the_database() {
     scenario.app.execute(BREAK).await;
     let text = receiver.expect("failing", &services).await["text"].to_string();
     assert!(
-        text.ends_with("failing\\n• inbox: a rule rewrites inserts or updates\""),
+        text.ends_with("failing\\n• inbox: a further unique index drops new messages\""),
         "{text}"
     );
     scenario.app.execute(CURE).await;
