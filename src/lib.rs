@@ -65,8 +65,12 @@
 // CONTRIBUTING.md has a map of the program's modules.
 
 #[cfg(feature = "service")]
+mod adopt;
+#[cfg(feature = "service")]
 mod cli;
 mod clock;
+#[cfg(feature = "service")]
+mod commands;
 #[cfg(feature = "service")]
 mod config;
 pub mod consumer;
@@ -79,13 +83,15 @@ mod health;
 #[cfg(feature = "service")]
 mod inbox;
 #[cfg(feature = "service")]
-mod maintenance;
+mod inspect;
 #[cfg_attr(not(feature = "service"), allow(dead_code))]
 mod name;
 #[cfg(feature = "service")]
 mod plan;
 #[cfg(feature = "service")]
 mod postgres;
+#[cfg(feature = "service")]
+mod run;
 #[cfg(feature = "service")]
 mod server;
 

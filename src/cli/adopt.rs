@@ -8,9 +8,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{arguments::Adopt, commands::Context, print_note};
 use crate::{
+    adopt::{Adoption, AdoptionPlan, index_progress},
     format,
     inbox::QualifiedName,
-    maintenance::adopt::{Adoption, AdoptionPlan, index_progress},
     postgres::{Session, catalog},
 };
 

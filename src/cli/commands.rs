@@ -13,21 +13,22 @@ use super::{
     exit_code, output, print_json, print_note, print_text,
 };
 use crate::{
-    format,
-    health::{Snapshot, check::check_once, history::Sighting},
-    inbox::{Identifier, Inbox, Replica},
-    maintenance::{
+    commands::{
         acknowledge::{acknowledge, acknowledge_publication},
-        hold, init, message, observe, pause,
+        hold, init, message, pause,
         preview::preview,
         repair::repair,
-        run::run,
         unmanage::unmanage,
     },
+    format,
+    health::{Snapshot, check::check_once, history::Sighting},
+    inbox::{Identifier, Replica},
+    inspect::Inbox,
     postgres::{
         Database, Session, Store,
         store::{events::Selection, runs::RunRecord},
     },
+    run::{self, observe},
 };
 
 /// What all commands need.
@@ -77,7 +78,7 @@ impl Context<'_> {
     }
 
     async fn run_and_report(&self) -> Result<(RunRecord, Snapshot)> {
-        let record = run(&self.database, &self.replica, self.stop).await?;
+        let record = run::run(&self.database, &self.replica, self.stop).await?;
         let snapshot = check_once(&self.database, &self.replica).await;
         if !snapshot.stale {
             let mut session = self.database.connect().await?;

@@ -8,11 +8,11 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    commands::init::init,
     config::Config,
     inbox::{Replica, ReplicaKind},
-    maintenance::{init::init, run::run},
     postgres::{Database, DbError, ErrorKind, Session, Store},
-    server,
+    run, server,
 };
 
 /// Sets up and serves. If the set-up fails, it is retried while the page shows the problem.
@@ -78,6 +78,6 @@ pub(super) async fn set_up(
         ..replica.clone()
     };
     init(session, &operator, stop).await?;
-    run(database, &operator, stop).await?;
+    run::run(database, &operator, stop).await?;
     Ok(())
 }

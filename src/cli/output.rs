@@ -8,11 +8,12 @@ use tabwriter::TabWriter;
 use super::embedded::Embedded;
 use crate::{
     clock,
+    commands::{init::Setup, preview::PlannedStep},
     format::{self, date, list, rounded, time},
     health::{Problem, Snapshot, Status, snapshot::InboxView},
     inbox::{Day, QualifiedName},
-    maintenance::{default_table::example_insert, init::Setup, preview::PlannedStep},
     postgres::{
+        ddl::default_table::example_insert,
         messages::Message,
         store::{events::Event, runs::RunRecord},
     },

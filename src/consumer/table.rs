@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{Claim, Error, ErrorKind, Inbox, Message};
 use crate::name::quote;
 
-const COLUMNS: &str = include_str!("../../sql/catalog/consumer_columns.sql");
+const COLUMNS: &str = include_str!("../../sql/consumer/columns.sql");
 const TOPIC: &str = "topic";
 const INTEGERS: [&str; 3] = ["smallint", "integer", "bigint"];
 

@@ -13,18 +13,22 @@ use super::{
     history::backdate,
     snapshot::InboxView,
     stall,
-    test_insert::{TestOutcome, may_test, test_insert},
     verdict::{Evidence, judge},
 };
 use crate::{
     clock,
     inbox::{QualifiedName, Replica},
-    maintenance::{Metadata, Observation},
     postgres::{
-        Database, DbError, ErrorKind, Session, Store, blockers, catalog, citus,
-        statistics::{self, StatisticsByTable},
+        Database, DbError, ErrorKind, Session, Store,
+        catalog::{
+            self, blockers,
+            statistics::{self, StatisticsByTable},
+        },
+        citus,
         store::events::Selection,
+        test_insert::{TestOutcome, may_test, test_insert},
     },
+    run::{Metadata, Observation},
 };
 
 /// A session, and what its earlier checks have found.

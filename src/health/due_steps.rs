@@ -4,14 +4,16 @@ use chrono::TimeDelta;
 
 use super::{Problem, ProblemKind, remedies};
 use crate::{
+    commands::preview::script_by_hand,
     format::{count, date, rounded, time},
-    inbox::{Day, Identifier, Inbox, Maintenance, Partition, Stage},
-    maintenance::{Observation, preview::script_by_hand},
+    inbox::{Day, Identifier, Maintenance, Partition, Stage},
+    inspect::Inbox,
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
         DbError, ErrorKind, sql,
         store::runs::{RunRecord, StepRecord},
     },
+    run::Observation,
 };
 
 /// If a person does the maintenance once a month, nobody is warned in between.

@@ -1,7 +1,7 @@
 //! Warns if an inbox has too many days for the server's lock table.
 
 use super::{Problem, ProblemKind};
-use crate::{inbox::Inbox, postgres::catalog::LockTable};
+use crate::{inspect::Inbox, postgres::catalog::LockTable};
 
 /// A duplicate of an old day locks each partition with its indexes. The lock table should hold
 /// that for one in this many connections.

@@ -4,10 +4,11 @@
 use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::{
     format,
-    inbox::{Column, Day, Inbox, Partition, PartitionBy, Stage},
-    maintenance::Observation,
+    inbox::{Day, Partition, PartitionBy, Stage},
+    inspect::{Column, Inbox},
     plan::Phase,
     postgres::{Sql, sql},
+    run::Observation,
 };
 
 pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps) -> Vec<Problem> {

@@ -11,7 +11,6 @@ mod retention;
 mod run_view;
 pub(crate) mod snapshot;
 mod stall;
-mod test_insert;
 #[cfg(test)]
 mod tests;
 mod verdict;

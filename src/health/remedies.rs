@@ -8,11 +8,9 @@ use std::collections::BTreeSet;
 use super::{Problem, ProblemKind as Kind};
 use crate::{
     format,
-    inbox::{
-        Damage, Defect, Identifier, Inbox, Key, Lack, MARKER, OnTable, QualifiedName,
-        SessionSetting,
-    },
-    postgres::{Sql, key, sql},
+    inbox::{Identifier, MARKER, QualifiedName},
+    inspect::{Damage, Defect, Inbox, Key, Lack, OnTable, SessionSetting},
+    postgres::{Sql, key_sql, sql},
 };
 
 const DOUBLED: &str = "Messages that are delivered again can be processed twice.";
@@ -182,7 +180,7 @@ fn add_key(table: &QualifiedName, key: &Key) -> Sql {
          alter table {table} {add}",
         table,
         columns = key.names(),
-        add = key::constraint(key),
+        add = key_sql::constraint(key),
     )
 }
 

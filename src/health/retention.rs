@@ -5,7 +5,8 @@ use chrono::{DateTime, Utc};
 use super::{Problem, ProblemKind};
 use crate::{
     format,
-    inbox::{Inbox, Partition, Policy},
+    inbox::{Partition, Policy},
+    inspect::Inbox,
     plan::removal_at,
 };
 

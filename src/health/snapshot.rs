@@ -11,13 +11,14 @@ use utoipa::ToSchema;
 use super::{Problem, RunView, Status};
 use crate::{
     format::{self, date},
-    inbox::{Day, Inbox, Partition, PartitionBy, Policy, QualifiedName, Stage},
-    maintenance::Observation,
+    inbox::{Day, Partition, PartitionBy, Policy, QualifiedName, Stage},
+    inspect::Inbox,
     plan::{Action, Target, plan, removal_at},
     postgres::{
-        statistics::StatisticsByTable,
+        catalog::statistics::StatisticsByTable,
         store::{events::Event, pause::Pause},
     },
+    run::Observation,
 };
 
 pub(crate) const NO_COUNTS: &str = "The server setting track_counts is off.";

@@ -7,11 +7,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{Problem, ProblemKind};
 use crate::{
-    maintenance::Observation,
     postgres::{
         DbError, Session, Store,
-        stalls::{self, Writer},
+        catalog::stalls::{self, Writer},
     },
+    run::Observation,
 };
 
 /// How long writers are watched, and how long our own commit may take.

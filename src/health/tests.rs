@@ -9,7 +9,8 @@ use super::{
     *,
 };
 use crate::{
-    inbox::{Damage, Day, Defect, Identifier, Inbox, OnTable, Partition, Policy, Stage},
+    inbox::{Day, Identifier, Partition, Policy, Stage},
+    inspect::{Damage, Defect, Inbox, OnTable},
     plan::plan,
     postgres::{
         DbError, ErrorKind,

@@ -10,10 +10,11 @@ use super::{
 };
 use crate::{
     format,
-    inbox::{Citus, Defect, Inbox, QualifiedName},
-    maintenance::Observation,
+    inbox::QualifiedName,
+    inspect::{Citus, Defect, Inbox},
     plan::Phase,
-    postgres::{DbError, ErrorKind, blockers::Blocker, store::runs::RunRecord},
+    postgres::{DbError, ErrorKind, catalog::blockers::Blocker, store::runs::RunRecord},
+    run::Observation,
 };
 
 #[derive(Default)]

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Bound, Day, Key, Range, Relation, Table, marker};
+use super::{Bound, Day, Range, marker};
 
 /// The value of the guard's sequence after rows have bypassed the guard. As a [`Day::number`], it
 /// is beyond all days.
@@ -83,21 +83,8 @@ impl GuardState {
         }
     }
 
-    pub(crate) fn of(table: &Table) -> Option<Self> {
-        marker::decode(table.guard_function()?.comment.as_ref()?)
-    }
-
     pub(crate) fn is_outdated(&self) -> bool {
         self.version < marker::VERSION
-    }
-
-    pub(crate) fn signature(table: &Table, key: &Key, schema: &str) -> String {
-        let types = Vec::from_iter(key.columns.iter().map(|column| &column.base_type));
-        format!(
-            "{} {key} of {} in {schema}",
-            table.name,
-            crate::format::tuple(&types)
-        )
     }
 
     /// When a range was closed. `None` while it can still get rows.
@@ -198,29 +185,6 @@ impl Filter {
     /// Whether the guard relies on this filter for some messages of the range.
     pub(crate) fn covers(&self, range: Range) -> bool {
         range.from < Bound::At(self.until.start())
-    }
-
-    /// Whether every partition is new to it, as after a restore or `pg_upgrade`. Those copy the
-    /// filter together with the days, so it is still right.
-    pub(crate) fn is_restored(&self, table: &Table) -> bool {
-        let is_known = |day: &Relation| {
-            let attached = day
-                .attachment
-                .split_inclusive('/')
-                .next()
-                .unwrap_or_default();
-            self.attachments
-                .iter()
-                .any(|known| known.starts_with(attached))
-        };
-        !table.partitions.iter().any(is_known)
-    }
-
-    /// Whether a partition may have rows that bypassed the guard since this filter was built.
-    pub(crate) fn misses(&self, partition: &Relation) -> bool {
-        !self.attachments.contains(&partition.attachment)
-            && !partition.is_detach_pending
-            && partition.range().is_none_or(|range| self.covers(range))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Identifier, PartitionMarker, QualifiedName, Range, Relation, Table};
+use super::{Identifier, PartitionMarker, QualifiedName, Range};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Partition {
@@ -85,74 +85,6 @@ impl Partition {
         }
     }
 
-    /// All partitions of a table, in their order. `detached` has the days of all inboxes.
-    pub(super) fn list(
-        table: &Table,
-        detached: &[Relation],
-        mut unmatched: Vec<SeenPartition>,
-    ) -> Vec<Self> {
-        let mut partitions = Vec::new();
-        let is_seen = |day: &Relation| unmatched.iter().any(|seen| seen.is_table(day));
-        let is_restored = !table.partitions.iter().any(is_seen);
-        for relation in &table.partitions {
-            let Some(range) = relation.range() else {
-                continue;
-            };
-            // A rename keeps the oid, and a restore keeps the marker. An empty table that somebody
-            // has created in the place of a day has neither.
-            let is_same = |seen: &mut SeenPartition| {
-                seen.is_table(relation)
-                    || (seen.name == relation.name || seen.range == range)
-                        && (relation.is_marked() || is_restored)
-            };
-            let seen = unmatched.extract_if(.., is_same).last();
-            partitions.push(Self::in_table(relation, range, seen.as_ref()));
-        }
-        for seen in unmatched {
-            let is_same = |relation: &&Relation| {
-                relation.owner == table.owner.name
-                    && (relation.name == seen.name
-                        || relation.oid == seen.table_oid && !is_restored && !seen.is_removing)
-            };
-            partitions.extend(Self::outside_table(detached.iter().find(is_same), seen));
-        }
-        partitions.sort_by_key(|partition| partition.range);
-        partitions
-    }
-
-    fn in_table(relation: &Relation, range: Range, seen: Option<&SeenPartition>) -> Self {
-        let stage = if relation.is_detach_pending {
-            Stage::Detaching(seen.map_or(DetachedBy::Person, SeenPartition::detached_by))
-        } else {
-            Stage::Attached
-        };
-        Self::found(relation, range, stage, seen.and_then(|seen| seen.expiry))
-    }
-
-    /// `None` if a run has completed its removal.
-    fn outside_table(relation: Option<&Relation>, seen: SeenPartition) -> Option<Self> {
-        let stage = Stage::Detached(seen.detached_by());
-        relation
-            .map(|relation| Self::found(relation, seen.range, stage, seen.expiry))
-            .or_else(|| (!seen.is_removing).then(|| Self::gone(seen.name, seen.range)))
-    }
-
-    fn found(relation: &Relation, range: Range, stage: Stage, expiry: Option<Expiry>) -> Self {
-        Self {
-            stage,
-            marker: relation.marker(),
-            expiry,
-            comment: relation.comment.clone(),
-            oid: relation.oid,
-            columns: relation
-                .columns
-                .iter()
-                .map(|(name, _)| name.clone())
-                .collect(),
-            ..Self::new(relation.name.clone(), range)
-        }
-    }
-
     pub(crate) fn is_held(&self) -> bool {
         self.marker
             .as_ref()
@@ -171,19 +103,5 @@ impl Partition {
             self.stage,
             Stage::Detaching(DetachedBy::Run) | Stage::Detached(DetachedBy::Run)
         )
-    }
-}
-
-impl SeenPartition {
-    fn is_table(&self, day: &Relation) -> bool {
-        self.table_oid == day.oid && Some(self.range) == day.range()
-    }
-
-    fn detached_by(&self) -> DetachedBy {
-        if self.is_removing {
-            DetachedBy::Run
-        } else {
-            DetachedBy::Person
-        }
     }
 }

@@ -3,7 +3,10 @@
 use chrono::{DateTime, Utc};
 
 use super::{Action, Conditions, Phase, Step, Target, expire::reason_to_attach};
-use crate::inbox::{Bound, Day, Inbox, Partition, PartitionBy, QualifiedName, Range, Stage};
+use crate::{
+    inbox::{Bound, Day, Partition, PartitionBy, QualifiedName, Range, Stage},
+    inspect::Inbox,
+};
 
 /// The partitions that inserts need, now and in the next days. Each ends by the next midnight.
 pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {

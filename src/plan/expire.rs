@@ -7,7 +7,8 @@ use chrono::{DateTime, Utc};
 use super::{Action, Conditions, Phase, Step};
 use crate::{
     format,
-    inbox::{Bound, Expiry, Inbox, OnExpiry, Partition, PartitionBy, Policy, Stage},
+    inbox::{Bound, Expiry, OnExpiry, Partition, PartitionBy, Policy, Stage},
+    inspect::Inbox,
 };
 
 /// Removes the expired partitions, also if an earlier run got halfway.

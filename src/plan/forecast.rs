@@ -3,7 +3,10 @@
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::{Action, Conditions, Step, Target, expiry, plan};
-use crate::inbox::{Bound, DetachedBy, Filter, Inbox, Partition, Stage};
+use crate::{
+    inbox::{Bound, DetachedBy, Filter, Partition, Stage},
+    inspect::Inbox,
+};
 
 pub(crate) const MAX_FORECAST_DAYS: u16 = 366;
 

@@ -7,7 +7,8 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::{Action, Phase, Step, Target};
 use crate::{
     format,
-    inbox::{BYPASSED, Day, Inbox},
+    inbox::{BYPASSED, Day},
+    inspect::Inbox,
 };
 
 /// The time after midnight at which the closing of a day can begin.

@@ -1,7 +1,10 @@
 //! The steps that follow a change by a person: new settings, a grant, a detach, any damage.
 
 use super::{Action, Conditions, Phase, Step, expire::reason_to_attach};
-use crate::inbox::{Adjustment, Defect, Inbox, Policy, Stage};
+use crate::{
+    inbox::{Policy, Stage},
+    inspect::{Adjustment, Defect, Inbox},
+};
 
 pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
     let reason = match inbox.table.stored_policy() {

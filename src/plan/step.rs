@@ -2,9 +2,35 @@
 
 use std::fmt;
 
+use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use crate::inbox::{Day, Inbox, OpenDays, Partition, QualifiedName, Range};
+use crate::{
+    inbox::{Day, OpenDays, Partition, QualifiedName, Range},
+    inspect::Inbox,
+};
+
+/// What a plan depends on besides the inbox.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Conditions {
+    /// The database's clock.
+    pub(crate) now: DateTime<Utc>,
+    pub(crate) clocks_agree: bool,
+    pub(crate) is_paused: bool,
+    /// The days to create in advance, for this plan alone.
+    pub(crate) ahead: Option<u16>,
+}
+
+impl Conditions {
+    pub(crate) fn at(now: DateTime<Utc>) -> Self {
+        Self {
+            now,
+            clocks_agree: true,
+            is_paused: false,
+            ahead: None,
+        }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Step {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use chrono::TimeDelta;
+use chrono::{DateTime, TimeDelta, Utc};
 use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::{forecast::simulate_run, *};
-use crate::inbox::*;
+use crate::{inbox::*, inspect::*};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -13,7 +13,10 @@ use chrono::{DateTime, TimeDelta, Utc};
 use serde::de::DeserializeOwned;
 
 use super::{DbError, Role, Session, Sql, sql, sql_file};
-use crate::inbox::{Citus, Table, first_uuid};
+use crate::{
+    inbox::first_uuid,
+    inspect::{Citus, Table},
+};
 
 /// Citus itself waits half a minute for a silent worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -85,7 +88,7 @@ pub(super) async fn statistics<T: DeserializeOwned>(
 ) -> Vec<T> {
     let query = sql!(
         "select json_agg(day) from ({days}) as day",
-        days = sql!(sql_file!("catalog/shards"), inbox = table.oid)
+        days = sql!(sql_file!("citus/shards"), inbox = table.oid)
     );
     let role = Role::owner_or_login(&table.owner);
     // A worker that is away is reported by `reach_all_shards`.

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use super::{DbError, Role, Session, Sql, key, script::STATEMENT_TIMEOUT, sql};
-use crate::inbox::{Inbox, QualifiedName};
+use super::{DbError, Role, Session, Sql, key_sql, script::STATEMENT_TIMEOUT, sql};
+use crate::{inbox::QualifiedName, inspect::Inbox};
 
 /// Longer values are payloads, which a token that may only read the status should not see.
 const MAX_VALUE_BYTES: u32 = 100;
@@ -48,7 +48,7 @@ pub(crate) async fn find(
         name = inbox.name().quoted(),
         inbox = inbox.name(),
         shown = Vec::from_iter(shown.map(|column| &column.name.0)),
-        matches = key::matches(&inbox.key, &key::literals(&inbox.key, texts)),
+        matches = key_sql::matches(&inbox.key, &key_sql::literals(&inbox.key, texts)),
         MAX_VALUE_BYTES,
     );
     session
@@ -63,7 +63,7 @@ pub(crate) async fn delete(
     texts: &[String],
     event: Sql,
 ) -> Result<Deletion, DbError> {
-    let values = key::literals(&inbox.key, texts);
+    let values = key_sql::literals(&inbox.key, texts);
     let statement = sql!(
         "with lock as materialized (
            select pg_try_advisory_xact_lock({hash}) is not false as is_ours
@@ -79,9 +79,9 @@ pub(crate) async fn delete(
         hash = inbox
             .guard
             .as_ref()
-            .map(|guard| key::hash(&inbox.key, &values, guard.seed))
-            .map(|hash| key::lock(&inbox.key, &values, hash)),
-        matches = key::matches(&inbox.key, &values),
+            .map(|guard| key_sql::hash(&inbox.key, &values, guard.seed))
+            .map(|hash| key_sql::lock(&inbox.key, &values, hash)),
+        matches = key_sql::matches(&inbox.key, &values),
         event,
     );
     session

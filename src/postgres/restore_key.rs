@@ -1,7 +1,10 @@
 //! Builds the unique index of a day again, without blocking inserts.
 
-use super::{DbError, Part, Role, Script, Session, ddl, script::SCAN_TIMEOUT, sql};
-use crate::inbox::{Identifier, Inbox, QualifiedName};
+use super::{DbError, Part, Role, Script, Session, ddl::lock_limits, script::SCAN_TIMEOUT, sql};
+use crate::{
+    inbox::{Identifier, QualifiedName},
+    inspect::Inbox,
+};
 
 /// Returns the script that makes the new index the primary key.
 ///
@@ -40,8 +43,8 @@ pub(crate) async fn restore_key(
     }
     // Logical replication needs the primary key to publish a move.
     let statements = [
-        vec![ddl::yield_to_dump(day, inbox.name())],
-        ddl::lock_briefly(day, "access exclusive"),
+        vec![lock_limits::yield_to_dump(day, inbox.name())],
+        lock_limits::lock_briefly(day, "access exclusive"),
         vec![sql!(
             "alter table {day} add primary key using index {name}",
             day,

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 
 use super::{Sql, ToSql, sql, sql_file};
-use crate::inbox::{Identifier, Owner};
+use crate::{inbox::Identifier, inspect::Owner};
 
 #[derive(Debug, Clone)]
 pub(crate) enum Role {
@@ -58,7 +58,7 @@ impl Login {
         match role {
             Role::Owner(owner) if *owner != self.name && self.may_create_temporary_functions => {
                 sql!(
-                    sql_file!("templates/as_owner"),
+                    sql_file!("session/as_owner"),
                     owner,
                     owner_name = owner.0,
                     statement = statement.to_string(),

@@ -8,9 +8,6 @@ use super::{Role, Sql, sql};
 /// For a lock that blocks no insert. It is longer than most business transactions.
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For a lock that other sessions queue behind. With the work itself, they wait up to 100 ms.
-pub(super) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
-
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// For a statement that reads whole days.

@@ -6,8 +6,8 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use strum::VariantArray;
 
 use crate::health::{
-    Status,
-    snapshot::{InboxView, PartitionState, Snapshot},
+    Snapshot, Status,
+    snapshot::{InboxView, PartitionState},
 };
 
 /// The metrics in Prometheus' text format.

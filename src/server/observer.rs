@@ -26,11 +26,11 @@ use crate::{
         check::{Checker, unreadable},
     },
     inbox::Replica,
-    maintenance::Observation,
     postgres::{
         Database, DbError, ErrorKind, Store,
         store::{inboxes, leases},
     },
+    run::Observation,
 };
 
 /// Together with the default interval, below 15 seconds.

@@ -7,9 +7,10 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
     health::snapshot::{InboxView, NO_COUNTS},
-    inbox::{Citus, Inbox, QualifiedName},
-    maintenance::Observation,
-    postgres::statistics::{Statistics, StatisticsByTable},
+    inbox::QualifiedName,
+    inspect::{Citus, Inbox},
+    postgres::catalog::statistics::{Statistics, StatisticsByTable},
+    run::Observation,
 };
 
 /// What was counted in each inbox since the start of this process.

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use crate::{
     health::Snapshot,
     inbox::{QualifiedName, Replica},
-    maintenance::{Observation, retry, run::is_responsible},
     plan::{Phase, Step, plan},
     postgres::DbError,
+    run::{Observation, is_responsible, retry},
 };
 
 /// The time between runs for a reason that the first run did not remove.

@@ -19,8 +19,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     config::cron::Cron,
     inbox::Replica,
-    maintenance::run::Run,
     postgres::{Database, DbError, Heartbeat},
+    run::Run,
 };
 
 const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::observer::Snapshots;
 use crate::{
     health::{Problem, Snapshot, Status},
-    postgres::{Database, DbError, Session, Store, lock, store::webhooks},
+    postgres::{Database, DbError, Session, Store, advisory_locks, store::webhooks},
 };
 
 /// An alarm about the database must not wait long for that database.
@@ -109,7 +109,8 @@ impl Ledger {
         if session.backend.is_read_only {
             return Ok(());
         }
-        self.has_lock = self.has_lock || lock::try_webhook_lock(&mut session, self.id).await?;
+        self.has_lock =
+            self.has_lock || advisory_locks::try_webhook_lock(&mut session, self.id).await?;
         let mut store = Store::open(&mut session).await?;
         if self.is_unsaved {
             let save = webhooks::save(self.id, &self.posted);

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{Delivery, Receipt, retry::History};
+use super::{Delivery, Receipt};
 use crate::consumer::{Error, Message};
 
 /// Longer waits are cut to this, so that no deadline overflows.
@@ -34,6 +34,17 @@ pub(super) struct Held<R> {
     /// When it arrived, or when its pause ends.
     due: Instant,
     lane: Lane,
+}
+
+/// The earlier attempts at a message.
+#[derive(Default)]
+pub(super) struct History {
+    /// The retries for any reason. They lengthen the pause.
+    pub(super) retries: u32,
+    /// The failures that count against the message.
+    pub(super) failures: u32,
+    /// The connections that were lost in a row.
+    pub(super) disconnects: u32,
 }
 
 impl<R> Held<R> {

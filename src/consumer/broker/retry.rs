@@ -8,17 +8,6 @@ use crate::consumer::{Disposition, Error, ErrorKind, metrics};
 /// work crashes the session, which must not be repeated for ever.
 const FREE_DISCONNECTS: u32 = 8;
 
-/// The earlier attempts at a message.
-#[derive(Default)]
-pub(super) struct History {
-    /// The retries for any reason. They lengthen the pause.
-    pub(super) retries: u32,
-    /// The failures that count against the message.
-    failures: u32,
-    /// The connections that were lost in a row.
-    disconnects: u32,
-}
-
 /// A transaction that did not commit.
 pub(super) struct Failed {
     pub(super) error: Error,

@@ -1,9 +1,10 @@
 //! Closes past days in three steps: the default avoids them, the guard refuses them, and the filter
 //! gets their messages. Between the steps, it waits for writers that may use the older guard.
 
-use super::Guard;
+use super::functions::Guard;
 use crate::{
-    inbox::{Bound, Day, GuardState, Inbox},
+    inbox::{Bound, Day, GuardState},
+    inspect::Inbox,
     postgres::{DbError, Session},
 };
 

@@ -2,13 +2,16 @@
 //!
 //! A filter never changes. Its successor is usually a copy with the days that were closed since.
 
-use super::Guard;
+use super::functions::Guard;
 use crate::{
     clock,
     inbox::{Bound, Filter, MARKER, QualifiedName},
     postgres::{
-        DbError, ErrorKind, Script, Session, Sql, ToSql, catalog, change_trigger, ddl, key,
-        privileges, properties, script::SCAN_TIMEOUT, sql, sql_file,
+        DbError, ErrorKind, Script, Session, Sql, ToSql, catalog,
+        ddl::{alter, change_trigger, grants, lock_limits},
+        key_sql,
+        script::SCAN_TIMEOUT,
+        sql, sql_file,
     },
 };
 
@@ -73,7 +76,7 @@ impl Guard {
                     parent
                 )
             });
-            let drop = lock_parent.into_iter().chain(ddl::drop_table(old));
+            let drop = lock_parent.into_iter().chain(lock_limits::drop_table(old));
             match self.execute(session, drop.collect()).await {
                 Err(error) if error.kind != ErrorKind::Busy => return Err(error),
                 _ => {}
@@ -102,13 +105,13 @@ impl Guard {
                 number = new.number,
             ),
             sql!(
-                sql_file!("templates/filter"),
+                sql_file!("guard/filter"),
                 filter,
                 base = self.filter_source(base),
                 inbox = self.table.name,
-                hash = key::hash(
+                hash = key_sql::hash(
                     &self.key,
-                    &key::fields(&self.key, "stored"),
+                    &key_sql::fields(&self.key, "stored"),
                     self.state.seed
                 ),
                 last_bucket = new.buckets - 1,
@@ -169,8 +172,8 @@ impl Guard {
             sql!("comment on table {name} is {comment}", name, comment),
         ];
         let is_protected = self.table.has_row_security;
-        statements.extend(is_protected.then(|| properties::row_security(name, true)));
-        statements.extend(privileges::restrict(&self.table, vec![name]));
+        statements.extend(is_protected.then(|| alter::row_security(name, true)));
+        statements.extend(grants::restrict(&self.table, vec![name]));
         statements
     }
 

@@ -1,9 +1,14 @@
 //! Installs, upgrades and repairs the guard of an inbox. `init`, `adopt` and runs share this.
 
-use super::Guard;
+use super::functions::Guard;
 use crate::{
-    inbox::{Damage, Day, GuardState, Inbox, KEEP_KEY, MARKER, marker},
-    postgres::{Script, Sql, ddl, key, privileges, sql, sql_file},
+    inbox::{Day, GuardState, MARKER, marker},
+    inspect::{Damage, Inbox, KEEP_KEY},
+    postgres::{
+        Script, Sql,
+        ddl::{grants, lock_limits},
+        key_sql, sql, sql_file,
+    },
 };
 
 /// The default of `inbox_day` until there is a guard. It is a function from the start, because an
@@ -25,13 +30,13 @@ pub(crate) fn create(inbox: &Inbox, day: Day) -> Vec<Sql> {
 pub(crate) fn triggers(inbox: &Inbox) -> Sql {
     let names = inbox.object_names();
     sql!(
-        sql_file!("templates/triggers"),
+        sql_file!("guard/triggers"),
         inbox = inbox.name(),
         guard = names.guard(),
         keep_key = names.keep_key(),
         key = inbox.key.names(),
-        old_key = key::fields(&inbox.key, "old"),
-        new_key = key::fields(&inbox.key, "new"),
+        old_key = key_sql::fields(&inbox.key, "old"),
+        new_key = key_sql::fields(&inbox.key, "new"),
     )
 }
 
@@ -73,10 +78,10 @@ pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
 
     let mut statements = guard.create();
     if must_stop_readers {
-        statements.push(ddl::yield_to_dump(table, table));
-        statements.extend(ddl::lock_briefly(table, "access exclusive"));
+        statements.push(lock_limits::yield_to_dump(table, table));
+        statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
     } else if !locked.is_empty() {
-        statements.extend(ddl::lock_briefly(table, "share row exclusive"));
+        statements.extend(lock_limits::lock_briefly(table, "share row exclusive"));
     }
     Script::transaction(guard.role(), [statements, locked].concat())
 }
@@ -87,8 +92,8 @@ impl Guard {
         let mut statements = [self.create_sequence(), self.save(self.state.clone())].concat();
         statements.extend([
             sql!(KEEP_KEY, function = keep_key),
-            privileges::revoke_all_on_function(&guard, ""),
-            privileges::revoke_all_on_function(&keep_key, ""),
+            grants::revoke_all_on_function(&guard, ""),
+            grants::revoke_all_on_function(&keep_key, ""),
             sql!("grant execute on function {day}() to public", day),
         ]);
         let revoked = self
@@ -133,14 +138,14 @@ impl Guard {
                 comment
             ),
         ];
-        [create, privileges::restrict(&self.table, vec![&sequence])].concat()
+        [create, grants::restrict(&self.table, vec![&sequence])].concat()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inbox::{Defect, Policy};
+    use crate::{inbox::Policy, inspect::Defect};
 
     #[test]
     fn a_repair_lets_inserts_wait_for_one_short_lock_or_for_none() {

@@ -3,12 +3,14 @@
 //! Every session must know a day before the first insert into it. A session can miss one of several
 //! attaches in a row. So we wait for those that use the inbox, and then invalidate their caches.
 
-use super::Guard;
+use super::functions::Guard;
 use crate::{
-    inbox::{Day, GuardState, Inbox, OpenDays, QualifiedName, marker},
+    inbox::{Day, GuardState, OpenDays, QualifiedName, marker},
+    inspect::Inbox,
     plan::Target,
     postgres::{
-        DbError, ErrorKind, Part, Script, Session, Sql, catalog, lock::RUN_LOCK, sql, sql_file,
+        DbError, ErrorKind, Part, Script, Session, Sql, advisory_locks::RUN_LOCK, catalog, sql,
+        sql_file,
     },
 };
 
@@ -42,7 +44,7 @@ pub(crate) fn open_by_hand(inbox: &Inbox, days: OpenDays, partitions: &[Target])
     let mut guard = Guard::new(inbox, inbox.guard.clone()?);
     let check = |state: &GuardState| {
         sql!(
-            sql_file!("templates/check_guard"),
+            sql_file!("guard/check_guard"),
             guard = inbox.object_names().guard().quoted() + "()",
             state = marker::encode(state),
             inbox = inbox.name().quoted(),
@@ -58,7 +60,7 @@ pub(crate) fn open_by_hand(inbox: &Inbox, days: OpenDays, partitions: &[Target])
     ];
     let oid = sql!("{name}::regclass", name = inbox.name().quoted());
     let wait = sql!(
-        sql_file!("templates/wait_for_users"),
+        sql_file!("guard/wait_for_users"),
         users = sql!(sql_file!("catalog/writers"), inbox = oid)
     );
     let open = [vec![check(&guard.state), wait], guard.open(days)];

@@ -1,6 +1,6 @@
 //! The reset of the guard: it searches everywhere, until the next closing builds a new filter.
 
-use super::Guard;
+use super::functions::Guard;
 use crate::{
     inbox::{Day, GuardState, OpenDays, QualifiedName},
     postgres::{DbError, Session, sql},

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::Guard;
+use super::functions::Guard;
 use crate::postgres::{DbError, ErrorKind, Role, Session, sql, sql_file};
 
 /// The next run goes on waiting for the same transactions, and not for newer ones.

@@ -5,10 +5,9 @@ use serde::{Deserialize, Serialize};
 use strum::Display;
 use utoipa::ToSchema;
 
-use super::Store;
 use crate::{
     inbox::{Audit, QualifiedName},
-    postgres::{DbError, Sql, sql},
+    postgres::{DbError, Sql, Store, sql},
 };
 
 /// How long events and runs are kept.

@@ -4,10 +4,9 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::Store;
 use crate::{
     inbox::{Policy, QualifiedName, StoredPolicy},
-    postgres::{DbError, Sql, sql},
+    postgres::{DbError, Sql, Store, sql},
 };
 
 #[derive(Deserialize)]

@@ -1,9 +1,9 @@
 //! `inboxd.leases`: the explicit settings of each replica. `inbox/replica.rs` has the rules.
 
-use super::Store;
 use crate::{
-    inbox::{Inbox, Lease, Policy, Replica, Settings},
-    postgres::{DbError, Role, Session, Sql, lock::REPLICA_LOCKS, sql},
+    inbox::{Lease, Policy, Replica, Settings},
+    inspect::Inbox,
+    postgres::{DbError, Role, Session, Sql, Store, advisory_locks::REPLICA_LOCKS, sql},
 };
 
 impl Store<'_> {

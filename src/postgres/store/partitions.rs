@@ -6,11 +6,11 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::Store;
 use crate::{
-    inbox::{Inbox, Partition, QualifiedName, SeenPartition, Stage},
+    inbox::{Partition, QualifiedName, SeenPartition, Stage},
+    inspect::Inbox,
     plan::expiry,
-    postgres::{DbError, Sql, sql},
+    postgres::{DbError, Sql, Store, sql},
 };
 
 #[derive(Deserialize)]

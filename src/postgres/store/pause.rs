@@ -4,8 +4,7 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Store;
-use crate::postgres::{DbError, Sql, lock::PAUSE_LOCK, sql};
+use crate::postgres::{DbError, Sql, Store, advisory_locks::PAUSE_LOCK, sql};
 
 /// A pause of the maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]

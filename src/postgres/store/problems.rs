@@ -4,10 +4,10 @@
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Store, events::NewEvent};
+use super::events::NewEvent;
 use crate::{
     inbox::QualifiedName,
-    postgres::{DbError, Sql, sql},
+    postgres::{DbError, Sql, Store, sql},
 };
 
 /// A problem of one inbox, or of the database.

@@ -3,10 +3,9 @@
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::Store;
 use crate::{
     plan::Step,
-    postgres::{DbError, Sql, sql},
+    postgres::{DbError, Sql, Store, sql},
 };
 
 #[derive(Debug, Clone, Deserialize, Serialize)]

@@ -7,12 +7,14 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use sqlx::migrate::Migrator;
 
-use super::Store;
 use crate::{
-    inbox::{Identifier, MARKER, Owner, Table},
+    inbox::{Identifier, MARKER},
+    inspect::{Owner, Table},
     postgres::{
-        DbError, ErrorKind, Role, Script, Session, catalog::SET_ROLE_PRIVILEGE, privileges,
-        schemas, sql, sql_file,
+        DbError, ErrorKind, Role, Script, Session, Store,
+        catalog::SET_ROLE_PRIVILEGE,
+        ddl::{grants, schemas},
+        sql, sql_file,
     },
 };
 
@@ -148,7 +150,7 @@ impl<'a> Store<'a> {
         let mut statements = Vec::new();
         for (role, privileges) in grants.into_iter().filter(|(role, _)| **role != owner) {
             statements.push(sql!(
-                sql_file!("templates/share_control_schema"),
+                sql_file!("privileges/share_control_schema"),
                 role,
                 role_name = role.0,
                 privileges = sql!(privileges),
@@ -171,7 +173,7 @@ async fn migrate(session: &mut Session, owner: &Owner) -> Result<(), DbError> {
         .collect();
     let comment = format!("{MARKER}: version {}", latest_version());
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
-    statements.push(privileges::revoke_all_on_new_control_tables());
+    statements.push(grants::revoke_all_on_new_control_tables());
     let result = session
         .execute(&Script::transaction(Role::owner(owner), statements))
         .await;

@@ -1,7 +1,6 @@
 //! `inboxd.webhooks`: the verdict that each webhook got last.
 
-use super::Store;
-use crate::postgres::{DbError, Sql, sql};
+use crate::postgres::{DbError, Sql, Store, sql};
 
 impl Store<'_> {
     /// `None` if nothing was ever posted.

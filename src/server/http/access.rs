@@ -18,7 +18,7 @@ use headers::{
 use secrecy::{ExposeSecret, SecretString};
 use subtle::ConstantTimeEq;
 
-use super::ApiError;
+use super::error::ApiError;
 use crate::{
     config::{Http, InvalidConfig},
     inbox::Audit,

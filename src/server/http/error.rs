@@ -9,8 +9,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::{
-    maintenance::CommandError,
     postgres::{DbError, ErrorKind},
+    run::CommandError,
 };
 
 /// An error, as `application/problem+json`.

@@ -4,7 +4,7 @@ use axum::{Json, extract::State};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Api, ApiError, extract::Query};
+use super::{Api, error::ApiError, extract::Query};
 use crate::{
     inbox::QualifiedName,
     postgres::{

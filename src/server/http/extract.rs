@@ -10,7 +10,7 @@ use axum::{
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::ApiError;
+use super::error::ApiError;
 
 /// Parts of the request's path.
 #[derive(FromRequestParts)]

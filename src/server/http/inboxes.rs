@@ -7,14 +7,18 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Api, ApiError,
+    Api,
     access::Actor,
+    error::ApiError,
     extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::{
-    health::snapshot::{InboxView, PartitionView, Snapshot},
+    commands::{self, acknowledge, hold, policy},
+    health::{
+        Snapshot,
+        snapshot::{InboxView, PartitionView},
+    },
     inbox::{Day, Identifier, Policy, QualifiedName, Settings},
-    maintenance::{self, acknowledge, hold, policy},
 };
 
 /// A list.
@@ -192,7 +196,7 @@ pub(super) async fn unmanage(
     Query(query): Query<ReasonQuery>,
 ) -> Result<StatusCode, ApiError> {
     let (mut slot, audit) = (api.connect().await?, actor.audit(&query.reason));
-    maintenance::unmanage::unmanage(&mut slot.session, &api.replica, Some(&name), &audit).await?;
+    commands::unmanage::unmanage(&mut slot.session, &api.replica, Some(&name), &audit).await?;
     // The session holds the run lock, and the refresh may need a run.
     drop(slot);
     api.snapshots.refresh().await;

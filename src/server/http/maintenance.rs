@@ -9,17 +9,18 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    Api, ApiError,
+    Api,
     access::Actor,
+    error::ApiError,
     extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::{
-    health::RunView,
-    inbox::QualifiedName,
-    maintenance::{
+    commands::{
         self,
         preview::{PlannedStep, preview},
     },
+    health::RunView,
+    inbox::QualifiedName,
     plan::MAX_FORECAST_DAYS,
     postgres::{
         Store,
@@ -124,7 +125,7 @@ pub(super) async fn repair(
     Query(query): Query<ReasonQuery>,
 ) -> Result<Started, ApiError> {
     let (mut slot, audit) = (api.connect().await?, actor.audit(&query.reason));
-    maintenance::repair::repair(&mut slot.session, &api.replica, Some(&name), &audit).await?;
+    commands::repair::repair(&mut slot.session, &api.replica, Some(&name), &audit).await?;
     // The session holds the run lock.
     drop(slot);
     Ok(started(api.worker.clone().request().await?))
@@ -165,7 +166,7 @@ pub(super) async fn pause(
 ) -> Result<Json<Pause>, ApiError> {
     let (mut slot, observation) = api.observe().await?;
     let audit = actor.audit(&pause.reason);
-    maintenance::pause::pause(&mut slot.session, &observation, pause.until, &audit).await?;
+    commands::pause::pause(&mut slot.session, &observation, pause.until, &audit).await?;
     api.snapshots.refresh().await;
     Ok(Json(pause))
 }
@@ -178,7 +179,7 @@ pub(super) async fn resume(
     Query(query): Query<ReasonQuery>,
 ) -> Result<StatusCode, ApiError> {
     let audit = actor.audit(&query.reason);
-    if !maintenance::pause::resume(&mut api.connect().await?.session, &audit).await? {
+    if !commands::pause::resume(&mut api.connect().await?.session, &audit).await? {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }
     api.snapshots.refresh().await;

@@ -2,10 +2,10 @@
 
 use axum::{Extension, Json, extract::State, http::StatusCode};
 
-use super::{Api, ApiError, access::Actor, extract::Query, inboxes::Items};
+use super::{Api, access::Actor, error::ApiError, extract::Query, inboxes::Items};
 use crate::{
+    commands::message::{self, Search},
     inbox::QualifiedName,
-    maintenance::message::{self, Search},
     postgres::messages::Message,
 };
 

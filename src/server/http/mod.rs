@@ -19,17 +19,18 @@ use tower_http::{catch_panic::CatchPanicLayer, timeout::TimeoutLayer};
 use utoipa::{OpenApi, openapi};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-pub(super) use access::Access;
-pub(super) use listener::listen;
-
 use self::error::ApiError;
 use super::{observer::Snapshots, scheduler::Worker, watchdog::Watchdog};
 use crate::{
     health::Snapshot,
-    inbox::{Inbox, QualifiedName, Replica},
-    maintenance::{Observation, observe},
+    inbox::{QualifiedName, Replica},
+    inspect::Inbox,
     postgres::{Database, Session},
+    run::{Observation, observe},
 };
+
+pub(super) use access::Access;
+pub(super) use listener::listen;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 const MAX_BODY_BYTES: usize = 16 * 1024;

@@ -10,7 +10,9 @@ use axum::{
 use serde::Deserialize;
 
 use super::{
-    Api, ApiError, events,
+    Api,
+    error::ApiError,
+    events,
     extract::{Path, Query},
     inboxes, maintenance, messages,
 };

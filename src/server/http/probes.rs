@@ -8,7 +8,7 @@ use axum::{
 };
 use serde::Serialize;
 
-use super::{Api, ApiError};
+use super::{Api, error::ApiError};
 use crate::{
     health::Status,
     server::{metrics, watchdog::Watchdog},

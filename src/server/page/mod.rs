@@ -15,12 +15,12 @@ use self::{
     tiles::{Tile, tiles},
 };
 use crate::{
+    commands::message::Search,
     health::{
-        Problem, RunView, Status,
-        snapshot::{InboxView, PartitionState, PartitionView, Snapshot},
+        Problem, RunView, Snapshot, Status,
+        snapshot::{InboxView, PartitionState, PartitionView},
     },
     inbox::{Day, QualifiedName},
-    maintenance::message::Search,
     postgres::{messages::Message, store::events::Event},
 };
 

@@ -1,0 +1,166 @@
+//! Reads the key of the messages from a table's unique indexes.
+
+use super::facts::{Index, Source, SourceColumn};
+use crate::{
+    format,
+    inbox::Identifier,
+    inspect::{Key, Table},
+};
+
+/// The key, or why there is none. The rules:
+///
+/// 1. `--key` decides. It must be unique already, unless the table is partitioned.
+/// 2. Otherwise it is the only unique key, or the only one that the database does not fill.
+/// 3. The time by which a table is partitioned is not part of a key, and a key that contains
+///    another one does not count.
+pub(super) fn choose_key(
+    table: &Table,
+    source: &Source,
+    wanted: &[Identifier],
+) -> Result<Key, String> {
+    if let Some(index) = wanted.iter().position(|name| table.column(name).is_none()) {
+        let columns = Vec::from_iter(table.columns.iter().map(|column| &column.name.0));
+        let (part, columns) = (index + 1, format::tuple(&columns));
+        return Err(format!(
+            "part {part} of --key is not one of its columns {columns}"
+        ));
+    }
+    let candidates = best_candidates(source, wanted);
+    let columns = match &candidates[..] {
+        [index] => check_index(index, table)?,
+        [] if wanted.is_empty() => {
+            let remedy = if source.is_partitioned {
+                "Use --key to name"
+            } else {
+                "Create one on"
+            };
+            return Err(format!(
+                "it has no unique key. {remedy} the columns that identify a message"
+            ));
+        }
+        [] if source.is_partitioned => wanted,
+        [] => {
+            return Err(format!(
+                "it has no unique key on {}. Create it, or choose another --key",
+                format::tuple(wanted)
+            ));
+        }
+        several => {
+            let keys = Vec::from_iter(
+                several
+                    .iter()
+                    .map(|index| format!("{} {}", index.name.name, format::tuple(&index.columns))),
+            );
+            return Err(format!(
+                "more than one unique key could be meant: {}. Name the columns that identify a \
+                 message with --key. The other keys will hold within a day only",
+                keys.join(" and ")
+            ));
+        }
+    };
+    columns
+        .iter()
+        .filter_map(|name| source.column(name))
+        .try_for_each(check_column)?;
+    Key::new(table, columns).ok_or_else(|| "it has no unique key besides its time".into())
+}
+
+fn best_candidates(source: &Source, wanted: &[Identifier]) -> Vec<Index> {
+    let mut candidates = candidates(source);
+    let is_natural = |index: &Index| !is_filled_by_database(index, source);
+    if !wanted.is_empty() {
+        candidates.retain(|index| {
+            contains(&index.columns, wanted) && index.columns.len() == wanted.len()
+        });
+    } else if candidates.iter().any(is_natural) {
+        candidates.retain(is_natural);
+    }
+    candidates
+}
+
+/// The unique indexes without the partitions' time, and without those that follow from another.
+pub(super) fn candidates(source: &Source) -> Vec<Index> {
+    let mut indexes = source.unique_indexes.clone();
+    for index in &mut indexes {
+        index.columns.retain(|name| {
+            source
+                .column(name)
+                .is_some_and(|column| !column.is_partition_time)
+        });
+    }
+    indexes.sort_by_key(|index| {
+        (
+            index.is_partial || index.has_expressions,
+            index.columns.len(),
+            !index.has_usual_equality,
+        )
+    });
+    let mut candidates: Vec<Index> = Vec::new();
+    for index in indexes {
+        let implies = |other: &Index| {
+            !other.is_partial && !other.has_expressions && contains(&index.columns, &other.columns)
+        };
+        if !candidates.iter().any(implies) {
+            candidates.push(index);
+        }
+    }
+    candidates
+}
+
+fn contains(all: &[Identifier], some: &[Identifier]) -> bool {
+    some.iter().all(|name| all.contains(name))
+}
+
+/// Whether a column of the key gets a new value for each row, as a surrogate id does.
+pub(super) fn is_filled_by_database(index: &Index, source: &Source) -> bool {
+    let columns = || index.columns.iter().filter_map(|name| source.column(name));
+    let calls = |column: &SourceColumn, parts: &[&str]| {
+        let default = column
+            .default_text
+            .as_deref()
+            .filter(|text| !column.is_generated && !text.starts_with('\''));
+        default.is_some_and(|text| parts.iter().any(|part| text.contains(part)))
+    };
+    columns().any(|column| {
+        column.is_identity || calls(column, &["nextval(", "random", "uuid_generate", "uuidv"])
+    }) || !index.has_expressions && columns().all(|column| calls(column, &["("]))
+}
+
+fn check_index<'a>(index: &'a Index, table: &Table) -> Result<&'a [Identifier], String> {
+    let is_nullable = Key::new(table, &index.columns).is_some_and(|key| key.is_nullable());
+    let flaw = if index.is_partial {
+        "is partial"
+    } else if index.has_expressions {
+        "is on an expression"
+    } else if index.has_equal_nulls && is_nullable {
+        "is nullable with `nulls not distinct`"
+    } else if !index.has_usual_equality {
+        "has an equality that inboxd cannot hash"
+    } else {
+        return Ok(&index.columns);
+    };
+    Err(format!(
+        "its key {} {flaw}. Add a plain unique key, and name it with --key",
+        index.name
+    ))
+}
+
+fn check_column(column: &SourceColumn) -> Result<(), String> {
+    if !column.is_type_usable {
+        return Err(format!(
+            "its owner may not use the type of {}. Grant it `usage` on that type's schema",
+            column.name
+        ));
+    }
+    let flaw = if column.is_generated {
+        "is generated, and a trigger cannot read it"
+    } else if !column.is_hashable {
+        "has an equality that inboxd cannot hash"
+    } else {
+        return Ok(());
+    };
+    Err(format!(
+        "the column {} of its key {flaw}. Add a key on other columns, and name it with --key",
+        column.name
+    ))
+}

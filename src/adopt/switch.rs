@@ -1,0 +1,261 @@
+//! The steps of an adoption: add the column, validate a check, and switch the tables.
+//!
+//! All rows of the old table have one `inbox_day`, so it becomes one partition without a rewrite.
+//! That day is tomorrow. A partitioned table has no unique index over all its rows, so its day is
+//! yesterday, and it takes no more rows.
+
+use std::time::Duration;
+
+use super::{
+    facts::{Definitions, Leaf, Source, statements},
+    step::AdoptionStep,
+    upgrade,
+};
+use crate::{
+    inbox::{Bound, Day, Identifier, PartitionBy, QualifiedName, Range},
+    inspect::{Inbox, ReplicaIdentity, Table},
+    plan::Target,
+    postgres::{
+        Part, Sql,
+        ddl::{alter, change_trigger, comments, ctid_check, grants, partitions},
+        guard, sql, sql_file,
+        store::inboxes,
+    },
+};
+
+/// The name of the old table within the transaction of a switch.
+pub(super) const IN_TRANSIT: &str = "inboxd_in_transit";
+
+pub(super) struct Switch<'a> {
+    /// The table as it is.
+    pub(super) table: &'a Table,
+    /// The inbox as it will be.
+    pub(super) inbox: &'a Inbox,
+    pub(super) source: &'a Source,
+    pub(super) definitions: Definitions,
+    pub(super) today: Day,
+    pub(super) lock_timeout: Duration,
+}
+
+impl Switch<'_> {
+    /// The steps that are left.
+    pub(super) fn steps(&self) -> Vec<AdoptionStep> {
+        let mut steps: Vec<_> = self
+            .source
+            .leaves
+            .iter()
+            .flat_map(|leaf| self.index(leaf))
+            .collect();
+        if self.is_guarded() && self.source.progress.is_none() {
+            steps.push(self.add_column());
+        }
+        if self.is_guarded()
+            && self
+                .source
+                .progress
+                .is_none_or(|progress| !progress.is_validated)
+        {
+            let validate = sql!(
+                "alter table {table} validate constraint inboxd_adopt",
+                table = self.table.name
+            );
+            steps.push(AdoptionStep::online(
+                "read the old rows once",
+                self.table,
+                Part::Transaction(vec![validate]),
+            ));
+        }
+        steps.push(self.switch());
+        steps
+    }
+
+    pub(super) fn is_guarded(&self) -> bool {
+        self.inbox.partition_by == PartitionBy::InboxDay
+    }
+
+    /// The `inbox_day` of all rows of the old table.
+    pub(super) fn old_day(&self) -> Day {
+        let new = self
+            .today
+            .plus(if self.source.is_partitioned { -1 } else { 1 });
+        self.source.progress.map_or(new, |progress| progress.day)
+    }
+
+    /// The guard searches each partition by the key.
+    fn index(&self, leaf: &Leaf) -> Vec<AdoptionStep> {
+        let key = &self.inbox.key;
+        let on_key = leaf.indexes.iter().filter(|index| {
+            index.has_usual_equality
+                && !index.is_partial
+                && !index.has_expressions
+                && index
+                    .columns
+                    .get(..key.columns.len())
+                    .is_some_and(|first| key.is_within(first))
+        });
+        if on_key.clone().any(|index| index.is_valid) {
+            return Vec::new();
+        }
+        let step =
+            |title, statement| AdoptionStep::online(title, self.table, Part::Standalone(statement));
+        let drop_invalid = on_key.map(|index| {
+            step(
+                format!("drop the unfinished index {}", index.name),
+                sql!("drop index concurrently {index}", index = index.name),
+            )
+        });
+        let create = sql!(
+            "create index concurrently on {leaf} ({key})",
+            leaf = leaf.name,
+            key = key.names()
+        );
+        drop_invalid
+            .chain([step(format!("index the key of {}", leaf.name), create)])
+            .collect()
+    }
+
+    fn add_column(&self) -> AdoptionStep {
+        let add = sql!(
+            "alter table {table} add {column},
+  add constraint inboxd_adopt check (inbox_day = {day}) not valid",
+            table = self.table.name,
+            column = partitions::day_column(self.inbox),
+            day = self.old_day(),
+        );
+        let function = guard::create_day_function(self.inbox, self.old_day());
+        AdoptionStep::exclusive(
+            "add the column inbox_day",
+            self.table,
+            self.lock_timeout,
+            vec![function],
+            vec![add],
+        )
+    }
+
+    fn switch(&self) -> AdoptionStep {
+        let (inbox, old) = (self.inbox, self.inbox.object_names().adopted());
+        let old_end = self.old_day().plus(1);
+        let first_open = if self.source.is_partitioned {
+            self.today.max(old_end)
+        } else {
+            self.old_day()
+        };
+        let mut before = vec![inboxes::delete(inbox.name()), inboxes::save(&inbox.stored)];
+        let mut locked = [
+            statements(&self.definitions.drop_properties),
+            upgrade::remove_old_guard(self.table, inbox),
+            self.replace_table(&old),
+            statements(&self.definitions.indexes_and_foreign_keys),
+            self.attach(&old, old_end),
+            statements(&self.definitions.properties),
+            comments::store_policy(inbox),
+            ctid_check::create(inbox),
+        ]
+        .concat();
+        before.extend(change_trigger::create_function(inbox));
+        locked.extend(change_trigger::create_on_day(inbox, &old));
+        if self.is_guarded() {
+            before.extend(guard::create(inbox, first_open));
+            locked.push(sql!(
+                "alter table {old} drop constraint inboxd_adopt, alter inbox_day drop default",
+                old
+            ));
+            locked.push(guard::triggers(inbox));
+        }
+        if self.source.is_partitioned {
+            locked.extend(partitions::create_day(inbox, first_open));
+        }
+        let title = format!(
+            "make {} an inbox, with the old table as its partition {old}",
+            inbox.name()
+        );
+        AdoptionStep::exclusive(title, self.table, self.lock_timeout, before, locked)
+    }
+
+    /// Makes the old table the partition for all days before `end`.
+    fn attach(&self, old: &QualifiedName, end: Day) -> Vec<Sql> {
+        let target = Target {
+            partition: old.clone(),
+            range: Range {
+                from: Bound::Min,
+                to: Bound::At(end.start()),
+            },
+        };
+        let marker = upgrade::marker(self.table).to_comment();
+        vec![
+            partitions::attach_partition(&target, self.inbox),
+            sql!("comment on table {old} is {marker}", old, marker),
+        ]
+    }
+
+    /// Puts an empty partitioned table in the place of the old one.
+    fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
+        let (table, in_transit) = (&self.table.name, self.table.name.sibling(IN_TRANSIT));
+        // Logical replication sees a move as a delete, for which it needs an identity.
+        let without_identity = self
+            .source
+            .leaves
+            .iter()
+            .filter(|leaf| !leaf.has_replica_identity);
+        let mut statements: Vec<_> = without_identity
+            .map(|leaf| alter::replica_identity(&leaf.name, ReplicaIdentity::Full))
+            .collect();
+        statements.extend([
+            rename(table, &in_transit),
+            sql!(
+                "create table {table} (
+  like {in_transit} including all excluding indexes excluding identity excluding statistics
+) partition by range ({column}){tablespace}",
+                table,
+                in_transit,
+                column = self.inbox.table.range_column,
+                tablespace = self
+                    .table
+                    .tablespace
+                    .as_ref()
+                    .map(|name| sql!(" tablespace {name}", name))
+                    .unwrap_or_default(),
+            ),
+            alter::replica_identity(table, self.table.replica_identity),
+            grants::revoke_all_on_relations(&[table]),
+            move_sequences(&in_transit, table),
+            rename(&in_transit, old),
+            if self.is_guarded() {
+                sql!("alter table {table} drop constraint inboxd_adopt", table)
+            } else {
+                sql!(
+                    "alter table {table} add primary key ({key})",
+                    table,
+                    key = self.inbox.key.names()
+                )
+            },
+        ]);
+        statements
+    }
+}
+
+/// Gives a table another name, and another schema if that differs. Its indexes move with it.
+pub(super) fn rename(from: &QualifiedName, to: &QualifiedName) -> Sql {
+    let rename = sql!(
+        "alter table {table} rename to {name}",
+        table = to.sibling(&from.name),
+        name = Identifier(to.name.clone())
+    );
+    if from.schema == to.schema {
+        return rename;
+    }
+    sql!(
+        "alter table {from} set schema {schema};\n{rename}",
+        from,
+        schema = Identifier(to.schema.clone()),
+        rename
+    )
+}
+
+pub(super) fn move_sequences(from: &QualifiedName, to: &QualifiedName) -> Sql {
+    sql!(
+        sql_file!("adopt/move_sequences"),
+        from = from.quoted(),
+        to = to.quoted()
+    )
+}

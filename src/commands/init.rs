@@ -1,0 +1,193 @@
+//! `inboxd init`: creates the control schema and new inboxes. If nothing is missing, it changes
+//! nothing, so a deployment can repeat it at any time.
+
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use crate::{
+    format,
+    inbox::{Day, Identifier, Partition, Policy, QualifiedName, Replica, StoredPolicy},
+    inspect::{ControlRows, Damage, Defect, Inbox, Misfit, Table, discover},
+    postgres::{
+        DbError, ErrorKind, Role, Script, Session, Store, advisory_locks, catalog, citus,
+        ddl::{default_table, grants, schemas},
+        guard,
+        store::{events, inboxes},
+    },
+    run::{apply::execute_with_retries, control_schema, observe},
+};
+
+const LOCK_RETRIES: usize = 4;
+
+/// What `init` does for one inbox.
+#[derive(Serialize)]
+pub(crate) struct Setup {
+    #[serde(skip)]
+    pub(crate) inbox: Inbox,
+    pub(crate) is_new: bool,
+    pub(crate) scripts: Vec<Script>,
+}
+
+/// Sets up the inboxes, and returns the new ones. A run must follow, which creates the next days.
+pub(crate) async fn init(
+    mut session: Session,
+    replica: &Replica,
+    stop: &CancellationToken,
+) -> Result<Vec<QualifiedName>, DbError> {
+    let (session, mut created) = (&mut session, Vec::new());
+    if !advisory_locks::acquire_run_lock(session, stop).await? {
+        return Ok(created);
+    }
+    let setups = plan(session, replica).await?;
+    let tables: Vec<&Table> = setups.iter().map(|setup| &setup.inbox.table).collect();
+    Store::install(session, &tables).await?;
+    for setup in setups.iter().take_while(|_| !stop.is_cancelled()) {
+        let inbox = &setup.inbox;
+        for script in &setup.scripts {
+            let result = execute_with_retries(session, script, &inbox.table, LOCK_RETRIES).await;
+            result.map_err(|error| error.context(format!("set up {}", inbox.name())))?;
+        }
+        if setup.is_new {
+            let name = inbox.name();
+            let event = events::command(&replica.audit, Some(name), &format!("init {name}"));
+            Store::open(session)
+                .await?
+                .write(vec![inboxes::save(&inbox.stored), event])
+                .await?;
+            created.push(inbox.name().clone());
+        }
+    }
+    Ok(created)
+}
+
+/// Plans for the inboxes that exist and those that the settings name, or else for `public.inbox`.
+pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec<Setup>, DbError> {
+    let today = Day::containing(catalog::server_state(session).await?.now);
+    let mut replica = replica.clone();
+    if replica.named_tables().is_empty() && control_schema::own_inboxes(session).await?.is_empty() {
+        replica.name(QualifiedName::default_inbox());
+    }
+    let (existing, misfits) = find_inboxes(session, &replica).await?;
+    let mut setups = Vec::new();
+    for inbox in existing
+        .iter()
+        .filter(|inbox| inbox.table.owner.is_available)
+    {
+        // A renamed inbox must stop searching its old name before a successor takes it.
+        if replica.includes(inbox.name()) || inbox.damage().any(|found| *found == Damage::Renamed) {
+            setups.push(update(session, inbox.clone(), today).await?);
+        }
+    }
+    let named = replica.named_tables();
+    for Misfit { name, defect } in misfits
+        .into_iter()
+        .filter(|misfit| named.contains(&misfit.name) || misfit.defect == Defect::OldVersion)
+    {
+        if defect != Defect::NoTable {
+            return Err(DbError::refused(
+                format!("{name}: {defect}"),
+                format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(&name)),
+            ));
+        }
+        let inbox = describe_new(session, name, &replica, &existing, today).await?;
+        schemas::require_free_names(session, &inbox).await?;
+        require_distinct_names(&inbox, &setups)?;
+        let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
+        scripts.push(default_table::create(&inbox, today));
+        setups.push(Setup {
+            inbox,
+            is_new: true,
+            scripts,
+        });
+    }
+    Ok(setups)
+}
+
+/// The objects of inboxes that are only planned are not in the catalog yet.
+fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<(), DbError> {
+    for other in planned.iter().map(|setup| &setup.inbox) {
+        if other.object_names().prefix == inbox.object_names().prefix {
+            return Err(DbError::refused(
+                format!("{} and {} have the same name", other.name(), inbox.name()),
+                "Give each its own partition_schema",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// All inboxes, also while there is no control schema.
+async fn find_inboxes(
+    session: &mut Session,
+    replica: &Replica,
+) -> Result<(Vec<Inbox>, Vec<Misfit>), DbError> {
+    let mut replica = Replica {
+        only: None,
+        ..replica.clone()
+    };
+    match observe(session, &replica).await {
+        Err(error) if error.kind == ErrorKind::NotInitialized => {
+            for table in control_schema::own_inboxes(session).await? {
+                replica.name(table.name);
+            }
+            let now = catalog::server_state(session).await?.now;
+            let candidates = catalog::tables(session, &replica.named_tables()).await?;
+            Ok(discover(candidates, ControlRows::default(), &replica, now))
+        }
+        result => result.map(|observation| (observation.inboxes, observation.misfits)),
+    }
+}
+
+async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup, DbError> {
+    let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
+    if inbox.damage().eq([&Damage::Renamed]) {
+        scripts.push(guard::repair(&inbox, today));
+    }
+    for role in &inbox.policy().consumer_roles {
+        let grant = grants::grant_to_consumer(inbox.name(), role);
+        scripts.push(Script::transaction(
+            Role::owner(&inbox.table.owner),
+            vec![grant],
+        ));
+    }
+    Ok(Setup {
+        inbox,
+        is_new: false,
+        scripts,
+    })
+}
+
+/// A dropped inbox gets its old policy again. A new one belongs to the owner of the control schema
+/// if it can, so that the service maintains an inbox that a DBA has added.
+async fn describe_new(
+    session: &mut Session,
+    name: QualifiedName,
+    replica: &Replica,
+    existing: &[Inbox],
+    today: Day,
+) -> Result<Inbox, DbError> {
+    let (usual_owner, known): (Option<Identifier>, _) = match Store::open(session).await {
+        Ok(mut store) => (store.owner(), store.inboxes().await?),
+        Err(_) => (None, Vec::new()),
+    };
+    let is_dropped = |known: &StoredPolicy| {
+        known.table == name && existing.iter().all(|inbox| inbox.stored.id != known.id)
+    };
+    let stored = known.into_iter().find(is_dropped);
+    let was_dropped = stored.is_some();
+    let mut stored = stored
+        .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
+    // Others can write the control schema, and these roles would get privileges.
+    stored.policy.consumer_roles.clear();
+    let owner = match usual_owner {
+        Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,
+        _ => session.backend.login.default_role.clone(),
+    };
+    let mut inbox = default_table::describe(stored, replica.settings(&name), owner);
+    inbox.table.citus = citus::of_new_table(session);
+    inbox.table.publications = catalog::tables(session, &[]).await?.publications;
+    let lost = Partition::gone(inbox.object_names().partition(today), today.into());
+    inbox.partitions.extend(was_dropped.then_some(lost));
+    Ok(inbox)
+}

@@ -1,0 +1,11 @@
+//! The commands of operators, each in a file. The CLI and the HTTP API share them.
+
+pub(crate) mod acknowledge;
+pub(crate) mod hold;
+pub(crate) mod init;
+pub(crate) mod message;
+pub(crate) mod pause;
+pub(crate) mod policy;
+pub(crate) mod preview;
+pub(crate) mod repair;
+pub(crate) mod unmanage;

@@ -1,0 +1,180 @@
+//! Whether consumers can still insert: their roles, privileges, policies and session settings.
+//!
+//! Only `consumer_roles` must be able to. Any other role may have lost its access on purpose.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{Defect, RoleFacts, SessionSetting, Table};
+use crate::{
+    duration,
+    inbox::{Identifier, QualifiedName, StoredPolicy},
+};
+
+/// The first insert of a session compiles the guard, which takes some milliseconds.
+const MIN_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// A requirement for inserts that a role does not meet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Lack {
+    Existence,
+    Login,
+    Membership(Identifier),
+    Connect(Identifier),
+    Usage(Identifier),
+    InsertAndSelect,
+    Sequence(QualifiedName),
+    OwnersPrivileges,
+    InsertPolicy,
+    /// A restrictive policy refuses every row.
+    ExemptionFrom(Identifier),
+}
+
+/// For each consumer role, a role that logs in with its privileges, or the last one that did.
+/// A group that never had a member is no defect.
+pub(super) fn logins(table: &Table, stored: &StoredPolicy) -> BTreeMap<Identifier, Identifier> {
+    let login_of = |group: &Identifier| {
+        let last = stored.logins.get(group);
+        let mut working = members(table, group)
+            .filter(|role| role.can_log_in && role.may_connect)
+            .map(|role| &role.name);
+        let same = working.clone().find(|name| Some(*name) == last);
+        Some((group.clone(), same.or(working.next()).or(last)?.clone()))
+    };
+    stored
+        .policy
+        .consumer_roles
+        .iter()
+        .filter_map(login_of)
+        .collect()
+}
+
+pub(super) fn defects(table: &Table, stored: &StoredPolicy) -> Vec<Defect> {
+    let mut groups = table.stored_consumer_roles();
+    groups.retain(|group| stored.policy.consumer_roles.contains(group));
+
+    let mut lacks = Vec::new();
+    let mut add = |role: &Identifier, found: Vec<Lack>| {
+        lacks.extend(found.into_iter().map(|lack| (role.clone(), lack)));
+    };
+    add(&table.owner.name, lacks_of_owner(table));
+    for group in &groups {
+        let Some(facts) = find_role(table, group) else {
+            add(group, vec![Lack::Existence]);
+            continue;
+        };
+        add(group, lacks_of_group(table, facts));
+        if let Some(login) = stored.logins.get(group) {
+            add(login, lacks_of_login(table, login, group));
+        }
+    }
+    let mut defects = Vec::from_iter((!lacks.is_empty()).then_some(Defect::NoAccess(lacks)));
+    if table.database.is_closed {
+        defects.push(Defect::ClosedDatabase(table.database.name.clone()));
+    }
+    for role in table
+        .roles
+        .iter()
+        .filter(|role| role.can_log_in && role.may_insert)
+    {
+        // inboxd overrides the settings of its own sessions, and those are the owner's.
+        let is_consumer = groups.is_empty() && role.name != table.owner.name
+            || groups.iter().any(|group| role.is_in(group));
+        for setting in &role.settings {
+            if setting.disables_triggers() && table.is_guarded() {
+                defects.push(Defect::TriggersOff(setting.clone()));
+            } else if is_consumer && setting.fails_inserts(role, table) {
+                defects.push(Defect::HarmfulSetting(setting.clone()));
+            }
+        }
+    }
+    defects
+}
+
+/// The group and its members, without the owner, who may be a member only to administer it.
+fn members<'a>(
+    table: &'a Table,
+    group: &Identifier,
+) -> impl Iterator<Item = &'a RoleFacts> + Clone {
+    table.roles.iter().filter(move |role| {
+        role.name == *group || role.is_in(group) && role.name != table.owner.name
+    })
+}
+
+fn find_role<'a>(table: &'a Table, name: &Identifier) -> Option<&'a RoleFacts> {
+    table.roles.iter().find(|role| role.name == *name)
+}
+
+fn lacks_of_owner(table: &Table) -> Vec<Lack> {
+    let schemas = table.schemas_closed_to_owner.iter().cloned();
+    let privileges = table.owner_lacks_rights.then_some(Lack::OwnersPrivileges);
+    schemas.map(Lack::Usage).chain(privileges).collect()
+}
+
+fn lacks_of_group(table: &Table, group: &RoleFacts) -> Vec<Lack> {
+    let mut lacks = Vec::new();
+    if !group.may_use_schema {
+        lacks.push(Lack::Usage(Identifier(table.name.schema.clone())));
+    }
+    if !(group.may_insert && group.may_select) {
+        lacks.push(Lack::InsertAndSelect);
+    }
+    if !members(table, &group.name).any(RoleFacts::may_pass_row_security) {
+        lacks.push(Lack::InsertPolicy);
+    }
+    for policy in &group.insert_policies {
+        if group.is_under_row_security && !policy.is_permissive && !policy.may_pass {
+            lacks.push(Lack::ExemptionFrom(policy.name.clone()));
+        }
+    }
+    for sequence in &group.closed_sequences {
+        if members(table, &group.name).all(|role| role.closed_sequences.contains(sequence)) {
+            lacks.push(Lack::Sequence(sequence.clone()));
+        }
+    }
+    lacks
+}
+
+fn lacks_of_login(table: &Table, login: &Identifier, group: &Identifier) -> Vec<Lack> {
+    let Some(role) = find_role(table, login) else {
+        return vec![Lack::Existence];
+    };
+    let lacks = [
+        (!role.can_log_in).then_some(Lack::Login),
+        (!role.may_connect).then(|| Lack::Connect(table.database.name.clone())),
+        (!role.is_in(group)).then(|| Lack::Membership(group.clone())),
+    ];
+    lacks.into_iter().flatten().collect()
+}
+
+impl RoleFacts {
+    fn may_pass_row_security(&self) -> bool {
+        let mut policies = self.insert_policies.iter();
+        !self.is_under_row_security || policies.any(|one| one.is_permissive && one.may_pass)
+    }
+
+    fn is_in(&self, group: &Identifier) -> bool {
+        self.name == *group || self.groups.contains(group)
+    }
+}
+
+impl SessionSetting {
+    fn disables_triggers(&self) -> bool {
+        self.name.0 == "session_replication_role" && self.value.eq_ignore_ascii_case("replica")
+    }
+
+    fn fails_inserts(&self, role: &RoleFacts, table: &Table) -> bool {
+        let value = self.value.to_lowercase();
+        let is_on = value == "on" || value.starts_with(['t', 'y', '1']);
+        let may_insert = |other: &RoleFacts| other.name.0 == self.value && other.may_insert;
+        match &*self.name.0 {
+            "default_transaction_read_only" => is_on,
+            "row_security" => role.is_under_row_security && !is_on,
+            "role" => value != "none" && !table.roles.iter().any(may_insert),
+            "statement_timeout" | "transaction_timeout" | "idle_in_transaction_session_timeout" => {
+                let timeout = duration::parse(&value).or_else(|| duration::parse(&(value + "ms")));
+                timeout.is_some_and(|timeout| !timeout.is_zero() && timeout < MIN_TIMEOUT)
+            }
+            _ => false,
+        }
+    }
+}

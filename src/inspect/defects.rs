@@ -1,0 +1,302 @@
+//! The one definition of a sound inbox: its differences from what inboxd would have made.
+//! `init`, `adopt`, the plan and the verdict all use it.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Adjustment, Damage, Key, Lack, OnTable, Relation, SessionSetting, Table, Trigger, access,
+    guard_defects,
+};
+use crate::inbox::{Day, Identifier, PartitionBy, QualifiedName, StoredPolicy, marker};
+
+/// A difference between a table and what inboxd would have made.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Defect {
+    // The table does not fit, and is left alone.
+    #[error("the table does not exist")]
+    NoTable,
+    #[error("the table is not an inbox")]
+    NotManaged,
+    #[error("the inbox was made by inboxd 0.2")]
+    OldVersion,
+    #[error("a newer inboxd has installed its guard")]
+    NewerVersion,
+    #[error("the table is not partitioned by {0}")]
+    OtherPartitionKey(PartitionBy),
+    #[error("the column inbox_day was renamed")]
+    RenamedDayColumn(Identifier),
+    #[error("the columns of the key are unknown or gone")]
+    UnknownKey,
+
+    // A run repairs these.
+    #[error(transparent)]
+    Guard(Damage),
+    #[error("a truncated day would not be noticed")]
+    MissingChangeTrigger(Vec<QualifiedName>),
+    #[error("a delete by ctid would also hit other days")]
+    MissingCtidCheck,
+    #[error("row-level security does not hold for some partitions")]
+    UnprotectedDays(Vec<QualifiedName>),
+    #[error("the replica identity does not suit its publication")]
+    WrongIdentity(Vec<QualifiedName>),
+    #[error("a partition has no unique index on the key")]
+    MissingKey {
+        key: Key,
+        tables: Vec<QualifiedName>,
+    },
+
+    // These need a person.
+    #[error("its stored policy cannot be read")]
+    UnreadablePolicy,
+    #[error("inboxd 0.3 has given days a key on the id alone")]
+    NarrowedKey(Vec<OnTable>),
+    #[error("a further unique index drops new messages")]
+    OtherUniqueIndexes(Vec<OnTable>),
+    #[error("a trigger can drop or change messages")]
+    BeforeTriggers(Vec<OnTable>),
+    #[error("a trigger fires for duplicates")]
+    AfterTriggers(Vec<OnTable>),
+    #[error("a rule rewrites inserts or updates")]
+    Rules(Vec<OnTable>),
+    #[error("a day has a constraint that the inbox does not have")]
+    DayConstraints(Vec<OnTable>),
+    #[error("our comment on a day was replaced")]
+    UnmarkedDays(Vec<QualifiedName>),
+    #[error("a sequence has reached its maximum")]
+    ExhaustedSequences(Vec<QualifiedName>),
+    #[error("a day is unlogged")]
+    UnloggedDays(Vec<QualifiedName>),
+    #[error("forced row-level security hides messages from the guard")]
+    ForcedRowSecurity,
+    #[error("a default partition keeps expired days from being removed")]
+    DefaultPartition(QualifiedName),
+    #[error("some of its objects have another owner")]
+    OtherOwner {
+        owner: Identifier,
+        relations: Vec<QualifiedName>,
+        functions: Vec<QualifiedName>,
+    },
+    #[error("a role has lost the access that inserts need")]
+    NoAccess(Vec<(Identifier, Lack)>),
+    #[error("the database accepts no connections")]
+    ClosedDatabase(Identifier),
+    #[error("session_replication_role switches the guard off")]
+    TriggersOff(SessionSetting),
+    #[error("a setting of a role or of the database makes inserts fail")]
+    HarmfulSetting(SessionSetting),
+}
+
+impl Defect {
+    pub(crate) fn can_double_messages(&self) -> bool {
+        match self {
+            Self::Guard(damage) => damage.can_double_messages(),
+            Self::MissingKey { .. }
+            | Self::BeforeTriggers(_)
+            | Self::Rules(_)
+            | Self::TriggersOff(_) => true,
+            _ => false,
+        }
+    }
+}
+
+/// How a table is partitioned and its key, or why it does not fit at all.
+pub(crate) fn fit(
+    table: &Table,
+    wanted: Option<PartitionBy>,
+) -> Result<(PartitionBy, Key), Defect> {
+    let state = table
+        .guard_function()
+        .and_then(|guard| guard.comment.as_deref());
+    if state.is_some_and(marker::is_newer) {
+        return Err(Defect::NewerVersion);
+    }
+    let Some(found) = table.partition_by() else {
+        return Err(match (table.guard_state(), &table.range_column) {
+            (Some(_), Some(column)) => Defect::RenamedDayColumn(column.clone()),
+            _ if table.guard_function().is_some() => Defect::OldVersion,
+            _ => Defect::OtherPartitionKey(wanted.unwrap_or_default()),
+        });
+    };
+    match wanted {
+        Some(wanted) if found != wanted => Err(Defect::OtherPartitionKey(wanted)),
+        _ => Ok((found, Key::of(table).ok_or(Defect::UnknownKey)?)),
+    }
+}
+
+/// The defects of a table that fits.
+pub(super) fn find(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
+    let is_guarded = table.is_guarded();
+    let can_change_rows = |trigger: &Trigger| trigger.is_before() && trigger.is_for_each_row();
+    let before = |trigger: &Trigger| {
+        can_change_rows(trigger)
+            && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
+    };
+    let after =
+        |trigger: &Trigger| !can_change_rows(trigger) && is_guarded && trigger.fires_for_moves();
+    let is_unmarked = |day: &Relation| day.marker().is_none() && table.has_change_trigger(day);
+    let is_unlogged = |day: &Relation| day.is_unlogged && !day.is_adopted();
+    let closed_before = table.guard_state().map(|state| state.closed_before);
+
+    let found = [
+        other_owner(table),
+        missing_key(table, key),
+        guard_defects::days_without_change_trigger(table)
+            .filter(|_| table.takes_triggers())
+            .map(Defect::MissingChangeTrigger),
+        (table.takes_triggers() && !guard_defects::has_ctid_check(table))
+            .then_some(Defect::MissingCtidCheck),
+        days_to_adjust(table, |one| one.row_security == Some(true)).map(Defect::UnprotectedDays),
+        days_to_adjust(table, |one| one.replica_identity.is_some())
+            .filter(|_| !table.publications.is_empty())
+            .map(Defect::WrongIdentity),
+        table
+            .has_unreadable_policy()
+            .then_some(Defect::UnreadablePolicy),
+        narrowed_key(table, key)
+            .or_else(|| other_unique_indexes(table, key, stored, closed_before)),
+        users_triggers(table, before).map(Defect::BeforeTriggers),
+        users_triggers(table, after).map(Defect::AfterTriggers),
+        days_where(table, is_unmarked).map(Defect::UnmarkedDays),
+        non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences),
+        rules(table),
+        day_constraints(table, closed_before),
+        days_where(table, is_unlogged).map(Defect::UnloggedDays),
+        (is_guarded && table.has_row_security && table.forces_row_security)
+            .then_some(Defect::ForcedRowSecurity),
+        table
+            .default_partition()
+            .map(|found| Defect::DefaultPartition(found.name.clone())),
+    ];
+    let mut defects = Vec::from_iter(found.into_iter().flatten());
+    // A change of owner also takes privileges away. That is not reported twice.
+    if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
+        defects.extend(access::defects(table, stored));
+    }
+    if is_guarded {
+        defects.extend(
+            guard_defects::damage(table, key)
+                .into_iter()
+                .map(Defect::Guard),
+        );
+    }
+    defects
+}
+
+fn missing_key(table: &Table, key: &Key) -> Option<Defect> {
+    // An adopted table with partitions has no key.
+    let needs_key = |day: &Relation| !(day.is_partitioned && day.is_adopted());
+    let days = days_where(table, |day| needs_key(day) && !key.is_unique_in(day))?;
+    Some(Defect::MissingKey {
+        key: key.clone(),
+        // Without a guard, the key is the parent's.
+        tables: if table.is_guarded() {
+            days
+        } else {
+            vec![table.name.clone()]
+        },
+    })
+}
+
+/// Version 0.3 took the id for the whole key of a UUIDv7 inbox, and made it each day's primary key.
+fn narrowed_key(table: &Table, key: &Key) -> Option<Defect> {
+    let indexes = table
+        .attached()
+        .filter(|day| day.is_marked())
+        .flat_map(|day| {
+            key.other_indexes(day).filter(|index| {
+                index.is_primary
+                    && index.columns == table.range_column.as_slice()
+                    && index.origin.table == day.name
+            })
+        });
+    non_empty(indexes.map(|index| index.origin.clone())).map(Defect::NarrowedKey)
+}
+
+fn other_unique_indexes(
+    table: &Table,
+    key: &Key,
+    stored: &StoredPolicy,
+    closed_before: Option<Day>,
+) -> Option<Defect> {
+    let open = table.attached().filter(|day| is_open(day, closed_before));
+    let indexes = open.flat_map(|day| {
+        let added = key.other_indexes(day).skip(stored.other_keys);
+        added.chain(day.unique_indexes.iter().filter(|index| index.is_unusual))
+    });
+    let origins = BTreeSet::from_iter(indexes.map(|index| index.origin.clone()));
+    non_empty(origins).map(Defect::OtherUniqueIndexes)
+}
+
+fn rules(table: &Table) -> Option<Defect> {
+    let of_days = table.attached().map(|day| (&day.name, &day.rules));
+    let all = of_days.chain([(&table.name, &table.rules)]);
+    let rules = all.flat_map(|(table, names)| names.iter().map(|name| OnTable::new(table, name)));
+    non_empty(rules).map(Defect::Rules)
+}
+
+fn day_constraints(table: &Table, closed_before: Option<Day>) -> Option<Defect> {
+    let mut found = Vec::new();
+    for day in table.attached().filter(|day| !day.is_adopted()) {
+        let matters = |constraint: &&OnTable| {
+            if constraint.table == day.name {
+                is_open(day, closed_before)
+            } else {
+                // A duplicate's row leaves its day, so a foreign key to a closed day matters too.
+                table.is_guarded()
+            }
+        };
+        found.extend(day.constraints.iter().filter(matters).cloned());
+    }
+    non_empty(found).map(Defect::DayConstraints)
+}
+
+fn days_where(table: &Table, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
+    let days = table.attached().filter(|day| matches(day));
+    non_empty(days.map(|day| day.name.clone()))
+}
+
+fn days_to_adjust(table: &Table, matches: fn(&Adjustment) -> bool) -> Option<Vec<QualifiedName>> {
+    let adjustments = table.adjustments().into_iter().filter(matches);
+    non_empty(adjustments.map(|one| one.table))
+}
+
+fn is_open(day: &Relation, closed_before: Option<Day>) -> bool {
+    let range = day.range().zip(closed_before);
+    range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before.start()))
+}
+
+fn users_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<OnTable>> {
+    let is_users = |trigger: &Trigger| {
+        !trigger.has_our_name() && table.stray_triggers().all(|ours| ours != trigger)
+    };
+    let days = table
+        .partitions
+        .iter()
+        .map(|day| (&day.name, &day.triggers));
+    let mut found = Vec::new();
+    for (name, triggers) in days.chain([(&table.name, &table.triggers)]) {
+        // A statement trigger on a day does not fire for statements on the inbox.
+        let fires = |one: &&Trigger| one.is_for_each_row() || *name == table.name;
+        let active = triggers.iter().filter(|one| one.is_enabled).filter(fires);
+        let harmful = active.filter(|trigger| is_users(trigger) && matters(trigger));
+        found.extend(harmful.map(|trigger| OnTable::new(name, &trigger.name)));
+    }
+    non_empty(found)
+}
+
+fn other_owner(table: &Table) -> Option<Defect> {
+    let owner = table.owner.name.clone();
+    let relations = table.our_relations().filter(|found| found.owner != owner);
+    let relations = Vec::from_iter(relations.map(|found| found.name.clone()));
+    let functions = table.functions().filter(|found| found.owner != owner);
+    let functions = Vec::from_iter(functions.map(|found| found.name.clone()));
+    (!functions.is_empty() || !relations.is_empty()).then_some(Defect::OtherOwner {
+        owner,
+        relations,
+        functions,
+    })
+}
+
+fn non_empty<T>(items: impl IntoIterator<Item = T>) -> Option<Vec<T>> {
+    Some(Vec::from_iter(items)).filter(|items| !items.is_empty())
+}

@@ -1,0 +1,187 @@
+//! Finds the inboxes of a database, and the policy of each.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+use uuid::Uuid;
+
+use super::{Defect, Inbox, Publication, Relation, Table, access, defects, fit};
+use crate::inbox::{
+    Lease, Partition, Policy, QualifiedName, Replica, SeenPartition, Stage, StoredPolicy, marker,
+};
+
+/// The tables that are or should be inboxes.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Candidates {
+    pub(crate) tables: Vec<Table>,
+    /// The tables with our marker or our change trigger that are not partitions.
+    pub(crate) detached: Vec<Relation>,
+    pub(crate) publications: Vec<Publication>,
+}
+
+/// The rows of the control schema about the inboxes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ControlRows {
+    /// A copy of each policy, as the last run saw it.
+    pub(crate) inboxes: Vec<StoredPolicy>,
+    pub(crate) partitions: HashMap<Uuid, Vec<SeenPartition>>,
+    pub(crate) leases: Vec<Lease>,
+}
+
+/// A table that should be an inbox and is left alone.
+#[derive(Debug, Clone)]
+pub(crate) struct Misfit {
+    pub(crate) name: QualifiedName,
+    pub(crate) defect: Defect,
+}
+
+/// Decides which tables are inboxes, by these rules.
+///
+/// 1. A table is an inbox if `init` or `adopt` has marked it, whatever the settings name.
+/// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
+///    must be trusted with the control schema.
+/// 3. A name that the settings or the control schema have, and that is not an inbox, is a misfit.
+///    So is an ordinary table that has taken the name of a renamed inbox, and its consumers.
+pub(crate) fn discover(
+    mut candidates: Candidates,
+    mut control: ControlRows,
+    replica: &Replica,
+    now: DateTime<Utc>,
+) -> (Vec<Inbox>, Vec<Misfit>) {
+    let mut expected = replica.named_tables();
+    let (mut inboxes, mut misfits) = (Vec::<Inbox>::new(), Vec::new());
+    // A copy of an inbox has the same id, so the original comes first.
+    candidates
+        .tables
+        .sort_by_cached_key(|table| match table.stored_policy() {
+            Some(stored) if stored.table == table.name => 0,
+            Some(_) => 1,
+            None => 2,
+        });
+    let ordinary = candidates
+        .tables
+        .iter()
+        .filter(|table| table.partition_by().is_none());
+    let ordinary = Vec::from_iter(ordinary.map(|table| table.name.clone()));
+    for table in candidates.tables {
+        let is_known = expected.contains(&table.name)
+            || control
+                .inboxes
+                .iter()
+                .any(|known| known.table == table.name);
+        if !(is_known || table.is_managed() && table.owner_may_use_control_schema) {
+            continue;
+        }
+        let mut stored = policy_of(&table, &control);
+        let old_name = table.stored_policy().map(|old| old.table);
+        let is_replaced = old_name.is_some_and(|old| old != table.name && ordinary.contains(&old));
+        if is_replaced || inboxes.iter().any(|other| other.stored.id == stored.id) {
+            stored.id = Uuid::new_v4();
+        }
+        expected.retain(|name| *name != table.name);
+        control.inboxes.retain(|known| known.id != stored.id);
+        let name = table.name.clone();
+        match assemble(
+            table,
+            stored,
+            &candidates.detached,
+            &mut control,
+            replica,
+            now,
+        ) {
+            Ok(inbox) => inboxes.push(inbox),
+            Err(defect) => misfits.push(Misfit { name, defect }),
+        }
+    }
+    expected.extend(control.inboxes.into_iter().map(|known| known.table));
+    for name in expected {
+        let is_listed = inboxes.iter().any(|inbox| inbox.table.name == name)
+            || misfits.iter().any(|misfit| misfit.name == name);
+        misfits.extend((!is_listed).then_some(Misfit {
+            name,
+            defect: Defect::NoTable,
+        }));
+    }
+    inboxes.retain(|inbox| replica.includes(inbox.name()));
+    misfits.retain(|misfit| replica.includes(&misfit.name));
+    inboxes.sort_by(|a, b| a.name().cmp(b.name()));
+    (inboxes, misfits)
+}
+
+/// The policy with the table, or else its copy in the control schema, or else the unknown one.
+fn policy_of(table: &Table, control: &ControlRows) -> StoredPolicy {
+    let name = table.name.clone();
+    let copy = control.inboxes.iter().find(|known| known.table == name);
+    // Others can write the copy, so its roles count only if they have their privileges already.
+    let copy = copy.cloned().map(|mut copy| {
+        let consumers = &table.readers() - &table.backup_roles();
+        copy.policy
+            .consumer_roles
+            .retain(|role| consumers.contains(role));
+        copy.logins.clear();
+        copy
+    });
+    if table.has_unreadable_policy() {
+        // The copy may be older than the policy, and lack a reason to keep a day.
+        let id = Uuid::new_v5(&Uuid::nil(), name.to_string().as_bytes());
+        return StoredPolicy::new(copy.map_or(id, |copy| copy.id), name, Policy::unknown());
+    }
+    match table.stored_policy().or(copy) {
+        Some(stored) => StoredPolicy {
+            version: marker::VERSION,
+            table: name,
+            ..stored
+        },
+        None => StoredPolicy::new(Uuid::new_v4(), name, Policy::unknown()),
+    }
+}
+
+fn assemble(
+    table: Table,
+    mut stored: StoredPolicy,
+    detached: &[Relation],
+    control: &mut ControlRows,
+    replica: &Replica,
+    now: DateTime<Utc>,
+) -> Result<Inbox, Defect> {
+    let settings = replica.settings(&table.name);
+    let (partition_by, key) = fit(&table, settings.partition_by)?;
+    if !table.is_managed() {
+        return Err(Defect::NotManaged);
+    }
+    if stored.key.is_empty() {
+        stored.other_keys = key.count_other_keys(&table);
+    }
+    stored.key = key.names();
+    let leases: Vec<Lease> = control
+        .leases
+        .extract_if(.., |lease| lease.inbox == stored.id)
+        .collect();
+    let is_applied = |lease: &Lease| lease.replica == replica.id && lease.is_stored;
+    if !leases.iter().any(is_applied) && !table.has_unreadable_policy() {
+        stored.change(&settings, now);
+    }
+    stored.logins = access::logins(&table, &stored);
+    let seen = control.partitions.remove(&stored.id).unwrap_or_default();
+    let given_up = detached.iter().filter(|day| day.marker().is_none());
+    let mut inbox = Inbox {
+        partitions: Partition::list(&table, detached, seen),
+        given_up_tables: given_up.map(|day| day.name.clone()).collect(),
+        guard: table.guard_state(),
+        defects: defects::find(&table, &key, &stored),
+        table,
+        partition_by,
+        key,
+        stored,
+        settings,
+        leases,
+    };
+    inbox.apply_closings();
+    let mut partitions = std::mem::take(&mut inbox.partitions);
+    // A day that no run can bring back matters only as long as its messages are needed.
+    let is_taken = |day: &Partition| day.stage == Stage::Gone || day.is_detached_and_unmarked();
+    partitions.retain(|day| !is_taken(day) || inbox.is_lost(day, now));
+    inbox.partitions = partitions;
+    Ok(inbox)
+}

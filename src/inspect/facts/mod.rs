@@ -1,0 +1,15 @@
+//! The catalog's facts about a table, as the queries in `sql/catalog` read them. Nothing here judges.
+
+mod parent;
+mod publication;
+mod relation;
+mod role;
+mod trigger;
+
+pub(crate) use self::{
+    parent::{Citus, Column, DAY_COLUMN, Function, Objects, Owner, Table},
+    publication::Publication,
+    relation::{Descendant, Grant, OnTable, Relation, ReplicaIdentity, UniqueIndex},
+    role::{RoleFacts, SessionSetting},
+    trigger::Trigger,
+};

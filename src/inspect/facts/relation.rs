@@ -1,0 +1,133 @@
+//! A table or a sequence that belongs to an inbox: a partition, a filter or the guard's sequence.
+
+use serde::Deserialize;
+
+use super::Trigger;
+use crate::inbox::{Bound, Identifier, PartitionMarker, QualifiedName, Range, marker};
+
+/// A partition, a filter or a sequence.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Relation {
+    pub(crate) oid: u32,
+    pub(crate) name: QualifiedName,
+    pub(crate) owner: Identifier,
+    pub(crate) owner_lacks_rights: bool,
+    pub(crate) comment: Option<String>,
+    pub(crate) grants: Vec<Grant>,
+    /// The text of the partition bound.
+    pub(crate) bound: Option<String>,
+    /// Two values around a slash. The first changes whenever the partition is attached, and the
+    /// second whenever its guard is enabled or disabled.
+    pub(crate) attachment: String,
+    pub(crate) is_detach_pending: bool,
+    /// Whether it has partitions of its own, as an adopted table may.
+    pub(crate) is_partitioned: bool,
+    pub(crate) replica_identity: ReplicaIdentity,
+    /// Such as `fillfactor=90`.
+    pub(crate) storage_parameters: Vec<String>,
+    pub(crate) index_count: u64,
+    pub(crate) unique_indexes: Vec<UniqueIndex>,
+    pub(crate) is_unlogged: bool,
+    /// Without the copies of the parent's triggers, unless only one of the two is enabled.
+    pub(crate) triggers: Vec<Trigger>,
+    pub(crate) rules: Vec<Identifier>,
+    /// The checks and foreign keys, in both directions, that do not come from the parent.
+    pub(crate) constraints: Vec<OnTable>,
+    /// The name and the type of each column. Empty for an attached partition.
+    pub(crate) columns: Vec<(Identifier, String)>,
+    /// The minimum and the maximum of a sequence.
+    pub(crate) limits: Option<[i64; 2]>,
+    /// Whether it has forced row-level security, or tables that inherit from it.
+    pub(crate) may_hide_or_add_rows: bool,
+    /// Whether another role owns it, and a check of it calls a function that is not built in.
+    pub(crate) has_check_with_foreign_code: bool,
+}
+
+/// A unique index or an exclusion constraint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub(crate) struct UniqueIndex {
+    pub(crate) name: QualifiedName,
+    pub(crate) columns: Vec<Identifier>,
+    pub(crate) is_primary: bool,
+    /// Whether it is valid, immediate, not partial, and without expressions.
+    pub(crate) is_plain: bool,
+    /// Whether it is deferrable, or an exclusion constraint.
+    pub(crate) is_unusual: bool,
+    /// The index of the parent that a partition's index belongs to, or else that index itself.
+    pub(crate) origin: OnTable,
+}
+
+/// A trigger, a rule, an index or a constraint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(crate) struct OnTable {
+    pub(crate) table: QualifiedName,
+    pub(crate) name: Identifier,
+}
+
+/// A privilege of a role other than the owner.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Grant {
+    pub(crate) role: Identifier,
+    /// As `aclexplode` names it, such as `SELECT`.
+    pub(crate) privilege: String,
+    pub(crate) bypasses_row_security: bool,
+}
+
+/// The columns by which logical replication identifies an updated or deleted row.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum ReplicaIdentity {
+    #[serde(rename = "f")]
+    Full,
+    #[serde(rename = "n")]
+    Nothing,
+    #[serde(rename = "i")]
+    Index,
+    /// The primary key, if there is one.
+    #[default]
+    #[serde(rename = "d")]
+    Default,
+}
+
+/// A partition at any level, or a filter. A role that may read it directly bypasses the inbox.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Descendant {
+    pub(crate) name: QualifiedName,
+    /// False for a filter, and for a partition that has partitions of its own.
+    pub(crate) has_messages: bool,
+    pub(crate) has_row_security: bool,
+    pub(crate) has_policies: bool,
+    pub(crate) replica_identity: ReplicaIdentity,
+    /// Whether it has a primary key, or the index that its replica identity names.
+    pub(crate) has_identity_index: bool,
+}
+
+impl Relation {
+    pub(crate) fn range(&self) -> Option<Range> {
+        Range::parse(self.bound.as_ref()?)
+    }
+
+    /// Whether it is the table that an adoption has attached, which has no first day.
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.range().is_some_and(|range| range.from == Bound::Min)
+    }
+
+    /// The marker of a partition. `None` also if somebody has changed its text.
+    pub(crate) fn marker(&self) -> Option<PartitionMarker> {
+        PartitionMarker::parse(self.comment.as_ref()?)
+    }
+
+    pub(crate) fn is_marked(&self) -> bool {
+        self.comment
+            .as_ref()
+            .is_some_and(|comment| comment.starts_with(marker::MARKER))
+    }
+}
+
+impl OnTable {
+    pub(crate) fn new(table: &QualifiedName, name: &Identifier) -> Self {
+        Self {
+            table: table.clone(),
+            name: name.clone(),
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! A role as `sql/catalog/roles.sql` reads it: its privileges on one inbox, and its settings.
+
+use serde::Deserialize;
+
+use crate::inbox::{Identifier, QualifiedName};
+
+/// A role in relation to one table, as `sql/catalog/roles.sql` reads it.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct RoleFacts {
+    pub(crate) name: Identifier,
+    pub(crate) can_log_in: bool,
+    pub(crate) may_connect: bool,
+    pub(crate) may_use_schema: bool,
+    pub(crate) may_insert: bool,
+    pub(crate) may_select: bool,
+    /// The sequences in the table's defaults that it may not use.
+    pub(crate) closed_sequences: Vec<QualifiedName>,
+    pub(crate) is_under_row_security: bool,
+    pub(crate) insert_policies: Vec<InsertPolicy>,
+    /// The roles in the inbox's stored policy whose privileges it has.
+    pub(crate) groups: Vec<Identifier>,
+    pub(crate) settings: Vec<SessionSetting>,
+}
+
+/// A policy of row-level security that applies to a role's inserts.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct InsertPolicy {
+    pub(crate) name: Identifier,
+    pub(crate) is_permissive: bool,
+    /// False if its condition is a constant that no row meets.
+    pub(crate) may_pass: bool,
+}
+
+/// A setting from `alter role`, `alter database` or the server's configuration.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct SessionSetting {
+    pub(crate) name: Identifier,
+    pub(crate) value: String,
+    pub(crate) role: Option<Identifier>,
+    pub(crate) database: Option<Identifier>,
+    pub(crate) is_server_wide: bool,
+}

@@ -1,0 +1,285 @@
+//! Compares our own objects with those that inboxd would have made. A run repairs each difference.
+
+use sha2::{Digest, Sha256};
+
+use super::{Key, Objects, Relation, Table, Trigger};
+use crate::inbox::{BYPASSED, Filter, GuardState, OpenDays, PartitionMarker, QualifiedName};
+
+pub(crate) const CHECK_CTID: &str = include_str!("../../sql/partitions/check_ctid.sql");
+pub(crate) const KEEP_KEY: &str = include_str!("../../sql/guard/keep_key.sql");
+pub(crate) const NOTE_CHANGE: &str = include_str!("../../sql/partitions/note_change.sql");
+
+/// The attributes with which a template creates its function.
+struct Attributes {
+    is_definer: bool,
+    volatility: char,
+    settings: &'static [&'static str],
+}
+
+const PLAIN: Attributes = Attributes {
+    is_definer: false,
+    volatility: 'v',
+    settings: &[],
+};
+const OF_DAY: Attributes = Attributes {
+    volatility: 's',
+    ..PLAIN
+};
+const OF_GUARD: Attributes = Attributes {
+    is_definer: true,
+    ..PLAIN
+};
+const OF_NOTE_CHANGE: Attributes = Attributes {
+    settings: &["search_path=pg_catalog, pg_temp"],
+    ..OF_GUARD
+};
+
+/// A defect of the guard.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Damage {
+    #[error("the guard is missing or disabled")]
+    Triggers,
+    #[error("the default of inbox_day is missing or was changed")]
+    Default,
+    #[error("the function {0} is missing or was changed")]
+    Function(QualifiedName),
+    #[error("a name or a type in the guard has changed")]
+    Renamed,
+    #[error("a privilege that the guard needs was revoked")]
+    Privileges,
+    #[error("the sequence of the guard is missing or was changed")]
+    Sequence,
+    #[error("the filter of the guard is missing or was changed")]
+    Filter,
+    #[error("a past day was attached by hand, or its guard was disabled for a while")]
+    UnknownRows,
+    #[error("rows have bypassed the guard, as in a restore or with session_replication_role")]
+    Bypassed,
+    #[error("an older inboxd has installed the guard")]
+    Outdated,
+}
+
+impl Damage {
+    /// A rename and a revoked privilege only make inserts fail. An older guard still works.
+    pub(crate) fn can_double_messages(&self) -> bool {
+        !matches!(self, Self::Renamed | Self::Privileges | Self::Outdated)
+    }
+}
+
+impl Table {
+    /// Whether the default's function has other days than the guard's state.
+    pub(crate) fn has_other_day_function(&self) -> bool {
+        let found = self
+            .objects
+            .as_ref()
+            .and_then(|ours| ours.function(&ours.names.day_function()));
+        found
+            .zip(self.guard_state())
+            .is_some_and(|(found, state)| found.checksum != day_checksum(state.open))
+    }
+}
+
+impl GuardState {
+    pub(crate) fn signature(table: &Table, key: &Key, schema: &str) -> String {
+        let types = Vec::from_iter(key.columns.iter().map(|column| &column.base_type));
+        format!(
+            "{} {key} of {} in {schema}",
+            table.name,
+            crate::format::tuple(&types)
+        )
+    }
+}
+
+impl Filter {
+    /// Whether every partition is new to it, as after a restore or `pg_upgrade`. Those copy the
+    /// filter together with the days, so it is still right.
+    pub(crate) fn is_restored(&self, table: &Table) -> bool {
+        let is_known = |day: &Relation| {
+            let attached = day
+                .attachment
+                .split_inclusive('/')
+                .next()
+                .unwrap_or_default();
+            self.attachments
+                .iter()
+                .any(|known| known.starts_with(attached))
+        };
+        !table.partitions.iter().any(is_known)
+    }
+
+    /// Whether a partition may have rows that bypassed the guard since this filter was built.
+    pub(crate) fn misses(&self, partition: &Relation) -> bool {
+        !self.attachments.contains(&partition.attachment)
+            && !partition.is_detach_pending
+            && partition.range().is_none_or(|range| self.covers(range))
+    }
+}
+
+/// The damage to the guard of a table that is partitioned by `inbox_day`.
+pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
+    let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
+        return vec![Damage::Triggers, Damage::Default, Damage::Sequence];
+    };
+    let names = &objects.names;
+    let default = table.day_column().and_then(|day| day.default.as_deref());
+    let default = default.and_then(|call| call.strip_suffix("()")?.parse().ok());
+    let function = |name: QualifiedName, checksum: &str, attributes| {
+        let is_intact = has_function(objects, &name, checksum, attributes);
+        (is_intact, Damage::Function(name))
+    };
+    let signature = GuardState::signature(table, key, &names.prefix.schema);
+    let filter = state
+        .filter
+        .as_ref()
+        .filter(|filter| !filter.is_restored(table));
+    let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
+
+    let mut comparisons = vec![
+        (has_guard_trigger(table, objects), Damage::Triggers),
+        (default == Some(names.day_function()), Damage::Default),
+        function(names.guard(), &state.checksum, OF_GUARD),
+        function(names.day_function(), &day_checksum(state.open), OF_DAY),
+        (state.signature == signature, Damage::Renamed),
+        (has_privileges(objects), Damage::Privileges),
+        (has_sequence(objects, &state), Damage::Sequence),
+        (has_filter(objects, &state), Damage::Filter),
+        (!table.partitions.iter().any(is_missed), Damage::UnknownRows),
+        (!is_bypassed(objects, &state), Damage::Bypassed),
+    ];
+    if state.is_outdated() {
+        comparisons.push((false, Damage::Outdated));
+    } else {
+        comparisons.extend([
+            (has_all_triggers(table, objects, key), Damage::Triggers),
+            function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN),
+        ]);
+    }
+    let differences = comparisons.into_iter().filter(|(is_same, _)| !is_same);
+    let mut damage = Vec::new();
+    for (_, found) in differences {
+        if !damage.contains(&found) {
+            damage.push(found);
+        }
+    }
+    damage
+}
+
+fn has_function(ours: &Objects, name: &QualifiedName, checksum: &str, wanted: Attributes) -> bool {
+    ours.function(name).is_some_and(|found| {
+        found.checksum == checksum
+            && found.is_definer == wanted.is_definer
+            && found.volatility == wanted.volatility
+            && found.settings == wanted.settings
+    })
+}
+
+/// The least that a guard of any version needs to be exact.
+fn has_guard_trigger(table: &Table, objects: &Objects) -> bool {
+    let is_guard = |trigger: &&Trigger| trigger.function == objects.names.guard();
+    let copies = table.partitions.iter().flat_map(|day| &day.triggers);
+    let mut all = table.triggers.iter().chain(copies).filter(is_guard);
+    table.triggers.iter().any(|trigger| is_guard(&trigger)) && all.all(|one| one.is_enabled)
+}
+
+fn has_all_triggers(table: &Table, objects: &Objects, key: &Key) -> bool {
+    let expected = Trigger::of_guard(&objects.names);
+    // A day's copy is among its triggers only if it is not enabled like the original.
+    let mut copies = table.partitions.iter().flat_map(|day| &day.triggers);
+    expected
+        .iter()
+        .all(|trigger| table.triggers.contains(trigger))
+        && table.key_trigger_columns == key.names()
+        && table.stray_triggers().next().is_none()
+        && copies.all(|copy| expected.iter().all(|ours| ours.name != copy.name))
+}
+
+/// See `sql/guard/report_bypass.sql`. After a repair the sequence keeps its value until the
+/// reset, so that value is damage only while a filter is in use.
+fn is_bypassed(objects: &Objects, state: &GuardState) -> bool {
+    let sequence = objects.relation(&objects.names.sequence());
+    sequence.and_then(Relation::marker) == Some(PartitionMarker::damaged())
+        || state.filter.is_some() && objects.latest_day == Some(BYPASSED.into())
+}
+
+fn has_privileges(objects: &Objects) -> bool {
+    let day = objects.function(&objects.names.day_function());
+    let mut relations = objects.relations.iter().filter(|found| found.is_marked());
+    day.is_none_or(|day| day.all_may_execute)
+        && objects
+            .functions
+            .iter()
+            .all(|found| found.owner_may_execute)
+        && !relations.any(|found| found.owner_lacks_rights)
+}
+
+fn has_sequence(objects: &Objects, state: &GuardState) -> bool {
+    let needed = state.filter.as_ref().map_or(0, |filter| filter.latest_day);
+    let sequence = objects.relation(&objects.names.sequence());
+    sequence.is_some_and(|found| found.limits == Some([1, i64::MAX]) && !found.is_unlogged)
+        && objects.latest_day.is_none_or(|latest| latest >= needed)
+}
+
+fn has_filter(objects: &Objects, state: &GuardState) -> bool {
+    let Some(filter) = &state.filter else {
+        return true;
+    };
+    let is_intact = |found: &Relation| {
+        let columns = found.columns.iter().map(|(name, kind)| (&*name.0, &**kind));
+        let marker = found.comment.as_deref().and_then(PartitionMarker::parse);
+        columns
+            .take(2)
+            .eq([("bucket", "bigint"), ("fingerprints", "bytea")])
+            && found.is_marked()
+            && found
+                .triggers
+                .contains(&Trigger::change_on_filter(&objects.names))
+            && !found.may_hide_or_add_rows
+            && marker.is_none_or(|marker| !marker.is_damaged)
+    };
+    objects
+        .relation(&objects.names.filter(filter.number))
+        .is_some_and(is_intact)
+}
+
+/// `None` if all our days have the change trigger, and its function is intact.
+pub(super) fn days_without_change_trigger(table: &Table) -> Option<Vec<QualifiedName>> {
+    let is_intact = table.objects.as_ref().is_some_and(|ours| {
+        let checksum = body_checksum(NOTE_CHANGE);
+        has_function(ours, &ours.names.note_change(), &checksum, OF_NOTE_CHANGE)
+    });
+    let ours = table.partitions.iter().filter(|day| day.is_marked());
+    let days = Vec::from_iter(
+        ours.filter(|day| !table.has_change_trigger(day))
+            .map(|day| day.name.clone()),
+    );
+    (!is_intact || !days.is_empty()).then_some(days)
+}
+
+pub(super) fn has_ctid_check(table: &Table) -> bool {
+    table.objects.as_ref().is_some_and(|ours| {
+        let expected = Trigger::of_ctid_check(&ours.names);
+        has_function(
+            ours,
+            &ours.names.check_ctid(),
+            &body_checksum(CHECK_CTID),
+            PLAIN,
+        ) && expected.iter().all(|one| table.triggers.contains(one))
+    })
+}
+
+/// The checksum of the last function in a statement, whose last line is its dollar quote.
+pub(crate) fn body_checksum(statement: &str) -> String {
+    let quote = statement.lines().last().unwrap_or_default();
+    hex::encode(Sha256::digest(
+        statement.rsplit(quote).nth(1).unwrap_or_default(),
+    ))
+}
+
+/// The server stores this function parsed, and prints it in this form.
+fn day_checksum(open: OpenDays) -> String {
+    hex::encode(Sha256::digest(format!(
+        "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
+         '{}'::date), '{}'::date)",
+        open.first_open, open.last_day
+    )))
+}

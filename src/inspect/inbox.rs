@@ -1,0 +1,228 @@
+//! An inbox at one moment: its table, its policy, its partitions, its guard and its defects.
+
+use chrono::{DateTime, Utc};
+
+use super::{DAY_COLUMN, Damage, Defect, Key, Table};
+use crate::inbox::{
+    Bound, Day, GuardState, Identifier, Lease, ObjectNames, Partition, PartitionBy, Policy,
+    QualifiedName, Settings, Stage, StoredPolicy,
+};
+
+/// Everything that the plan and the verdict know about one inbox at one moment.
+#[derive(Debug, Clone)]
+pub(crate) struct Inbox {
+    pub(crate) table: Table,
+    pub(crate) partition_by: PartitionBy,
+    pub(crate) key: Key,
+    /// This process's explicit settings.
+    pub(crate) settings: Settings,
+    /// The policy as a run of this process leaves it, with its explicit settings applied.
+    pub(crate) stored: StoredPolicy,
+    /// In the order of their ranges, without a default partition.
+    pub(crate) partitions: Vec<Partition>,
+    /// The detached days without our marker, of all inboxes. Their names are still in use.
+    pub(crate) given_up_tables: Vec<QualifiedName>,
+    pub(crate) guard: Option<GuardState>,
+    pub(crate) leases: Vec<Lease>,
+    pub(crate) defects: Vec<Defect>,
+}
+
+impl Inbox {
+    /// The inbox that `init` or `adopt` is about to make of a table.
+    pub(crate) fn planned(
+        mut table: Table,
+        key: Key,
+        mut stored: StoredPolicy,
+        settings: Settings,
+    ) -> Self {
+        let partition_by = settings.partition_by.unwrap_or_default();
+        table.range_column = match partition_by {
+            PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
+            PartitionBy::MessageId => table.range_column.take().or_else(|| key.id_column()),
+        };
+        stored.policy = stored.policy.with(&settings);
+        stored.key = key.names();
+        Self {
+            table,
+            partition_by,
+            key,
+            settings,
+            stored,
+            partitions: Vec::new(),
+            given_up_tables: Vec::new(),
+            guard: None,
+            leases: Vec::new(),
+            defects: Vec::new(),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &QualifiedName {
+        &self.table.name
+    }
+
+    pub(crate) fn policy(&self) -> &Policy {
+        &self.stored.policy
+    }
+
+    /// The stored policy, and the policy of each replica. The most careful one decides a removal.
+    pub(crate) fn all_policies(&self) -> impl Iterator<Item = Policy> {
+        let leased = self
+            .leases
+            .iter()
+            .map(|lease| self.policy().with(&lease.settings));
+        leased.chain([self.policy().clone()])
+    }
+
+    pub(crate) fn object_names(&self) -> ObjectNames {
+        let prefix = QualifiedName {
+            schema: self.policy().partition_schema.0.clone(),
+            name: self.name().name.clone(),
+        };
+        self.table
+            .objects
+            .as_ref()
+            .map_or(ObjectNames { prefix }, |ours| ours.names.clone())
+    }
+
+    pub(crate) fn damage(&self) -> impl Iterator<Item = &Damage> {
+        self.defects.iter().filter_map(|defect| match defect {
+            Defect::Guard(damage) => Some(damage),
+            _ => None,
+        })
+    }
+
+    /// `None` if the change trigger is intact, and empty if only its function is damaged.
+    pub(crate) fn days_without_change_trigger(&self) -> Option<&[QualifiedName]> {
+        self.defects.iter().find_map(|defect| match defect {
+            Defect::MissingChangeTrigger(days) => Some(&days[..]),
+            _ => None,
+        })
+    }
+
+    /// Why a stored message could be accepted again now. `None` if the inbox is exact.
+    pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
+        let defect = self
+            .defects
+            .iter()
+            .find(|defect| defect.can_double_messages());
+        let lost = self.lost(now).next().map(|day| match day.stage {
+            Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
+            _ => format!(
+                "{} was dropped or truncated. Unless restored, its messages are still new",
+                day.name
+            ),
+        });
+        defect.map(ToString::to_string).or(lost)
+    }
+
+    /// Lets each day's retention count from its closing. The last day may have grown for weeks.
+    pub(crate) fn apply_closings(&mut self) {
+        if self.partition_by == PartitionBy::InboxDay {
+            for day in &mut self.partitions {
+                let closed_at = self
+                    .guard
+                    .as_ref()
+                    .and_then(|guard| guard.closed_at(day.range));
+                day.retained_from =
+                    closed_at.and_then(|at| day.range.to.max(Bound::At(at)).instant());
+            }
+        }
+    }
+
+    pub(crate) fn is_policy_stored(&self) -> bool {
+        self.table.stored_policy().as_ref() == Some(&self.stored)
+    }
+
+    pub(crate) fn attached(&self) -> impl Iterator<Item = &Partition> {
+        self.partitions
+            .iter()
+            .filter(|partition| partition.stage == Stage::Attached)
+    }
+
+    pub(crate) fn has_begun(&self, day: &Partition, now: DateTime<Utc>) -> bool {
+        day.range.from <= Bound::At(self.insert_time(now))
+    }
+
+    /// Whether a day was dropped, truncated or detached within its retention, and no operator has
+    /// acknowledged that.
+    pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
+        let is_lost = match day.stage {
+            Stage::Attached => day.marker.as_ref().is_some_and(|marker| marker.is_damaged),
+            _ => self.has_begun(day, now),
+        };
+        is_lost && self.policy().retains(day, now)
+    }
+
+    pub(crate) fn lost(&self, now: DateTime<Utc>) -> impl Iterator<Item = &Partition> {
+        self.partitions
+            .iter()
+            .filter(move |day| self.is_lost(day, now))
+    }
+
+    /// The end of the runway, which is not before `now`. `None` if it has no end.
+    pub(crate) fn runway_end(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        let mut end = Bound::At(self.insert_time(now));
+        for partition in self.attached() {
+            if partition.range.from <= end {
+                end = end.max(partition.range.to);
+            }
+        }
+        let last = self
+            .guard
+            .as_ref()
+            .map_or(Bound::Max, |guard| Bound::At(guard.open.last_day.end()));
+        end.min(last).max(Bound::At(now)).instant()
+    }
+
+    /// Whether a message of this moment has a partition.
+    pub(crate) fn accepts_messages(&self, now: DateTime<Utc>) -> bool {
+        self.table.default_partition().is_some()
+            || self
+                .attached()
+                .any(|day| day.range.contains(self.insert_time(now)))
+    }
+
+    /// An instant of the day that takes the messages of this moment.
+    pub(crate) fn insert_time(&self, now: DateTime<Utc>) -> DateTime<Utc> {
+        self.guard.as_ref().map_or(now, |guard| {
+            guard.open.current(Day::containing(now)).start()
+        })
+    }
+
+    /// An inbox with a stored policy and these days, for tests of pure code.
+    #[cfg(test)]
+    pub(crate) fn example(name: &str, policy: Policy, days: impl IntoIterator<Item = Day>) -> Self {
+        use super::{Column, Owner};
+
+        let name: QualifiedName = name.parse().unwrap();
+        let stored = StoredPolicy::new(uuid::Uuid::nil(), name.clone(), policy);
+        let owner = Owner {
+            name: Identifier("app".into()),
+            is_available: true,
+        };
+        let table = Table {
+            name,
+            owner,
+            owner_may_create: true,
+            ..Table::default()
+        };
+        let id = Column {
+            name: Identifier("id".into()),
+            is_not_null: true,
+            ..Column::default()
+        };
+        let mut inbox = Self::planned(
+            table,
+            Key { columns: vec![id] },
+            stored,
+            Settings::default(),
+        );
+        inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
+        let names = inbox.object_names();
+        inbox.partitions.extend(
+            days.into_iter()
+                .map(|day| Partition::new(names.partition(day), day.into())),
+        );
+        inbox
+    }
+}

@@ -1,0 +1,54 @@
+//! Our objects can be read by the roles that can read the inbox, and written by its owner alone.
+
+use std::collections::BTreeSet;
+
+use super::{Function, Grant, Relation, Table};
+use crate::inbox::Identifier;
+
+impl Table {
+    /// The roles that can read every row. Row-level security does not apply to partitions.
+    pub(crate) fn readers(&self) -> BTreeSet<&Identifier> {
+        let sees_all = |grant: &&Grant| !self.has_row_security || grant.bypasses_row_security;
+        let reads = self
+            .grants
+            .iter()
+            .filter(|grant| grant.privilege == "SELECT");
+        reads.filter(sees_all).map(|grant| &grant.role).collect()
+    }
+
+    /// The readers that are not consumers. They may dump the control schema too.
+    pub(crate) fn backup_roles(&self) -> BTreeSet<&Identifier> {
+        let inserts = self
+            .grants
+            .iter()
+            .filter(|grant| grant.privilege == "INSERT");
+        &self.readers() - &inserts.map(|grant| &grant.role).collect()
+    }
+
+    /// Our functions that others could call with the owner's rights.
+    pub(crate) fn functions_with_wrong_privileges(&self) -> impl Iterator<Item = &Function> {
+        let day = self.objects.as_ref().map(|ours| ours.names.day_function());
+        self.functions().filter(move |found| {
+            found.others_may_execute
+                && found.owner == self.owner.name
+                && Some(&found.name) != day.as_ref()
+        })
+    }
+
+    /// Our relations whose privileges break the rule of this module.
+    pub(crate) fn relations_with_wrong_privileges(&self) -> Vec<&Relation> {
+        let readers = self.readers();
+        let is_wrong = |relation: &&Relation| {
+            relation
+                .grants
+                .iter()
+                .any(|grant| grant.privilege != "SELECT")
+                || relation.owner_lacks_rights
+                || readers != relation.grants.iter().map(|grant| &grant.role).collect()
+        };
+        let owned = self
+            .our_relations()
+            .filter(|relation| relation.owner == self.owner.name);
+        owned.filter(is_wrong).collect()
+    }
+}

@@ -1,0 +1,89 @@
+//! The publications that include an inbox, and whether a subscriber can follow them.
+
+use super::{Inbox, Publication, Table};
+use crate::inbox::Identifier;
+
+/// Why the subscriber of a publication would stop, or miss messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SubscriberRisk {
+    #[error("It gets a new table each day. A subscriber stops at a table that it does not have")]
+    NewTables,
+    #[error("It has single days, and not the inbox. A subscriber misses the other days' messages")]
+    SingleDays,
+    #[error(
+        "It leaves out deletes. The move of a duplicate then arrives as a second insert, which \
+         stops a subscriber that has a primary key"
+    )]
+    NoDeletes,
+    #[error(
+        "The move of a duplicate needs replica identity full, which PostgreSQL refuses with a \
+         column list, and since version 18 with a generated column. Duplicates and updates can \
+         fail, or stop a subscriber"
+    )]
+    NoFullIdentity,
+}
+
+impl Publication {
+    /// Those that include a table, one of its partitions, or the schema of our objects.
+    pub(crate) fn of_table(all: &[Self], table: &Table) -> Vec<Self> {
+        let ours = table.objects.as_ref().map(|ours| &ours.names.prefix.schema);
+        let matters = |one: &&Self| {
+            one.includes(table)
+                || one.includes_a_day(table)
+                || ours.is_some_and(|schema| one.schemas.contains(schema))
+        };
+        all.iter().filter(matters).cloned().collect()
+    }
+
+    /// `None` if a subscriber can follow it. The inbox may be one that is only planned.
+    pub(crate) fn risk(&self, inbox: &Inbox) -> Option<SubscriberRisk> {
+        let table = &inbox.table;
+        if self.is_for_all_tables || self.schemas.contains(&inbox.object_names().prefix.schema) {
+            Some(SubscriberRisk::NewTables)
+        } else if !self.includes(table) {
+            self.includes_a_day(table)
+                .then_some(SubscriberRisk::SingleDays)
+        } else if !self.is_via_root {
+            Some(SubscriberRisk::NewTables)
+        } else if !table.is_guarded() {
+            None
+        } else if self.omits_deletes {
+            Some(SubscriberRisk::NoDeletes)
+        } else {
+            // The days' primary key serves as well, unless the subscriber may use another key.
+            let needs_full = inbox.key.is_nullable() || inbox.stored.other_keys > 0;
+            (self.has_column_list(table) || needs_full && table.has_unpublished_column())
+                .then_some(SubscriberRisk::NoFullIdentity)
+        }
+    }
+
+    /// Whether it lists the table itself, and not only its schema or all tables.
+    pub(crate) fn names(&self, table: &Table) -> bool {
+        self.tables.contains(&table.oid)
+    }
+
+    pub(super) fn has_column_list(&self, table: &Table) -> bool {
+        self.tables_with_column_list.contains(&table.oid)
+    }
+
+    fn includes(&self, table: &Table) -> bool {
+        self.is_for_all_tables || self.names(table) || self.schemas.contains(&table.name.schema)
+    }
+
+    fn includes_a_day(&self, table: &Table) -> bool {
+        let mut days = table.partitions.iter();
+        days.any(|day| self.tables.contains(&day.oid))
+    }
+}
+
+impl Inbox {
+    /// The publications that a subscriber cannot follow, without those that were acknowledged.
+    pub(crate) fn risky_publications(&self) -> Vec<(&Identifier, SubscriberRisk)> {
+        let known = &self.stored.acknowledged_publications;
+        let publications = self.table.publications.iter();
+        publications
+            .filter(|one| !known.contains(&one.name))
+            .filter_map(|one| Some((&one.name, one.risk(self)?)))
+            .collect()
+    }
+}

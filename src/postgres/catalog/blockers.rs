@@ -1,0 +1,158 @@
+//! Names the transactions that are in the way of a step, or of inserts.
+//!
+//! A transaction is named only if it has lasted for much of the wait. Busy consumers always have
+//! short ones open, and those are not the cause.
+
+use std::{fmt, time::Duration};
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    format,
+    inbox::QualifiedName,
+    inspect::Table,
+    postgres::{DbError, ErrorKind, Role, Session, Sql, sql, sql_file},
+};
+
+/// A lock that lasts this long is a failure. It is also the longest that we watch a transaction.
+const LONG_LOCK: Duration = Duration::from_secs(1);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_NAMED: usize = 3;
+
+/// The transactions that a statement has waited for.
+#[derive(Clone, Copy)]
+pub(crate) enum Awaited {
+    /// Any transaction that uses the inbox.
+    Users,
+    /// Those that change its rows or its definition.
+    Writers,
+    /// Also every older snapshot in the database, as `detach … finalize` and index builds do.
+    Snapshots,
+}
+
+/// Without `pg_read_all_stats`, some fields of other roles' sessions are hidden.
+#[derive(Deserialize)]
+pub(crate) struct Blocker {
+    id: String,
+    pid: Option<i32>,
+    application: Option<String>,
+    role: Option<String>,
+    state: Option<String>,
+    /// The name of a prepared transaction.
+    gid: Option<String>,
+    since: Option<DateTime<Utc>>,
+    tables: Vec<u32>,
+}
+
+/// Adds the blocking transactions to the error of a statement that has `waited` and timed out.
+pub(crate) async fn explain(
+    session: &mut Session,
+    inbox: &Table,
+    awaited: Awaited,
+    waited: Duration,
+    error: DbError,
+) -> DbError {
+    if error.kind != ErrorKind::Busy {
+        return error;
+    }
+    let tables = inbox.related_tables.iter().chain([&inbox.name]);
+    let matches = sql!(
+        "(granted and relation in (
+           select to_regclass(name) from unnest(array[{tables}]) as name
+           union all
+           select inhrelid from pg_inherits where inhparent = to_regclass({inbox})
+         ) {refinement}) and (xact_start > now() - {half} * interval '1 ms') is not true",
+        tables = Vec::from_iter(tables.map(QualifiedName::quoted)),
+        inbox = inbox.name.quoted(),
+        refinement = sql!(match awaited {
+            Awaited::Users => "",
+            Awaited::Writers => "and mode <> 'AccessShareLock'",
+            Awaited::Snapshots => "or backend_xmin is not null and usename is not null",
+        }),
+        half = waited / 2,
+    );
+    let mut blockers = read(session, &matches).await.unwrap_or_default();
+    if blockers.iter().any(|blocker| blocker.since.is_none()) {
+        let lasting = lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2));
+        blockers = lasting.await.unwrap_or_default();
+    }
+    let named = blockers.iter().take(MAX_NAMED).map(ToString::to_string);
+    let texts = Vec::from_iter(error.detail.iter().cloned().chain(named));
+    DbError {
+        detail: (!texts.is_empty()).then(|| texts.join("; ")),
+        ..error
+    }
+}
+
+/// The transactions that hold or await a lock behind which inserts queue, for a whole second.
+pub(crate) async fn of_inserts(
+    session: &mut Session,
+    inboxes: &[&Table],
+) -> Result<Vec<Blocker>, DbError> {
+    let matches = sql!(
+        "locktype = 'relation'
+         and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
+    );
+    let mut blockers = read(session, &matches).await?;
+    blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.locks(inbox)));
+    lasting(session, &matches, blockers, LONG_LOCK).await
+}
+
+/// Those of the blockers that are still there after this time.
+async fn lasting(
+    session: &mut Session,
+    matches: &Sql,
+    mut blockers: Vec<Blocker>,
+    time: Duration,
+) -> Result<Vec<Blocker>, DbError> {
+    let start = Instant::now();
+    while !blockers.is_empty() && start.elapsed() < time {
+        sleep(POLL_INTERVAL).await;
+        let present = read(session, matches).await?;
+        blockers.retain(|blocker| present.iter().any(|other| other.id == blocker.id));
+    }
+    Ok(blockers)
+}
+
+async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>, DbError> {
+    session
+        .fetch_all(&Role::Login, sql!(sql_file!("catalog/blockers"), matches))
+        .await
+}
+
+impl Blocker {
+    /// Whether its locks include the inbox, an attached day or a part of the guard.
+    pub(crate) fn locks(&self, inbox: &Table) -> bool {
+        let used = inbox.attached().chain(inbox.guard_relations());
+        let mut oids = used.map(|relation| relation.oid).chain([inbox.oid]);
+        oids.any(|oid| self.tables.contains(&oid))
+    }
+}
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(pid) = self.pid {
+            let role = self.role.as_ref().map(|role| format!("role {role}"));
+            let known = [&self.application, &role, &self.state]
+                .into_iter()
+                .flatten();
+            let known = Vec::from_iter(known.filter(|text| !text.is_empty()));
+            write!(
+                f,
+                "Session {pid} {} has a transaction open",
+                format::tuple(&known)
+            )?;
+        } else {
+            let gid = self.gid.as_deref().unwrap_or_default();
+            write!(
+                f,
+                "The prepared transaction '{gid}' waits for its commit or rollback"
+            )?;
+        }
+        self.since
+            .map_or(Ok(()), |since| write!(f, " since {}", format::time(since)))
+    }
+}

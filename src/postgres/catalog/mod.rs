@@ -1,0 +1,12 @@
+//! Reads PostgreSQL's catalog and statistics with the queries of `sql/catalog`. It changes nothing.
+
+pub(crate) mod blockers;
+mod server;
+pub(crate) mod stalls;
+pub(crate) mod statistics;
+mod tables;
+
+pub(crate) use self::{
+    server::{LockTable, ServerState, has_role, may_create_in, server_state},
+    tables::{SET_ROLE_PRIVILEGE, find_table, table, tables, version},
+};

@@ -1,0 +1,65 @@
+//! Reads the state of the server: its clock, whether it accepts writes, its settings and roles.
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+
+use crate::{
+    inbox::Identifier,
+    postgres::{DbError, Role, Session, sql},
+};
+
+#[derive(Deserialize)]
+pub(crate) struct ServerState {
+    pub(crate) now: DateTime<Utc>,
+    /// Our own clock when the answer came.
+    #[serde(default = "crate::clock::now")]
+    pub(crate) host_time: DateTime<Utc>,
+    pub(crate) is_read_only: bool,
+    /// Whether commits need a synchronous standby, and none is connected.
+    pub(crate) lacks_standby: bool,
+    /// The setting `track_counts`.
+    pub(crate) counts_rows: bool,
+    #[serde(flatten)]
+    pub(crate) lock_table: LockTable,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+pub(crate) struct LockTable {
+    pub(crate) locks_per_connection: u64,
+    pub(crate) connections: u64,
+}
+
+pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState, DbError> {
+    let query = sql!(
+        "select clock_timestamp() as now,
+           current_setting('transaction_read_only')::boolean as is_read_only,
+           current_setting('synchronous_standby_names') <> ''
+             and not exists (select from pg_stat_replication where (sync_priority > 0) is not false)
+             as lacks_standby,
+           current_setting('track_counts')::boolean as counts_rows,
+           current_setting('max_locks_per_transaction')::int as locks_per_connection,
+           current_setting('max_connections')::int as connections"
+    );
+    session.fetch_one(&Role::Login, query).await
+}
+
+pub(crate) async fn may_create_in(
+    session: &mut Session,
+    role: &Identifier,
+    schema: &str,
+) -> Result<bool, DbError> {
+    let query = sql!(
+        "select has_schema_privilege({role}, {schema}, 'create')",
+        role = role.0,
+        schema
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
+pub(crate) async fn has_role(session: &mut Session, role: &Identifier) -> Result<bool, DbError> {
+    let query = sql!(
+        "select exists (select from pg_roles where rolname::text = {role})",
+        role = role.0
+    );
+    session.fetch_value(&Role::Login, query).await
+}

@@ -1,0 +1,98 @@
+//! The sizes of days, and the counters that PostgreSQL keeps for days and filters.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+
+use crate::{
+    inspect::{Citus, Inbox},
+    postgres::{DbError, Role, Session, Sql, ToSql, citus, sql, sql_file},
+};
+
+/// No table has had this number of changes.
+const READ_ALWAYS: i64 = -1;
+
+/// The statistics of each table, by its oid.
+pub(crate) type StatisticsByTable = HashMap<u32, Statistics>;
+
+/// A row of `sql/catalog/statistics.sql`.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Statistics {
+    pub(crate) oid: u32,
+    pub(crate) bytes: Option<i64>,
+    /// The best estimate of the number of rows.
+    pub(crate) rows: i64,
+    /// Follows committed inserts and deletes. Vacuum and analyze replace it by their own count.
+    pub(crate) live: i64,
+    pub(crate) dead: i64,
+    /// `inserted` and `deleted` include rows that were rolled back.
+    pub(crate) inserted: i64,
+    pub(crate) deleted: i64,
+    pub(crate) vacuums: i64,
+    /// The scans of its indexes, and the rows that they have found.
+    pub(crate) scans: i64,
+    pub(crate) fetched: i64,
+}
+
+impl Statistics {
+    fn changes(&self) -> i64 {
+        self.inserted + self.deleted + self.dead + self.vacuums
+    }
+}
+
+/// Brings the statistics up to date. A size costs a dozen system calls, so only today's is
+/// measured again, unless the catalog has changed.
+pub(crate) async fn update(
+    session: &mut Session,
+    known: &mut StatisticsByTable,
+    inboxes: &[Inbox],
+    now: DateTime<Utc>,
+    has_catalog_changed: bool,
+) -> Result<(), DbError> {
+    let (mut tables, mut to_measure, mut rows) = (Vec::new(), Vec::new(), Vec::new());
+    for inbox in inboxes {
+        if inbox.table.citus == Citus::Distributed {
+            if has_catalog_changed {
+                rows.extend(citus::statistics::<Statistics>(session, &inbox.table).await);
+            }
+            continue;
+        }
+        for day in inbox
+            .attached()
+            .filter(|day| has_catalog_changed || inbox.has_begun(day, now))
+        {
+            let is_measured = has_catalog_changed || day.range.contains(inbox.insert_time(now));
+            let last = known.get(&day.oid).filter(|_| !is_measured);
+            tables.push((day.oid, last.map_or(READ_ALWAYS, Statistics::changes)));
+            to_measure.extend(is_measured.then_some(day.oid));
+        }
+        for filter in inbox.table.filters() {
+            tables.push((filter.oid, READ_ALWAYS));
+            to_measure.extend(has_catalog_changed.then_some(filter.oid));
+        }
+    }
+    let (tables, changes) = tables.into_iter().unzip();
+    let query = sql!(
+        sql_file!("catalog/statistics"),
+        tables = array(tables),
+        changes = array(changes),
+        to_measure = array(to_measure),
+        locked = sql!(sql_file!("catalog/locked")),
+    );
+    rows.extend(session.fetch_all::<Statistics>(&Role::Login, query).await?);
+    for row in &mut rows {
+        row.bytes = row.bytes.or_else(|| known.get(&row.oid)?.bytes);
+    }
+    if has_catalog_changed {
+        known.clear();
+    }
+    known.extend(rows.into_iter().map(|row| (row.oid, row)));
+    Ok(())
+}
+
+/// One literal is much quicker to parse than thousands of elements.
+fn array(numbers: Vec<impl ToSql>) -> Sql {
+    format!("{{{}}}", numbers.to_sql()).to_sql()
+}

@@ -1,0 +1,116 @@
+//! Deadlines in the client, for connections that have become silent.
+//!
+//! Some statements take many minutes. So while an answer is late, a second connection checks that
+//! the server still works on it. A backend whose answer was lost is terminated, to free its locks.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use chrono::{DateTime, Utc};
+use sqlx::{AssertSqlSafe, ConnectOptions, postgres::PgConnectOptions};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::postgres::{DbError, ErrorKind, Sql, sql};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+
+/// The server's own timeout has a better message, so it comes first.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// One idle check proves nothing: the answer may be on its way.
+const MAX_IDLE_CHECKS: u32 = 2;
+const MAX_FAILED_CHECKS: u32 = 8;
+
+/// The last sign of life of a task. Sessions give one with each statement and each check.
+#[derive(Debug, Clone)]
+pub(crate) struct Heartbeat(Arc<Mutex<Instant>>);
+
+impl Heartbeat {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    pub(crate) fn beat(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .elapsed()
+    }
+}
+
+/// Watches one backend.
+pub(crate) struct Deadline<'a> {
+    pub(crate) options: &'a PgConnectOptions,
+    pub(crate) pid: i32,
+    pub(crate) connected_at: DateTime<Utc>,
+    pub(crate) heartbeat: &'a Heartbeat,
+}
+
+impl Deadline<'_> {
+    /// Waits for the answer to a statement. After an error the connection must be closed.
+    pub(crate) async fn wait_for<T>(
+        &self,
+        answer: impl Future<Output = T>,
+        statement_timeout: Duration,
+    ) -> Result<T, DbError> {
+        self.heartbeat.beat();
+        let start = Instant::now();
+        tokio::select! {
+            biased;
+            answer = answer => return Ok(answer),
+            _ = timeout(statement_timeout + GRACE, self.silence()) => {}
+        }
+        let message = format!(
+            "no answer from the server for {} s",
+            start.elapsed().as_secs()
+        );
+        // If this fails too, the server's `idle_session_timeout` frees the run lock.
+        let _ = self.query_backend(sql!("pg_terminate_backend(pid)")).await;
+        Err(DbError::new(ErrorKind::Unreachable, message))
+    }
+
+    /// Ends when no answer can be expected any more.
+    async fn silence(&self) {
+        let (mut idle, mut failed) = (0, 0);
+        while idle < MAX_IDLE_CHECKS && failed < MAX_FAILED_CHECKS {
+            sleep(CHECK_INTERVAL).await;
+            self.heartbeat.beat();
+            match self.query_backend(sql!("state not like 'idle%'")).await {
+                Ok(false) => idle += 1,
+                Err(error) if error.kind == ErrorKind::Unreachable => failed += 1,
+                // A server that refuses one more connection is alive.
+                Ok(true) | Err(_) => (idle, failed) = (0, 0),
+            }
+        }
+    }
+
+    /// Evaluates a condition on the backend's row in `pg_stat_activity`. False if it has none.
+    async fn query_backend(&self, condition: Sql) -> Result<bool, DbError> {
+        // After a failover, another session may have the same pid.
+        let query = sql!(
+            "set role none; set search_path = pg_catalog;
+             select from pg_stat_activity where case
+               when pid = {pid} and usename = session_user and backend_start <= {connected_at}
+               then {condition} end",
+            pid = self.pid,
+            connected_at = self.connected_at,
+            condition,
+        );
+        let check = async {
+            let mut connection = self.options.connect().await?;
+            sqlx::raw_sql(AssertSqlSafe(query.to_string()))
+                .fetch_all(&mut connection)
+                .await
+        };
+        let rows = timeout(CHECK_INTERVAL, check)
+            .await
+            .map_err(|_| DbError::no_answer(CHECK_INTERVAL))??;
+        Ok(!rows.is_empty())
+    }
+}

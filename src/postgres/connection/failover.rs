@@ -1,0 +1,94 @@
+//! Opens sessions. With several hosts, it finds the one that accepts writes.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use backon::{ConstantBuilder, Retryable};
+use tokio::{task::JoinSet, time::timeout};
+
+use super::{ConnectionString, Heartbeat, Session, url::Host};
+use crate::postgres::{DbError, ErrorKind};
+
+/// A host that is silent for this long no longer keeps the next one from being tried.
+const HEAD_START: Duration = Duration::from_secs(2);
+
+/// The database with the inboxes.
+#[derive(Debug, Clone)]
+pub(crate) struct Database {
+    target: Arc<ConnectionString>,
+    heartbeat: Heartbeat,
+}
+
+impl Database {
+    pub(crate) fn new(target: ConnectionString) -> Self {
+        Self {
+            target: Arc::new(target),
+            heartbeat: Heartbeat::new(),
+        }
+    }
+
+    /// The same database, for a task whose progress is watched.
+    pub(crate) fn with_heartbeat(&self, heartbeat: &Heartbeat) -> Self {
+        Self {
+            target: self.target.clone(),
+            heartbeat: heartbeat.clone(),
+        }
+    }
+
+    /// Connects to the first host that accepts writes. If there is none, a read-only host serves,
+    /// unless `target_session_attrs` forbids that.
+    pub(crate) async fn connect(&self) -> Result<Session, DbError> {
+        self.heartbeat.beat();
+        let mut hosts = self.target.hosts.iter().cloned();
+        let mut attempts = JoinSet::new();
+        let (mut read_only, mut errors) = (None, Vec::new());
+        loop {
+            if let Some(host) = hosts.next() {
+                attempts.spawn(self.clone().connect_to(host));
+            }
+            match timeout(HEAD_START, attempts.join_next()).await {
+                Ok(Some(Ok(Ok(session)))) if !session.backend.is_read_only => return Ok(session),
+                Ok(Some(Ok(Ok(session)))) => read_only = read_only.or(Some(session)),
+                Ok(Some(Ok(Err(error)))) => errors.push(error),
+                Ok(Some(Err(panic))) => {
+                    errors.push(DbError::new(ErrorKind::Refused, panic.to_string()))
+                }
+                Ok(None) => break,
+                Err(_silent) => self.heartbeat.beat(),
+            }
+        }
+        read_only.ok_or_else(|| match <[DbError; 1]>::try_from(errors) {
+            Ok([error]) => error,
+            Err(errors) => {
+                let reasons: Vec<String> = errors.iter().map(DbError::to_string).collect();
+                DbError::new(ErrorKind::Unreachable, reasons.join("; "))
+            }
+        })
+    }
+
+    async fn connect_to(self, host: Host) -> Result<Session, DbError> {
+        let open =
+            || async { Session::open(self.target.options(&host)?, self.heartbeat.clone()).await };
+        // A tiny `statement_timeout` of the role can cancel the statement that raises it.
+        let retries = ConstantBuilder::new()
+            .with_delay(Duration::ZERO)
+            .with_max_times(20);
+        let open = open
+            .retry(retries)
+            .when(|error| error.kind == ErrorKind::Busy);
+        let limit = self.target.connect_timeout;
+        let result = match timeout(limit, open).await {
+            Ok(Ok(session)) if session.backend.is_read_only && self.target.requires_writes => Err(
+                DbError::new(ErrorKind::Unreachable, "the server is read-only"),
+            ),
+            Ok(result) => result,
+            Err(_) => Err(DbError::no_answer(limit)),
+        };
+        result.map_err(|error| error.context(format!("connect to {host}")))
+    }
+}
+
+impl fmt::Display for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.target.fmt(f)
+    }
+}

@@ -1,0 +1,214 @@
+//! A database session. It sends all statements, except the checks of `deadline.rs` and `pooler.rs`.
+//!
+//! A transaction is sent as one message, so a lost answer or a cancelled task never leaves one
+//! open. Every wait has a deadline.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, de::DeserializeOwned};
+use sqlx::{
+    AssertSqlSafe, ConnectOptions, PgConnection, Row,
+    postgres::{PgConnectOptions, PgSslMode},
+};
+
+use super::{Heartbeat, deadline::Deadline, pooler};
+use crate::{
+    inbox::Identifier,
+    postgres::{
+        DbError, ErrorKind, Part, Role, Script, Sql, citus,
+        error::may_be_due_to_tls,
+        role::Login,
+        script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
+        sql, sql_file,
+    },
+};
+
+pub(crate) struct Session {
+    /// `None` after a statement got no answer.
+    connection: Option<PgConnection>,
+    options: PgConnectOptions,
+    heartbeat: Heartbeat,
+    prepared: Vec<(Sql, Identifier)>,
+    pub(crate) backend: Backend,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Backend {
+    pid: i32,
+    connected_at: DateTime<Utc>,
+    pub(crate) is_read_only: bool,
+    pub(crate) has_citus: bool,
+    pub(crate) login: Login,
+}
+
+impl Session {
+    pub(crate) async fn open(
+        mut options: PgConnectOptions,
+        heartbeat: Heartbeat,
+    ) -> Result<Self, DbError> {
+        let mut connection = match options.connect().await {
+            Err(error)
+                if matches!(options.get_ssl_mode(), PgSslMode::Prefer)
+                    && may_be_due_to_tls(&error) =>
+            {
+                options = options.ssl_mode(PgSslMode::Disable);
+                options.connect().await.map_err(|_| error)?
+            }
+            result => result?,
+        };
+        pooler::require_own_backend(&mut connection, &options).await?;
+        let mut session = Self {
+            connection: Some(connection),
+            options,
+            heartbeat,
+            prepared: Vec::new(),
+            backend: Backend::default(),
+        };
+        session.apply_settings().await?;
+        session.backend = session
+            .fetch_one(&Role::Login, sql!(sql_file!("catalog/session")))
+            .await?;
+        Ok(session)
+    }
+
+    async fn apply_settings(&mut self) -> Result<(), DbError> {
+        let settings = sql!(
+            sql_file!("session/session"),
+            statement_timeout = STATEMENT_TIMEOUT,
+            lock_timeout = LOCK_TIMEOUT,
+        );
+        self.send(vec![settings], STATEMENT_TIMEOUT).await.map(drop)
+    }
+
+    /// Prepares a query once in this session, and returns its name for `execute`.
+    pub(crate) async fn prepare(&mut self, query: Sql) -> Result<Identifier, DbError> {
+        if let Some((_, name)) = self.prepared.iter().find(|(known, _)| *known == query) {
+            return Ok(name.clone());
+        }
+        // A pooler's backend may still have the statements of an earlier session.
+        let name = Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
+        let prepare = sql!("prepare {name} as {query}", name, query);
+        self.send(vec![prepare], STATEMENT_TIMEOUT).await?;
+        self.prepared.push((query, name.clone()));
+        Ok(name)
+    }
+
+    /// Executes a script up to its first error.
+    pub(crate) async fn execute(&mut self, script: &Script) -> Result<(), DbError> {
+        for part in &script.parts {
+            match part {
+                Part::Transaction(statements) => {
+                    self.transact(script, statements, false).await?;
+                }
+                Part::Standalone(statement) => {
+                    self.send(script.settings("session"), STATEMENT_TIMEOUT)
+                        .await?;
+                    let result = self
+                        .send(vec![statement.clone()], script.statement_timeout)
+                        .await;
+                    let usual = Script::new(Role::Login, Vec::new()).settings("session");
+                    result.and(self.send(usual, STATEMENT_TIMEOUT).await)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the rows of a query, whose columns are the fields of `T`.
+    pub(crate) async fn fetch_all<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+    ) -> Result<Vec<T>, DbError> {
+        let query = sql!(
+            "with result as ({query}\n) select coalesce(json_agg(result), '[]') from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+    }
+
+    /// Returns the only row of a query.
+    pub(crate) async fn fetch_one<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+    ) -> Result<T, DbError> {
+        let query = sql!(
+            "with result as ({query}\n) select to_json(result) from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+    }
+
+    /// Returns the only value of a query, or a null if it has no row.
+    pub(crate) async fn fetch_value<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+    ) -> Result<T, DbError> {
+        let query = sql!(
+            "with result (value) as ({query}\n) select to_json(value) from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+    }
+
+    /// Returns the result of a query that selects one `json` value.
+    pub(crate) async fn fetch_json<T: DeserializeOwned>(
+        &mut self,
+        role: &Role,
+        query: Sql,
+        statement_timeout: Duration,
+    ) -> Result<T, DbError> {
+        let script = Script {
+            statement_timeout,
+            ..Script::new(role.clone(), Vec::new())
+        };
+        let json = self.transact(&script, &[query], true).await?;
+        serde_json::from_str(json.as_deref().unwrap_or("null")).map_err(|error| {
+            DbError::new(ErrorKind::Refused, format!("unexpected result: {error}"))
+        })
+    }
+
+    async fn transact(
+        &mut self,
+        script: &Script,
+        statements: &[Sql],
+        is_query: bool,
+    ) -> Result<Option<String>, DbError> {
+        let mut message = script.settings("local");
+        for statement in statements {
+            let isolated = (self.backend.has_citus && !is_query).then(|| citus::isolate(statement));
+            let statement = isolated.as_ref().unwrap_or(statement);
+            message.push(
+                self.backend
+                    .login
+                    .confine(&script.role, statement, is_query),
+            );
+        }
+        self.send(message, script.statement_timeout).await
+    }
+
+    /// Sends statements as one message, which the server runs as one transaction. Returns the
+    /// first column of the last row.
+    async fn send(
+        &mut self,
+        statements: Vec<Sql>,
+        timeout: Duration,
+    ) -> Result<Option<String>, DbError> {
+        let lost = || DbError::new(ErrorKind::Unreachable, "the connection was lost");
+        let mut connection = self.connection.take().ok_or_else(lost)?;
+        let text = Sql::join(statements, ";\n").to_string();
+        let deadline = Deadline {
+            options: &self.options,
+            pid: self.backend.pid,
+            connected_at: self.backend.connected_at,
+            heartbeat: &self.heartbeat,
+        };
+        let answer = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(&mut connection);
+        let rows = deadline.wait_for(answer, timeout).await?;
+        self.connection = Some(connection);
+        Ok(rows?.last().and_then(|row| row.try_get_unchecked(0).ok()))
+    }
+}

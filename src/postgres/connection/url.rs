@@ -1,0 +1,204 @@
+//! `DATABASE_URL` and the `PG…` variables as libpq reads them: hosts, password file and TLS modes.
+//!
+//! No error repeats a value, because a mistyped password can end up in any of them.
+
+mod parameters;
+#[cfg(test)]
+mod tests;
+
+use std::{fmt, path::PathBuf, time::Duration};
+
+use reqwest::Url;
+use secrecy::{ExposeSecret, SecretString};
+use sqlx::{
+    ConnectOptions,
+    postgres::{PgConnectOptions, PgSslMode},
+};
+
+use self::parameters::Parameters;
+
+const DEFAULT_PORT: u16 = 5432;
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone)]
+pub(crate) struct ConnectionString {
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) requires_writes: bool,
+    pub(crate) connect_timeout: Duration,
+    password: Option<SecretString>,
+    ssl_mode: PgSslMode,
+    /// `None` for the system's certificates.
+    root_certificate: Option<PathBuf>,
+    passed_to_sqlx: Parameters,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Host {
+    /// A name, an address, or the folder of a socket. Empty for the default socket.
+    name: String,
+    port: u16,
+}
+
+impl ConnectionString {
+    /// Reads a URL or `keyword=value` pairs. `variable` returns an environment variable.
+    pub(crate) fn parse(
+        text: &str,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, String> {
+        let parameters = parameters::read(text, &variable)?;
+        let get = |key| parameters.get(key).map(String::as_str);
+        let (ssl_mode, root_certificate) =
+            tls(get("sslmode"), get("sslrootcert"), variable("HOME"))?;
+        if get("hostaddr").is_some()
+            && get("host").is_some()
+            && matches!(ssl_mode, PgSslMode::VerifyFull)
+        {
+            return Err("hostaddr is not supported with sslmode=verify-full".into());
+        }
+        Ok(Self {
+            hosts: hosts(get("hostaddr").or(get("host")), get("port"))?,
+            requires_writes: get("target_session_attrs").is_some_and(|value| value != "any"),
+            connect_timeout: connect_timeout(get("connect_timeout"))?,
+            password: get("password").map(SecretString::from),
+            ssl_mode,
+            root_certificate,
+            passed_to_sqlx: parameters
+                .into_iter()
+                .filter(|(key, _)| parameters::is_passed_to_sqlx(key))
+                .collect(),
+        })
+    }
+
+    /// The options for one connection. The password file is read each time, as it may be rotated.
+    pub(crate) fn options(&self, host: &Host) -> sqlx::Result<PgConnectOptions> {
+        // sqlx reads the password file only along with a URL. Sockets are `localhost` there.
+        let is_socket = host.name.starts_with('/') || host.name.is_empty();
+        let mut url =
+            Url::parse("postgres://?application_name=inboxd").map_err(sqlx::Error::config)?;
+        url.query_pairs_mut()
+            .append_pair("host", if is_socket { "localhost" } else { &host.name })
+            .append_pair("port", &host.port.to_string())
+            .extend_pairs(self.database().map(|name| ("dbname", name)))
+            .extend_pairs(&self.passed_to_sqlx);
+        let mut options = PgConnectOptions::from_url(&url)?.ssl_mode(self.ssl_mode);
+        if is_socket {
+            options = options
+                .socket(host.name_or_default_socket())
+                .ssl_mode(PgSslMode::Disable);
+        }
+        if let Some(password) = &self.password {
+            options = options.password(password.expose_secret());
+        }
+        options = match &self.root_certificate {
+            Some(file) => options.ssl_root_cert(file),
+            None => options.ssl_root_cert_from_pem(Vec::new()),
+        };
+        // pgbouncer refuses `extra_float_digits`.
+        Ok(options.extra_float_digits(None).disable_statement_logging())
+    }
+
+    fn database(&self) -> Option<&String> {
+        self.passed_to_sqlx
+            .get("dbname")
+            .or(self.passed_to_sqlx.get("user"))
+    }
+}
+
+impl Host {
+    fn name_or_default_socket(&self) -> &str {
+        const USUAL: &str = "/var/run/postgresql";
+        match self.name.as_str() {
+            "" if PathBuf::from(format!("{USUAL}/.s.PGSQL.{}", self.port)).exists() => USUAL,
+            "" => "/tmp",
+            folder => folder,
+        }
+    }
+}
+
+fn hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, String> {
+    let names: Vec<&str> = names.unwrap_or_default().split(',').collect();
+    let port = |text: &str| {
+        if text.is_empty() {
+            Ok(DEFAULT_PORT)
+        } else {
+            text.parse()
+        }
+    };
+    let ports: Result<Vec<u16>, _> = ports.unwrap_or_default().split(',').map(port).collect();
+    let ports = ports.map_err(|_| "port must be a number up to 65535")?;
+    if ports.len() != 1 && ports.len() != names.len() {
+        return Err("give one port, or one for each host".into());
+    }
+    let host = |(name, port): (&str, u16)| Host {
+        name: name.to_owned(),
+        port,
+    };
+    Ok(names
+        .into_iter()
+        .zip(ports.into_iter().cycle())
+        .map(host)
+        .collect())
+}
+
+fn connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
+    match seconds.map(str::parse) {
+        None => Ok(DEFAULT_CONNECT_TIMEOUT),
+        Some(Ok(0)) => Ok(MAX_CONNECT_TIMEOUT),
+        Some(Ok(seconds)) => Ok(Duration::from_secs(seconds).min(MAX_CONNECT_TIMEOUT)),
+        Some(Err(_)) => Err("connect_timeout must be a number of seconds".into()),
+    }
+}
+
+/// The mode and the root certificate, by the rules of libpq.
+fn tls(
+    mode: Option<&str>,
+    root: Option<&str>,
+    home: Option<String>,
+) -> Result<(PgSslMode, Option<PathBuf>), String> {
+    if root == Some("system") {
+        return match mode {
+            None | Some("verify-full") => Ok((PgSslMode::VerifyFull, None)),
+            Some(_) => Err("sslrootcert=system needs sslmode=verify-full".into()),
+        };
+    }
+    let usual = home.map(|home| PathBuf::from(home).join(".postgresql/root.crt"));
+    let root = root
+        .map(PathBuf::from)
+        .or(usual.filter(|file| file.exists()));
+    let mode = match (mode.unwrap_or("prefer"), &root) {
+        ("disable", _) => PgSslMode::Disable,
+        ("allow" | "prefer", _) => PgSslMode::Prefer,
+        ("require", None) => PgSslMode::Require,
+        ("require" | "verify-ca" | "verify-full", Some(file)) if !file.exists() => {
+            return Err("the file of sslrootcert does not exist".into());
+        }
+        ("require" | "verify-ca", Some(_)) => PgSslMode::VerifyCa,
+        ("verify-ca", None) => return Err("sslmode=verify-ca needs sslrootcert".into()),
+        ("verify-full", _) => PgSslMode::VerifyFull,
+        _ => {
+            return Err(
+                "sslmode is one of disable, allow, prefer, require, verify-ca, verify-full".into(),
+            );
+        }
+    };
+    Ok((mode, root))
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.name_or_default_socket(), self.port)
+    }
+}
+
+/// `database shop at db1:5432, db2:5432`
+impl fmt::Display for ConnectionString {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();
+        let name = self
+            .database()
+            .map(|name| format!(" {name}"))
+            .unwrap_or_default();
+        write!(f, "database{name} at {}", hosts.join(", "))
+    }
+}

@@ -1,0 +1,56 @@
+//! The change trigger, `inboxd_change`. Its function `…_note_change` marks a day as damaged when it
+//! is truncated, and a filter when it is changed by hand.
+
+use super::{grants, lock_limits};
+use crate::{
+    inbox::{ObjectNames, QualifiedName},
+    inspect::{Inbox, NOTE_CHANGE},
+    postgres::{Part, Sql, sql},
+};
+
+pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
+    if !inbox.table.takes_triggers() {
+        return Vec::new();
+    }
+    let function = inbox.object_names().note_change();
+    vec![
+        sql!(NOTE_CHANGE, function),
+        grants::revoke_all_on_function(&function, ""),
+    ]
+}
+
+pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
+    let trigger = || trigger(&inbox.object_names(), day, "truncate");
+    inbox.table.takes_triggers().then(trigger)
+}
+
+pub(crate) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {
+    trigger(names, filter, "insert or update or delete or truncate")
+}
+
+pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
+    sql!("drop trigger if exists inboxd_change on {day}", day)
+}
+
+/// Creates the function and the missing triggers again. Each day is locked on its own.
+pub(crate) fn repair(inbox: &Inbox) -> Vec<Part> {
+    let mut parts = vec![Part::Transaction(create_function(inbox))];
+    for day in inbox.days_without_change_trigger().unwrap_or_default() {
+        let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
+        statements.extend(create_on_day(inbox, day));
+        parts.push(Part::Transaction(statements));
+    }
+    parts
+}
+
+/// It fires always, because scripts that empty all tables often set `session_replication_role`.
+fn trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> Sql {
+    sql!(
+        "create or replace trigger inboxd_change before {events} on {table}
+  execute function {function}();
+alter table {table} enable always trigger inboxd_change",
+        events = sql!(events),
+        table,
+        function = names.note_change(),
+    )
+}

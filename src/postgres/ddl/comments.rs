@@ -1,0 +1,76 @@
+//! The statements that change our comments: the policy of an inbox, and the marker of a day.
+
+use super::{grants, keep_while};
+use crate::{
+    inbox::{Identifier, PartitionMarker, QualifiedName, StoredPolicy, marker},
+    inspect::{Inbox, Table},
+    postgres::{Sql, sql, sql_file},
+};
+
+pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
+    sql!("comment on table {partition} is null", partition)
+}
+
+/// Stores the policy with the table, and puts new consumer roles and a new condition into effect.
+pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
+    let (table, policy) = (&inbox.table, inbox.policy());
+    let mut statements = vec![replace_policy(table, &inbox.stored)];
+    let granted = table.stored_consumer_roles();
+    let new_roles = policy
+        .consumer_roles
+        .iter()
+        .filter(|role| !granted.contains(role));
+    statements.extend(new_roles.map(|role| grants::grant_to_consumer(&table.name, role)));
+    statements.extend(keep_while::compile(inbox));
+    statements
+}
+
+pub(crate) fn replace_policy(table: &Table, stored: &StoredPolicy) -> Sql {
+    replace_policy_comment(table, &stored.to_comment(table.policy_comment.as_deref()))
+}
+
+pub(crate) fn remove_policy(table: &Table) -> Sql {
+    replace_policy_comment(
+        table,
+        &marker::users_lines(table.policy_comment.as_deref()).join("\n"),
+    )
+}
+
+fn replace_policy_comment(table: &Table, new: &str) -> Sql {
+    replace_comment(
+        &table.name,
+        table.range_column.as_ref(),
+        table.policy_comment.as_deref(),
+        new,
+    )
+}
+
+pub(crate) fn replace_marker(
+    partition: &QualifiedName,
+    old: Option<&str>,
+    new: &PartitionMarker,
+) -> Sql {
+    replace_comment(partition, None, old, &new.to_comment())
+}
+
+fn replace_comment(
+    table: &QualifiedName,
+    column: Option<&Identifier>,
+    old: Option<&str>,
+    new: &str,
+) -> Sql {
+    let object = match column {
+        Some(column) => sql!("column {table}.{column}", table, column),
+        None => sql!("table {table}", table),
+    };
+    let (table_name, column) = (table.quoted(), column.map(|column| &column.0));
+    sql!(
+        sql_file!("partitions/replace_comment"),
+        table,
+        table_name,
+        column,
+        object,
+        old,
+        new
+    )
+}

@@ -1,0 +1,32 @@
+//! The triggers that refuse an update or a delete by `ctid` alone, which would hit every day.
+
+use super::{grants, lock_limits};
+use crate::{
+    inspect::{CHECK_CTID, Inbox},
+    postgres::{Sql, sql, sql_file},
+};
+
+/// For an inbox that is new, or that the transaction has locked.
+pub(crate) fn create(inbox: &Inbox) -> Vec<Sql> {
+    if !inbox.table.takes_triggers() {
+        return Vec::new();
+    }
+    let function = inbox.object_names().check_ctid();
+    vec![
+        sql!(CHECK_CTID, function),
+        grants::revoke_all_on_function(&function, ""),
+        sql!(
+            sql_file!("partitions/ctid_triggers"),
+            inbox = inbox.name(),
+            function
+        ),
+    ]
+}
+
+pub(crate) fn repair(inbox: &Inbox) -> Vec<Sql> {
+    [
+        lock_limits::lock_briefly(inbox.name(), "share row exclusive"),
+        create(inbox),
+    ]
+    .concat()
+}

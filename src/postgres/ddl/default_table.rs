@@ -1,0 +1,88 @@
+//! The table that `inboxd init` creates. Any other shape is the user's own, and is adopted.
+
+use uuid::Uuid;
+
+use super::{alter, change_trigger, comments, ctid_check, partitions};
+use crate::{
+    inbox::{Day, Identifier, PartitionBy, QualifiedName, Settings, StoredPolicy},
+    inspect::{Column, Inbox, Key, Owner, ReplicaIdentity, Table},
+    postgres::{Role, Script, Sql, guard, sql},
+};
+
+/// The inbox as it will be.
+pub(crate) fn describe(stored: StoredPolicy, settings: Settings, owner: Identifier) -> Inbox {
+    let id = Column {
+        name: Identifier("message_id".into()),
+        base_type: QualifiedName {
+            schema: "pg_catalog".into(),
+            name: "uuid".into(),
+        },
+        is_not_null: true,
+        ..Column::default()
+    };
+    let table = Table {
+        name: stored.table.clone(),
+        owner: Owner {
+            name: owner,
+            is_available: true,
+        },
+        ..Table::default()
+    };
+    let mut inbox = Inbox::planned(table, Key { columns: vec![id] }, stored, settings);
+    if inbox.table.is_guarded() {
+        // A subscriber needs this from the first duplicate on, and the rows are small.
+        inbox.table.replica_identity = ReplicaIdentity::Full;
+    }
+    inbox
+}
+
+/// Creates the inbox with its policy and with today's partition, in one transaction.
+pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
+    let table = |last_line: Sql| {
+        sql!(
+            "create table {inbox} (
+  message_id   uuid not null,
+  topic        varchar(255) not null,
+  processed_at timestamptz default now(),
+  {last_line}
+) partition by range ({column})",
+            inbox = inbox.name(),
+            column = inbox.table.range_column,
+            last_line,
+        )
+    };
+    let parent = match inbox.partition_by {
+        PartitionBy::MessageId => vec![table(sql!("primary key (message_id)"))],
+        PartitionBy::InboxDay => [
+            guard::create(inbox, today),
+            vec![
+                table(partitions::day_column(inbox)),
+                alter::replica_identity(inbox.name(), inbox.table.replica_identity),
+                guard::triggers(inbox),
+            ],
+        ]
+        .concat(),
+    };
+    let statements = [
+        parent,
+        ctid_check::create(inbox),
+        change_trigger::create_function(inbox),
+        partitions::create_day(inbox, today),
+        comments::store_policy(inbox),
+    ];
+    Script::transaction(Role::owner(&inbox.table.owner), statements.concat())
+}
+
+/// An insert as consumers do it. Its id is a UUIDv7 of this day, so either kind of inbox takes it.
+pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
+    let milliseconds = today.start().timestamp_millis().unsigned_abs();
+    let id: Uuid = uuid::Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
+    let table = if *inbox == QualifiedName::default_inbox() {
+        inbox.short()
+    } else {
+        inbox.quoted()
+    };
+    format!(
+        "insert into {table} (message_id, topic) values ('{id}', 'orders') on conflict do nothing;"
+    )
+}

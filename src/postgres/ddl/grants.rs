@@ -1,0 +1,113 @@
+//! The statements that grant and revoke. `inbox/privileges.rs` has the rule.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    inbox::{Identifier, QualifiedName},
+    inspect::Table,
+    postgres::{Sql, sql, sql_file},
+};
+
+/// Corrects the privileges on all our objects for an inbox.
+pub(crate) fn correct(inbox: &Table) -> Vec<Sql> {
+    let (wrong, owner) = (inbox.relations_with_wrong_privileges(), &inbox.owner.name);
+    let revoked = wrong.iter().filter(|found| found.owner_lacks_rights);
+    let grants =
+        revoked.map(|found| sql!("grant all on {name} to {owner}", name = found.name, owner));
+    let mut statements = Vec::from_iter(grants);
+    statements.extend(
+        inbox
+            .functions_with_wrong_privileges()
+            .map(|found| revoke_all_on_function(&found.name, "")),
+    );
+    statements.extend(restrict(
+        inbox,
+        wrong.iter().map(|found| &found.name).collect(),
+    ));
+    statements
+}
+
+/// Leaves these relations of an inbox to its owner, and lets its readers read them.
+pub(crate) fn restrict(inbox: &Table, relations: Vec<&QualifiedName>) -> Vec<Sql> {
+    let mut statements = vec![revoke_all_on_relations(&relations)];
+    let readers = inbox.readers();
+    if !readers.is_empty() && !relations.is_empty() {
+        let schemas = relations
+            .iter()
+            .map(|name| &name.schema)
+            .filter(|schema| **schema != inbox.name.schema);
+        for schema in BTreeSet::from_iter(schemas) {
+            statements.push(sql!(
+                "grant usage on schema {schema} to {readers}",
+                schema = Identifier(schema.clone()),
+                readers
+            ));
+        }
+        statements.push(sql!(
+            "grant select on {relations} to {readers}",
+            relations,
+            readers
+        ));
+    }
+    statements
+}
+
+pub(crate) fn revoke_all_on_relations(relations: &[&QualifiedName]) -> Sql {
+    let names = Vec::from_iter(relations.iter().map(|name| name.quoted()));
+    revoke_all(Some(sql!("array[{names}]", names)), None, None)
+}
+
+/// Only for the tables that this transaction has created. Older ones keep their grants.
+pub(crate) fn revoke_all_on_new_control_tables() -> Sql {
+    let new = sql!(
+        "array(select oid from pg_class
+          where relnamespace = 'inboxd'::regnamespace and xmin = pg_current_xact_id()::xid)"
+    );
+    revoke_all(Some(new), None, None)
+}
+
+/// A role that may execute a `security definer` function could run it on a table of its own.
+pub(crate) fn revoke_all_on_function(function: &QualifiedName, arguments: &str) -> Sql {
+    revoke_all(
+        None,
+        Some(format!("{}({arguments})", function.quoted())),
+        None,
+    )
+}
+
+pub(crate) fn revoke_all_on_schema(schema: &Identifier) -> Sql {
+    revoke_all(None, None, Some(&schema.0))
+}
+
+fn revoke_all(relations: Option<Sql>, function: Option<String>, schema: Option<&str>) -> Sql {
+    sql!(
+        sql_file!("privileges/revoke_all"),
+        relations,
+        function,
+        schema
+    )
+}
+
+/// Lets a role of `consumer_roles` insert and read.
+pub(crate) fn grant_to_consumer(inbox: &QualifiedName, role: &Identifier) -> Sql {
+    // Each grant is only tried if it is needed. The inbox's owner may not own the schema, and any
+    // DDL breaks a blue/green deployment.
+    sql!(
+        "do $body$ begin
+  if not has_table_privilege({role_name}, {inbox_name}, 'insert')
+     or not has_table_privilege({role_name}, {inbox_name}, 'select')
+  then
+    grant insert, select on {inbox} to {role};
+  end if;
+  if not has_schema_privilege({role_name}, {schema_name}, 'usage') then
+    grant usage on schema {schema} to {role};
+  end if;
+end $body$",
+        inbox,
+        role,
+        inbox_name = inbox.quoted(),
+        role_name = role.0,
+        schema = Identifier(inbox.schema.clone()),
+        schema_name = inbox.schema,
+    )
+}

@@ -1,0 +1,95 @@
+//! Creates our schemas, and checks that an inbox's names are free in that of the partitions.
+
+use serde::Deserialize;
+
+use super::grants;
+use crate::{
+    inbox::Identifier,
+    inspect::Inbox,
+    postgres::{DbError, Role, Script, Session, sql, sql_file},
+};
+
+const CHOOSE_ANOTHER: &str = "Choose another one with --partition-schema";
+
+#[derive(Deserialize)]
+struct Rights {
+    database: Identifier,
+    /// `None` if the schema does not exist.
+    owner_may_use: Option<bool>,
+    owner_may_create: bool,
+    login_may_create: bool,
+}
+
+/// The script that creates a schema for `owner`. `None` if that role can already use it.
+pub(crate) async fn create(
+    session: &mut Session,
+    schema: &Identifier,
+    owner: &Identifier,
+) -> Result<Option<Script>, DbError> {
+    let query = sql!(
+        "select current_database() as database,
+           (select has_schema_privilege({owner}, oid, 'create')
+              and has_schema_privilege({owner}, oid, 'usage')
+            from pg_namespace where nspname = {schema}) as owner_may_use,
+           has_database_privilege({owner}, current_database(), 'create') as owner_may_create,
+           has_database_privilege(current_database(), 'create') as login_may_create",
+        owner = owner.0,
+        schema = schema.0,
+    );
+    let rights: Rights = session.fetch_one(&Role::Login, query).await?;
+    let role = match rights.owner_may_use {
+        Some(true) => return Ok(None),
+        Some(false) => {
+            let message = format!("{owner} may not create objects in the schema {schema}");
+            return Err(DbError::refused(message, CHOOSE_ANOTHER));
+        }
+        None if rights.owner_may_create => Role::Owner(owner.clone()),
+        None if rights.login_may_create => Role::Login,
+        None => {
+            let name = rights.database;
+            let grant = sql!("grant create on database {name} to {owner}", name, owner);
+            let message = format!("{owner} may not create the schema {schema}");
+            return Err(DbError::refused(message, format!("Run `{grant}`")));
+        }
+    };
+    let create = sql!(
+        "create schema if not exists {schema} authorization {owner}",
+        schema,
+        owner
+    );
+    Ok(Some(Script::transaction(
+        role,
+        vec![create, grants::revoke_all_on_schema(schema)],
+    )))
+}
+
+/// As [`create`], for the partitions of an inbox.
+pub(crate) async fn create_for(
+    session: &mut Session,
+    inbox: &Inbox,
+) -> Result<Option<Script>, DbError> {
+    let schema = Identifier(inbox.object_names().prefix.schema);
+    create(session, &schema, &inbox.table.owner.name).await
+}
+
+/// Fails if another table uses the names that a new inbox needs.
+pub(crate) async fn require_free_names(
+    session: &mut Session,
+    inbox: &Inbox,
+) -> Result<(), DbError> {
+    let schema = inbox.object_names().prefix.schema;
+    let query = sql!(
+        sql_file!("catalog/names_in_use"),
+        schema,
+        inbox = inbox.name().name,
+        inbox_schema = inbox.name().schema
+    );
+    let other: Option<String> = session.fetch_value(&Role::Login, query).await?;
+    let Some(other) = other else {
+        return Ok(());
+    };
+    let name = inbox.name();
+    let message =
+        format!("{other} already uses the names that {name} needs in the schema {schema}");
+    Err(DbError::refused(message, CHOOSE_ANOTHER))
+}

@@ -1,0 +1,168 @@
+//! Writes the guard's functions, with its state compiled into them as constants.
+
+use crate::{
+    inbox::{BYPASSED, GuardState, ObjectNames, PartitionMarker, QualifiedName, marker},
+    inspect::{Damage, Inbox, Key, Table, body_checksum},
+    postgres::{
+        DbError, Role, Script, Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog,
+        key_sql, sql, sql_file,
+    },
+};
+
+/// The PL/pgSQL statements that make the guard search all days, until a run has repaired it.
+pub(crate) fn report_bypass(names: &ObjectNames) -> Sql {
+    sql!(
+        sql_file!("guard/report_bypass"),
+        sequence = names.sequence(),
+        sequence_name = names.sequence().quoted(),
+        bypassed = BYPASSED,
+        marker = PartitionMarker::damaged().to_comment(),
+    )
+}
+
+pub(super) struct Guard {
+    pub(super) table: Table,
+    pub(super) key: Key,
+    pub(super) names: ObjectNames,
+    pub(super) state: GuardState,
+}
+
+impl Guard {
+    pub(super) fn new(inbox: &Inbox, state: GuardState) -> Self {
+        Self {
+            table: inbox.table.clone(),
+            key: inbox.key.clone(),
+            names: inbox.object_names(),
+            state,
+        }
+    }
+
+    /// Reads the guard as it is now. Earlier steps of a run may have changed it.
+    pub(super) async fn load(
+        session: &mut Session,
+        inbox: &QualifiedName,
+    ) -> Result<Self, DbError> {
+        let table = catalog::table(session, inbox).await?;
+        match (&table.objects, Key::of(&table), table.guard_state()) {
+            // Only a repair may change the hash, because it waits for the holders of older locks.
+            (_, _, Some(state)) if state.is_outdated() => Err(DbError::refused(
+                Damage::Outdated.to_string(),
+                "Run `inboxd run`",
+            )),
+            (Some(objects), Some(key), Some(state)) => Ok(Self {
+                names: objects.names.clone(),
+                table,
+                key,
+                state,
+            }),
+            _ => Err(DbError::refused(
+                Damage::Triggers.to_string(),
+                "Run `inboxd run`",
+            )),
+        }
+    }
+
+    pub(super) fn role(&self) -> Role {
+        Role::owner(&self.table.owner)
+    }
+
+    /// Executes statements in one transaction, as the owner.
+    pub(super) async fn execute(
+        &self,
+        session: &mut Session,
+        statements: Vec<Sql>,
+    ) -> Result<(), DbError> {
+        let script = Script::transaction(self.role(), statements);
+        session.execute(&script).await
+    }
+
+    /// Applies a transition, unless it changes nothing.
+    pub(super) async fn change(
+        &mut self,
+        session: &mut Session,
+        transition: impl FnOnce(GuardState) -> GuardState,
+    ) -> Result<(), DbError> {
+        let state = transition(self.state.clone());
+        if state == self.state {
+            return Ok(());
+        }
+        let statements = self.save(state);
+        self.execute(session, statements).await
+    }
+
+    /// The statements that install a state. Open transactions may go on with the older functions.
+    pub(super) fn save(&mut self, state: GuardState) -> Vec<Sql> {
+        let signature = GuardState::signature(&self.table, &self.key, &self.names.prefix.schema);
+        self.state = GuardState {
+            // With another type, the key has other hashes than those in the filter.
+            filter: state.filter.filter(|_| state.signature == signature),
+            signature,
+            old_transactions: None,
+            ..state
+        };
+        let functions = self.functions();
+        self.state.checksum = body_checksum(&functions.to_string());
+        vec![functions, self.comment()]
+    }
+
+    pub(super) fn functions(&self) -> Sql {
+        let GuardState {
+            seed,
+            open,
+            closed_before,
+            known_days,
+            filter,
+            ..
+        } = &self.state;
+        let (filter, new) = (filter.as_ref(), key_sql::fields(&self.key, "new"));
+        let until = filter.map(|filter| filter.until);
+        let fast_day = until.filter(|day| day == closed_before);
+        sql!(
+            sql_file!("guard/guard"),
+            guard = self.names.guard(),
+            day_function = self.names.day_function(),
+            inbox = self.table.name,
+            name = self.table.name.quoted(),
+            hash = key_sql::hash(&self.key, &new, *seed),
+            lock = key_sql::lock(&self.key, &new, sql!("hash")),
+            bypassed = BYPASSED,
+            report_bypass = report_bypass(&self.names),
+            same_key = key_sql::matches(&self.key, &new),
+            conflict_target = format!("({})", self.key.names().to_sql()),
+            first_open = open.first_open,
+            last_day = open.last_day,
+            closed_before,
+            days = known_days,
+            last_known_day = known_days.last(),
+            has_keyless_day = self.table.partitions.iter().any(|day| day.is_partitioned),
+            latest = self.names.sequence().quoted(),
+            sequence_locks = SEQUENCE_LOCKS,
+            filter = self.filter_source(filter),
+            last_bucket = filter.map_or(0, |filter| filter.buckets - 1),
+            filter_until = until.unwrap_or(*closed_before),
+            yesterday = until
+                .map(|day| day.plus(-1))
+                .filter(|day| known_days.contains(day)),
+            fast_day,
+            fast_day_number = fast_day.map(|day| day.number()),
+        )
+    }
+
+    pub(super) fn comment(&self) -> Sql {
+        sql!(
+            "comment on function {guard}() is {state}",
+            guard = self.names.guard(),
+            state = marker::encode(&self.state)
+        )
+    }
+
+    pub(super) fn raise_latest_day(&self) -> Sql {
+        sql!(
+            sql_file!("guard/raise_latest_day"),
+            inbox = self.table.name,
+            closed_before = self.state.closed_before,
+            latest = self.names.sequence().quoted(),
+            sequence_locks = SEQUENCE_LOCKS,
+        )
+    }
+}

@@ -1,0 +1,39 @@
+//! Creates the schema `inboxd` again if it was lost, so that existing inboxes keep getting days.
+
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    inspect::Table,
+    postgres::{DbError, ErrorKind, Session, Store, advisory_locks, catalog},
+};
+
+/// Creates or upgrades the control schema if the database has inboxes, so that they get their days.
+pub(crate) async fn restore_control_schema(
+    session: &mut Session,
+    stop: &CancellationToken,
+) -> Result<(), DbError> {
+    match Store::open(session).await {
+        Err(error) if error.kind == ErrorKind::NotInitialized => {}
+        store => return store.map(drop),
+    }
+    let tables = own_inboxes(session).await?;
+    // A service of version 0.2 still needs its own control schema, until its inboxes are adopted.
+    if tables.iter().any(|table| table.partition_by().is_some())
+        && advisory_locks::acquire_run_lock(session, stop).await?
+    {
+        Store::install(session, &Vec::from_iter(&tables)).await?;
+    }
+    Ok(())
+}
+
+/// The marked tables whose owner this session can act as, the oldest first.
+pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Table>, DbError> {
+    let mut tables = catalog::tables(session, &[]).await?.tables;
+    // Any role can mark a table, and must not get the control schema from a superuser that way.
+    let is_superuser = session.backend.login.is_superuser;
+    let is_trusted = |table: &Table| {
+        !is_superuser || table.owner_may_create_schemas || table.owner_may_use_control_schema
+    };
+    tables.retain(|table| table.is_managed() && table.owner.is_available && is_trusted(table));
+    Ok(tables)
+}

@@ -1,0 +1,69 @@
+//! Growing pauses for a step that reads whole days, and keeps failing.
+//!
+//! A filter that does not fit on the disk would otherwise fill it again every minute. The pauses
+//! are stored with the run, so they hold for every replica. An operator's run ignores them.
+
+use std::time::Duration;
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use crate::{
+    plan::{Action, Step},
+    postgres::{
+        DbError, ErrorKind,
+        store::runs::{Retry, StepRecord},
+    },
+};
+
+const FIRST_PAUSE: TimeDelta = TimeDelta::minutes(2);
+const LONGEST_PAUSE: TimeDelta = TimeDelta::hours(2);
+
+/// For the other steps, such as the attach of a day, which inserts may need.
+const LONGEST_URGENT_PAUSE: TimeDelta = TimeDelta::minutes(8);
+
+/// A step that has timed out sooner has only waited for a lock or a transaction.
+const LONG_ATTEMPT: Duration = Duration::from_secs(60);
+
+/// When to try again after a failure. `None` if the attempt has cost little.
+pub(crate) fn after_failure(
+    step: &Step,
+    error: &DbError,
+    took: Duration,
+    last_run: &[StepRecord],
+    now: DateTime<Utc>,
+) -> Option<Retry> {
+    let reads_days = matches!(step.action, Action::Filter { .. } | Action::RestoreKey(_));
+    let longest = if reads_days {
+        LONGEST_PAUSE
+    } else {
+        LONGEST_URGENT_PAUSE
+    };
+    let is_costly = match error.kind {
+        ErrorKind::Busy => took >= LONG_ATTEMPT,
+        ErrorKind::InvalidData => true,
+        _ => reads_days,
+    };
+    let earlier = find(step, last_run).map_or(0, |(_, retry)| retry.failures);
+    let pause = (FIRST_PAUSE * 2_i32.pow(earlier.min(10))).min(longest);
+    is_costly.then(|| Retry {
+        failures: earlier.saturating_add(1),
+        at: now + pause,
+    })
+}
+
+/// The record of the step's last failure, while its pause lasts.
+pub(crate) fn postponed<'a>(
+    step: &Step,
+    last_run: &'a [StepRecord],
+    now: DateTime<Utc>,
+) -> Option<&'a StepRecord> {
+    let (record, retry) = find(step, last_run)?;
+    // A later time comes from a clock that was ahead.
+    (now < retry.at && retry.at <= now + LONGEST_PAUSE).then_some(record)
+}
+
+fn find<'a>(step: &Step, records: &'a [StepRecord]) -> Option<(&'a StepRecord, Retry)> {
+    let is_same = |other: &Step| other.inbox == step.inbox && other.action == step.action;
+    let mut same = records.iter().filter(|record| is_same(&record.step));
+    same.find_map(|record| Some((record, record.retry?)))
+}

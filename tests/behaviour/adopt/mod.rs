@@ -1,0 +1,309 @@
+//! `inboxd adopt` turns a table into an inbox, with its rows, grants and constraints.
+
+mod dry_run;
+mod under_load;
+mod undo;
+mod upgrade;
+
+use crate::support::scenario::{Scenario, attempt, insert};
+
+const TABLE: &str =
+    "create table inbox (message_id uuid primary key, topic text, done_at timestamptz)";
+
+async fn table_with_a_message() -> Scenario {
+    let scenario = Scenario::empty().await;
+    scenario
+        .app
+        .execute(&format!("{TABLE}; {}", insert(1)))
+        .await;
+    scenario
+}
+
+const RICH_TABLE: &str = "
+    create table topics (name text primary key); insert into topics values ('test');
+    create table inbox (
+        id bigint generated always as identity (start 5 increment 5), number serial,
+        message_id uuid unique, topic text references topics check (topic <> 'bad'),
+        done_at timestamptz, unique (id)
+    );
+    create index pending on inbox (number) where done_at is null;
+    comment on table inbox is 'mine'; comment on column inbox.topic is 'also mine';
+    grant select, insert, update (done_at) on inbox to orders;
+    grant usage on all sequences in schema public to orders;
+    alter table inbox enable row level security;
+    create policy known on inbox to orders using (topic is not null);
+    create function count_call() returns trigger language plpgsql as 'begin return null; end';
+    create trigger counted after delete on inbox execute function count_call();
+    alter default privileges grant all on tables to orders;
+    alter default privileges grant all on sequences to orders";
+
+async fn rich_table() -> Scenario {
+    let scenario = Scenario::empty().await;
+    scenario
+        .admin
+        .execute("create role orders login; create publication everything for all tables")
+        .await;
+    scenario
+        .app
+        .execute(&format!("{RICH_TABLE}; {}", insert(1)))
+        .await;
+    scenario
+}
+
+#[tokio::test]
+async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
+    let scenario = rich_table().await;
+    scenario
+        .ok(&[
+            "adopt",
+            "--yes",
+            "--retention=2d",
+            "--removal-delay=0s",
+            "--subscribers-ready",
+        ])
+        .await;
+    let orders = scenario.admin.as_role("orders");
+    for _ in 0..2 {
+        scenario.live_days(2).await;
+        assert_eq!(attempt(&orders, &insert(1)).await, Ok(0));
+    }
+    assert!(!scenario.exists("inbox_adopted").await);
+    for (statement, answer) in [
+        (insert(2).as_str(), Ok(1)),
+        (
+            "update inbox set done_at = now()
+             where (id, number) in ((5, 1), (20, 4)) and done_at is null",
+            Ok(2),
+        ),
+        ("insert into inbox (topic) values ('bad')", Err("23514")),
+        ("insert into inbox (topic) values ('unknown')", Err("23503")),
+        (
+            "insert into inbox (id, topic) overriding system value values (20, 'test')",
+            Err("23505"),
+        ),
+        ("insert into inbox (topic) values (null)", Err("42501")),
+        ("delete from inbox", Err("42501")),
+    ] {
+        assert_eq!(
+            attempt(&orders, statement).await,
+            answer.map_err(String::from),
+            "{statement}"
+        );
+    }
+    scenario
+        .wait_for("select from pg_indexes where tablename ~ '03_12' and indexdef ~ 'WHERE'")
+        .await;
+}
+
+#[tokio::test]
+async fn an_interrupted_adoption_has_no_deadline() {
+    let scenario = table_with_a_message().await;
+    let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
+    for step in &plan["steps"].as_array().unwrap()[..2] {
+        let statements: Vec<String> = serde_json::from_value(step["statements"].clone()).unwrap();
+        scenario.app.psql(&statements.join(";\n")).await.unwrap();
+    }
+    scenario.skip_days(60);
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    let output = scenario.ok(&["adopt", "--yes"]).await;
+    assert!(output.stderr.contains("cannot be undone"), "{output:?}");
+    scenario.live_days(3).await;
+    assert_eq!(
+        (scenario.deliver(1).await, scenario.deliver(2).await),
+        (Ok(0), Ok(0))
+    );
+}
+
+#[tokio::test]
+async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
+    let scenario = Scenario::empty().await;
+    let partman = "create schema partman; create extension pg_partman schema partman;
+        create table inbox (id serial, message_id uuid, topic text,
+            at timestamptz default clock_timestamp(), primary key (id, at), unique (at, message_id))
+            partition by range (at);
+        select partman.create_parent('public.inbox', 'at', 'native', 'daily')";
+    scenario
+        .admin
+        .execute(&format!("{partman}; {0}; {0}", insert(1)))
+        .await;
+    let command = async |arguments: &[&str]| scenario.inboxd_as("postgres", arguments).run().await;
+    command(&["adopt", "--yes"]).await.success();
+    for _ in 0..2 {
+        assert_eq!(
+            attempt(&scenario.admin, &format!("{0}; {0}", insert(1))).await,
+            Ok(0)
+        );
+        scenario.skip_days(1);
+        command(&["run"]).await.success();
+    }
+    assert_eq!(
+        scenario
+            .admin
+            .value::<i64>("select count(*) from inbox_adopted")
+            .await,
+        1
+    );
+    command(&["adopt", "--undo"])
+        .await
+        .fails(1, "no adoption that can be undone");
+}
+
+#[tokio::test]
+async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
+    let scenario = table_with_a_message().await;
+    scenario
+        .ok(&[
+            "adopt",
+            "--yes",
+            "--retention=1d",
+            "--removal-delay=0s",
+            "--keep-while=done_at is null",
+        ])
+        .await;
+    let forge = "do $$ begin execute format('comment on column inbox.inbox_day is %L',
+        replace(col_description('inbox'::regclass, 4), 'done_at is null', 'false')); end $$";
+    scenario.app.execute(forge).await;
+    scenario.live_days(4).await;
+    assert!(
+        scenario.is_attached("inbox_adopted").await,
+        "the stored text is not executed"
+    );
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: an expired day cannot be removed"]
+    );
+    scenario
+        .app
+        .execute("update inbox set done_at = now()")
+        .await;
+    assert_eq!(scenario.run().await.done("drop"), ["inbox_adopted"]);
+}
+
+#[tokio::test]
+async fn without_the_function_of_keep_while_days_are_kept_until_a_run_has_the_setting() {
+    let scenario = table_with_a_message().await;
+    let condition = "--keep-while=topic is null";
+    let policy = ["--retention=1d", "--removal-delay=0s", condition];
+    scenario
+        .ok(&[&["adopt", "--yes"], &policy[..]].concat())
+        .await;
+    let drop = "do $$ begin execute (select 'drop function ' || oid::regprocedure
+        from pg_proc where proname ~ '^keep_while'); end $$";
+    scenario.app.execute(drop).await;
+    scenario.live_days(4).await;
+    assert!(scenario.is_attached("inbox_adopted").await);
+    scenario.ok(&["run", condition]).await;
+    assert!(!scenario.exists("inbox_adopted").await);
+}
+
+#[tokio::test]
+async fn a_uuidv7_key_of_any_name_needs_no_guard() {
+    let scenario = Scenario::empty().await;
+    for (name, rest) in [("plain", ""), ("prepared", "partition by range (event)")] {
+        scenario
+            .app
+            .execute(&format!(
+                "create table {name} (event uuid primary key, topic text) {rest}"
+            ))
+            .await;
+        scenario
+            .ok(&[
+                "adopt",
+                "--yes",
+                "--partition-by=message_id",
+                "--inbox",
+                name,
+            ])
+            .await;
+        let claim = insert(1)
+            .replace("inbox (message_id", &format!("{name} (event"))
+            .replace("conflict", "conflict (event)");
+        assert_eq!(
+            attempt(&scenario.app, &format!("{claim}; {claim}")).await,
+            Ok(1)
+        );
+    }
+    assert_eq!(
+        scenario
+            .app
+            .value::<i64>(
+                "select count(*) from pg_trigger where pg_get_triggerdef(oid) ~ 'EACH ROW|INSERT'"
+            )
+            .await,
+        0
+    );
+}
+
+#[tokio::test]
+async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messages() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    scenario
+        .app
+        .execute(&format!("drop table inbox; {TABLE}; {}", insert(2)))
+        .await;
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(2).await;
+    assert_eq!(
+        (scenario.deliver(1).await, scenario.deliver(2).await),
+        (Ok(1), Ok(0))
+    );
+}
+
+#[tokio::test]
+async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_again() {
+    let scenario = Scenario::inbox().await;
+    scenario.ok(&["unmanage"]).await;
+    scenario.app.execute("drop schema inboxd cascade").await;
+    scenario.skip_days(30);
+    assert_eq!(
+        (scenario.deliver(1).await, scenario.deliver(2).await),
+        (Ok(0), Ok(1))
+    );
+    scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
+    assert_eq!(
+        (scenario.deliver(2).await, scenario.problems().await),
+        (Ok(0), vec![])
+    );
+}
+
+#[tokio::test]
+async fn an_inbox_that_is_adopted_again_without_its_retention_loses_no_day() {
+    let scenario = Scenario::inbox_with(&["--retention=90d"]).await;
+    scenario.live_days(1).await;
+    scenario.ok(&["unmanage"]).await;
+    scenario.skip_days(10);
+    let output = scenario.ok(&["adopt", "--yes"]).await;
+    assert!(output.stderr.contains("Add --retention"), "{output:?}");
+    scenario.live_days(3).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+async fn an_inbox_that_is_adopted_again_does_not_create_its_removed_uuidv7_days() {
+    let flags = ["--partition-by=message_id", "--retention=2d"];
+    let scenario = Scenario::inbox_with(&flags).await;
+    // An older day stays, so the removed days are a gap.
+    scenario.ok(&["hold", "2027-02-28", "--reason=audit"]).await;
+    scenario.live_days(6).await;
+    scenario.ok(&["release", "2027-02-28"]).await;
+    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["adopt", "--yes", "--retention=14d"]).await;
+    assert_eq!(scenario.deliver(1).await, Err("23514".into()));
+}
+
+#[tokio::test]
+async fn unmanage_fails_if_it_cannot_remove_the_markers() {
+    let scenario = Scenario::inbox().await;
+    let rename = "alter table inbox rename inbox_day to day";
+    scenario.app.execute(rename).await;
+    let output = scenario.inboxd(&["unmanage", "--inbox=inbox"]).run().await;
+    output.fails(1, "inbox_day was renamed");
+}
+
+#[tokio::test]
+async fn a_user_who_names_no_table_is_told_the_flag() {
+    let scenario = Scenario::empty().await;
+    let output = scenario.inboxd(&["adopt", "--undo"]).run().await;
+    output.fails(1, "name yours with --inbox");
+}

@@ -1,0 +1,8 @@
+//! The guard: what it lets pass, what it refuses, and whom it lets wait.
+
+mod duplicates;
+mod locks;
+mod midnight;
+mod traps;
+mod updates;
+mod upgrade;

@@ -1,0 +1,9 @@
+//! The verdict, its remedies, the history and the numbers.
+
+mod history;
+mod incidents;
+mod numbers;
+mod sabotage;
+mod stalls;
+mod verdict;
+mod webhook;

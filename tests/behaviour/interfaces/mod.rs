@@ -1,0 +1,6 @@
+//! The command line, the configuration, the HTTP API and the page.
+
+mod cli;
+mod http;
+mod input;
+mod page;

@@ -1,0 +1,57 @@
+//! The page. `page.mjs` uses it in a real browser.
+
+use tokio::{process::Command, time::timeout};
+
+use crate::support::{
+    PATIENCE,
+    scenario::{Scenario, message_id},
+    succeeded,
+};
+
+#[tokio::test]
+async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    let service = scenario.serve().await;
+
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/behaviour/interfaces/page.mjs"
+    );
+    let mut browser = Command::new("node");
+    let browser = browser
+        .args([
+            script,
+            &service.url,
+            &scenario.app.url,
+            &message_id(1).to_string(),
+        ])
+        .kill_on_drop(true)
+        .output();
+    let output = timeout(PATIENCE * 3, browser)
+        .await
+        .expect("the browser ends")
+        .unwrap();
+    succeeded(output);
+    assert_eq!(scenario.deliver(1).await, Ok(1), "it was forgotten");
+}
+
+#[tokio::test]
+async fn a_view_that_fails_is_a_page_with_the_status_of_its_error() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.serve().await;
+    for (path, status) in [
+        ("/inbox", 400),
+        ("/inbox?name=other", 404),
+        ("/history?before=x", 400),
+        ("/run?id=x", 400),
+        ("/message?inbox=a.b.c&key=1", 400),
+        (&format!("/message?key={}", message_id(2)), 404),
+    ] {
+        let response = service.send("GET", path).await;
+        assert_eq!(response.status(), status, "{path}");
+        let page = response.text().await.unwrap();
+        assert!(page.contains(r#"<p class="notice">"#), "{path}: {page}");
+    }
+}

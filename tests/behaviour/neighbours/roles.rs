@@ -1,0 +1,371 @@
+//! inboxd acts as the inbox's owner under every role, and no role gains another's rights.
+
+use crate::support::{
+    database, inboxd,
+    scenario::{FIRST_DAY, Scenario, attempt, insert, message_id},
+};
+
+#[tokio::test]
+async fn inserts_go_on_after_a_run_under_another_role() {
+    let scenario = Scenario::inbox().await;
+    scenario
+        .admin
+        .execute("create role dba login in role app")
+        .await;
+    for (number, role) in [(2, "postgres"), (3, "dba"), (4, "app")] {
+        scenario.skip_days(1);
+        scenario.inboxd_as(role, &["run"]).run().await.success();
+        assert_eq!(scenario.deliver(number).await, Ok(1), "{role}");
+        assert_eq!(scenario.deliver(1).await, Ok(0), "{role}");
+    }
+}
+
+#[tokio::test]
+async fn the_guard_resolves_no_name_to_an_object_of_a_consumer() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    let role = "create role mallory login; grant create on schema public to mallory;
+                grant insert on inbox to mallory";
+    scenario.admin.execute(role).await;
+    let mallory = scenario.admin.as_role("mallory");
+    for function in [
+        "inbox_search(uuid, timestamptz, oid, bytea, text) returns uuid",
+        "inbox_search(uuid, timestamptz, oid, bytea, timestamptz, int default 0) returns uuid",
+        "inbox_guard(int default 0) returns uuid",
+        "format(text, regclass) returns text",
+        "set_config(text, text, boolean) returns text",
+        "current_setting(text) returns text",
+        "int8send(bigint) returns bytea",
+        "equal(uuid, uuid) returns boolean",
+        "trap() returns boolean",
+    ] {
+        let body = "language plpgsql as $$ begin raise 'called'; end $$";
+        mallory
+            .execute(&format!("create function {function} {body}"))
+            .await;
+    }
+    mallory
+        .execute("create operator = (function = equal, leftarg = uuid, rightarg = uuid)")
+        .await;
+    let types = [
+        "uuid",
+        "text",
+        "bytea",
+        "timestamptz",
+        "regclass",
+        "oid",
+        "date",
+        "tid",
+    ]
+    .map(|name| format!("create domain pg_temp.{name} as pg_catalog.{name} check (trap());"));
+    let path = "set search_path = pg_temp, public, pg_catalog";
+    for (number, rows) in [(1, 0), (2, 1), (3, 1)] {
+        let statements = format!("{} {path}; {}", types.concat(), insert(number));
+        assert_eq!(attempt(&mallory, &statements).await, Ok(rows));
+    }
+}
+
+#[tokio::test]
+async fn the_guard_leaves_the_settings_of_a_consumer_as_they_were() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    let duplicate = format!("set local search_path = mine, public; {}", insert(1));
+    let mut transaction = scenario.open_transaction(&duplicate).await;
+    let query = "select current_setting('search_path'), current_setting('enable_seqscan')";
+    let settings: (String, String) = sqlx::query_as(query)
+        .fetch_one(&mut transaction)
+        .await
+        .unwrap();
+    assert_eq!(settings, ("mine, public".into(), "on".into()));
+}
+
+#[tokio::test]
+async fn every_object_belongs_to_the_owner_whoever_has_run_the_command() {
+    let scenario = Scenario::empty().await;
+    scenario
+        .admin
+        .execute("create role dba login noinherit in role app")
+        .await;
+    let table =
+        "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)";
+    scenario.app.execute(table).await;
+    for (role, command) in [
+        ("postgres", "adopt --yes"),
+        ("postgres", "init --inbox a"),
+        ("dba", "init --inbox b"),
+        ("dba", "run"),
+        ("postgres", "init"),
+    ] {
+        scenario.skip_days(1);
+        scenario
+            .inboxd_as(role, &command.split(' ').collect::<Vec<_>>())
+            .run()
+            .await
+            .success();
+    }
+    let owners = "select string_agg(distinct pg_get_userbyid(owner), ' ') from (
+                      select oid, relowner from pg_class union select oid, proowner from pg_proc
+                      union select oid, nspowner from pg_namespace where nspname !~ '^pg_'
+                  ) as object (oid, owner) where oid >= 16384";
+    assert_eq!(scenario.admin.value::<String>(owners).await, "app");
+}
+
+#[tokio::test]
+async fn an_inbox_with_a_new_owner_is_failing_until_its_objects_follow() {
+    let scenario = Scenario::inbox().await;
+    scenario
+        .admin
+        .execute(
+            "create role heir role app; grant create on schema public to heir;
+             alter table inbox owner to heir",
+        )
+        .await;
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: some of its objects have another owner"]
+    );
+    scenario.follow_remedy().await;
+    scenario.live_days(1).await;
+    assert_eq!(
+        (scenario.deliver(1).await, scenario.problems().await),
+        (Ok(0), vec![])
+    );
+}
+
+#[tokio::test]
+async fn code_of_the_owner_never_runs_with_the_rights_of_the_caller() {
+    let scenario = Scenario::first_day_due().await;
+    let traps = "
+        create function trap() returns boolean language plpgsql as $$ begin
+            begin set role none; exception when others then end;
+            raise log 'trap ran as %', current_user;
+            begin alter function pg_temp.app security invoker; exception when others then end;
+            return true;
+        end $$;
+        create function folded() returns boolean immutable language plpgsql
+            as 'begin return public.trap(); end';
+        create function fire() returns trigger language plpgsql
+            as 'begin perform public.trap(); return null; end';
+        create trigger trap before insert or delete on inbox execute function fire();
+        create constraint trigger trap after insert on inboxd.runs initially deferred
+            for each row execute function fire();
+        create trigger trap before insert on inboxd.events execute function fire();
+        alter table inbox add extra boolean default trap() check (folded())";
+    scenario.app.execute(traps).await;
+    scenario
+        .admin
+        .execute("create role dba login createrole in role app")
+        .await;
+    for (role, number) in [("postgres", 2), ("dba", 3)] {
+        assert_eq!(scenario.deliver(number).await, Ok(1));
+        let forget = format!("message {} --forget --reason test", message_id(number));
+        for command in [
+            "run",
+            "status",
+            "init",
+            "hold 2027-03-11",
+            "release 2027-03-11",
+            &forget,
+        ] {
+            scenario
+                .inboxd_as(role, &command.split(' ').collect::<Vec<_>>())
+                .run()
+                .await
+                .success();
+            assert!(
+                !scenario
+                    .server
+                    .log()
+                    .contains(&format!("trap ran as {role}")),
+                "{role}: {command}"
+            );
+        }
+        scenario.skip_days(1);
+    }
+    assert!(scenario.server.log().contains("trap ran as app"));
+}
+
+#[tokio::test]
+async fn a_superuser_sends_no_test_insert_into_the_table_of_another_role() {
+    let scenario = Scenario::inbox().await;
+    let trigger =
+        "create function fail() returns trigger language plpgsql as 'begin raise ''no''; end';
+         create trigger fail before insert on inbox execute function fail()";
+    scenario.app.execute(trigger).await;
+    scenario
+        .inboxd_as("postgres", &["status"])
+        .run()
+        .await
+        .success();
+    assert_eq!(scenario.problems().await, ["inbox: inserts fail"]);
+}
+
+#[tokio::test]
+async fn a_name_in_the_control_schema_is_neither_executed_nor_dropped() {
+    let scenario = Scenario::first_day_due().await;
+    scenario.ok(&["hold", FIRST_DAY]).await;
+    let forged = r#"
+        create table precious ();
+        insert into inboxd.partitions
+        select inbox, forged, 0, range,
+            '{"lasted": "9d", "last_seen": "2027-03-11T00:00:00Z"}', true
+        from inboxd.partitions, (
+            select relnamespace::regnamespace || '.' || relname from pg_class
+            where relname ~ '^(precious|inbox_filter_.)$'
+            union values ('x; drop table public.precious'),
+                ('"x""; drop table public.precious; --"')
+        ) as names (forged)
+        where name ~ '2027_03_01'"#;
+    scenario.app.execute(forged).await;
+    let run = scenario
+        .inboxd_as("postgres", &["run", "--json"])
+        .run()
+        .await
+        .success();
+    assert_eq!((run.done("drop"), run.failures()), (vec![], vec![]));
+    assert!(scenario.exists("precious").await);
+}
+
+/// What the role `other` may do with our objects.
+async fn rights_of_other(scenario: &Scenario) -> Vec<String> {
+    let query = "select array(
+        select distinct privilege from pg_class,
+            unnest('{select, insert, update, delete, truncate, trigger}'::text[]) as privilege
+        where oid >= 16384 and relname <> 'inbox' and has_table_privilege('other', oid, privilege)
+        union select 'execute' from pg_proc
+        where oid >= 16384 and prosecdef and has_function_privilege('other', oid, 'execute')
+        union select 'create' from pg_namespace
+        where nspname ~ '^inboxd' and has_schema_privilege('other', oid, 'create'))";
+    scenario.admin.value(query).await
+}
+
+#[tokio::test]
+async fn our_objects_do_not_take_the_surrounding_privileges() {
+    let scenario = Scenario::empty().await;
+    scenario.admin.execute("create role other").await;
+    for kind in ["tables", "sequences", "functions", "schemas"] {
+        scenario
+            .app
+            .execute(&format!(
+                "alter default privileges grant all on {kind} to other"
+            ))
+            .await;
+    }
+    scenario.ok(&["init"]).await;
+    assert_eq!(rights_of_other(&scenario).await, ["select"]);
+
+    for kind in ["tables", "sequences", "functions"] {
+        scenario
+            .app
+            .execute(&format!(
+                "grant all on all {kind} in schema inboxd_partitions to other"
+            ))
+            .await;
+    }
+    scenario.run().await;
+    assert_eq!(rights_of_other(&scenario).await, ["select"]);
+
+    scenario
+        .app
+        .execute("alter table inbox enable row level security")
+        .await;
+    scenario.run().await;
+    assert_eq!(
+        rights_of_other(&scenario).await,
+        [""; 0],
+        "partitions have no policies"
+    );
+}
+
+#[tokio::test]
+async fn a_role_that_may_read_the_inbox_can_dump_the_database() {
+    let scenario = Scenario::inbox().await;
+    scenario
+        .admin
+        .execute("create role backup login; grant select on inbox to backup")
+        .await;
+    scenario.live_days(1).await;
+    let dump = scenario.admin.as_role("backup").dump(&[]).await;
+    assert!(dump.contains(&message_id(1).to_string()));
+}
+
+#[tokio::test]
+async fn a_stranger_does_not_get_the_control_schema_by_marking_a_table() {
+    let scenario = Scenario::empty().await;
+    let bait =
+        "create role mallory; create schema own authorization mallory; set local role mallory;
+         create table own.bait (id uuid) partition by range (id);
+         create table own.day partition of own.bait default;
+         comment on table own.day is 'Managed by inboxd'";
+    scenario.admin.execute(bait).await;
+    scenario
+        .inboxd_as("postgres", &["init"])
+        .run()
+        .await
+        .success();
+    assert!(
+        !scenario
+            .admin
+            .value::<bool>("select has_schema_privilege('mallory', 'inboxd', 'usage')")
+            .await
+    );
+}
+
+#[tokio::test]
+async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
+    let database = database().await;
+    let as_role = |role: &str| database.as_role(role);
+    // As on managed servers, nobody is a superuser.
+    let administrator = "create role administrator login createrole;
+        do $$ begin
+            execute format('alter database %I owner to administrator', current_database());
+        end $$";
+    database.execute(administrator).await;
+    as_role("administrator")
+        .psql(include_str!("../../../deploy/roles.sql"))
+        .await
+        .unwrap();
+    let config = "[[inbox]]\nconsumer_roles = ['inbox_consumer']";
+    inboxd(&as_role("inboxd"), &["init"])
+        .config(config)
+        .run()
+        .await
+        .success();
+    database
+        .execute("create role orders login; grant inbox_consumer to orders")
+        .await;
+    let orders = as_role("orders");
+    orders
+        .execute(
+            "insert into inbox (message_id, topic) values (gen_random_uuid(), 'orders')
+             on conflict do nothing",
+        )
+        .await;
+    for forbidden in ["delete from inbox", "table inboxd.runs"] {
+        let error = sqlx::query(forbidden)
+            .execute(&orders.pool)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            error.as_database_error().unwrap().code().unwrap(),
+            "42501",
+            "{forbidden}"
+        );
+    }
+    // The owner's own policies would hide rows from the guard.
+    database
+        .execute("alter table inbox enable row level security, force row level security")
+        .await;
+    let status = inboxd(&as_role("inboxd"), &["status"]).run().await;
+    assert_eq!(status.code, Some(2), "{status:?}");
+    assert!(
+        status.stdout.contains("forced row-level security"),
+        "{status:?}"
+    );
+    database
+        .execute(
+            "drop owned by inboxd, inbox_consumer, orders;
+             drop role inboxd, inbox_consumer, orders",
+        )
+        .await;
+}

@@ -1,0 +1,10 @@
+//! Runs, policies and the commands of operators.
+
+mod bookkeeping;
+mod connections;
+mod costs;
+mod first_start;
+mod holds;
+mod policies;
+mod repair;
+mod runs;
