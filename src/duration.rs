@@ -16,13 +16,12 @@ use serde_json::Value;
 const MAX_TEXT_BYTES: usize = 100;
 const MAX_DIGITS: usize = 10;
 
-pub(crate) fn parse(text: &str) -> Option<Duration> {
+pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     let mut numbers = text.split(char::is_alphabetic);
     let is_short = |number: &str| number.bytes().filter(u8::is_ascii_digit).count() <= MAX_DIGITS;
-    if text.len() > MAX_TEXT_BYTES || !numbers.all(is_short) {
-        return None;
-    }
-    parse_duration(text).ok()
+    let is_safe = text.len() <= MAX_TEXT_BYTES && numbers.all(is_short);
+    let duration = is_safe.then(|| parse_duration(text).ok()).flatten();
+    duration.ok_or("expected a duration such as 50ms, 36h or 7d")
 }
 
 /// Reads a `Duration` or an `Option<Duration>`.
@@ -32,9 +31,10 @@ where
     D: Deserializer<'de>,
 {
     match Value::deserialize(deserializer)? {
-        Value::String(text) if parse(&text).is_none() => {
-            Err(Error::invalid_value(Unexpected::Str(&text), &"a duration"))
-        }
+        Value::String(text) if parse(&text).is_err() => Err(Error::invalid_value(
+            Unexpected::Str(&text),
+            &"a duration such as 36h or 7d",
+        )),
         value => humantime_serde::deserialize(value).map_err(Error::custom),
     }
 }

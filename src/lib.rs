@@ -81,6 +81,8 @@ mod format;
 #[cfg(feature = "service")]
 mod health;
 #[cfg(feature = "service")]
+mod history;
+#[cfg(feature = "service")]
 mod inbox;
 #[cfg(feature = "service")]
 mod inspect;

@@ -38,7 +38,14 @@ impl QualifiedName {
     /// Parses a name that a user has chosen for an inbox.
     pub(crate) fn parse_inbox(text: &str) -> Result<Self, InvalidTable> {
         let parsed: Self = text.parse()?;
-        let Self { schema, name } = &parsed;
+        parsed
+            .unfit_for_inbox()
+            .map_or(Ok(parsed), |reason| Err(InvalidTable(reason)))
+    }
+
+    /// The reason why an inbox cannot have this name, or `None` if it can.
+    pub(crate) fn unfit_for_inbox(&self) -> Option<&'static str> {
+        let Self { schema, name } = self;
         let reason = if name.len() > MAX_TABLE_BYTES {
             "it is longer than 47 bytes, which leaves no room for the names of its partitions"
         } else if schema.len() > MAX_NAME_BYTES {
@@ -47,9 +54,9 @@ impl QualifiedName {
         {
             "this schema is reserved"
         } else {
-            return Ok(parsed);
+            return None;
         };
-        Err(InvalidTable(reason))
+        Some(reason)
     }
 
     /// `public.inbox_guard` for the suffix `guard`. A long name is cut before the suffix.

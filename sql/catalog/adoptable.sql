@@ -33,10 +33,6 @@ attribute as (
   select
     attname as name,
     attcollation,
-    attidentity <> '' as is_identity,
-    attgenerated <> '' as is_generated,
-    pg_get_expr(adbin, adrelid) as default_text,
-    col_description(attrelid, attnum) as comment,
     equality,
     equality is not null and coalesce(collisdeterministic, true) as is_hashable,
     has_schema_privilege(relowner, base.typnamespace, 'usage') as is_type_usable,
@@ -51,14 +47,13 @@ attribute as (
     else base.oid
   end
   left join pg_collation on pg_collation.oid = attcollation
-  left join pg_attrdef on adrelid = attrelid and adnum = attnum
 ),
 index as (
   select
     indrelid,
     indexrelid::regclass as name,
     columns,
-    has_usual_equality,
+    not has_usual_equality as has_other_equality,
     indisunique as is_unique,
     indisvalid as is_valid,
     indpred is not null as is_partial,
@@ -160,7 +155,9 @@ select
   relkind in ('r', 'p') and reloftype = 0 and not exists (
     select from pg_inherits where inhrelid = oid or inhparent = oid and relkind = 'r'
   ) as is_standalone,
-  array(select to_json(attribute) from attribute) as columns,
+  array(select name from attribute where not is_hashable) as unhashable_columns,
+  array(select name from attribute where not is_type_usable) as inaccessible_columns,
+  array(select name from attribute where is_partition_time) as time_columns,
   array(
     select to_json(index) from index
     where is_unique and is_valid

@@ -165,9 +165,10 @@ unique_indexes as not materialized (
       order by position
     ),
     'is_primary', indisprimary,
-    'is_plain', indisunique and indisvalid and indimmediate
-      and indpred is null and indexprs is null,
-    'is_unusual', not indimmediate or indisexclusion,
+    'is_valid', indisvalid,
+    'is_partial', indpred is not null,
+    'has_expressions', indexprs is not null,
+    'is_deferrable_or_exclusion', not indimmediate or indisexclusion,
     'origin', (
       select json_build_object(
         'table', format('%s.%I', owner.relnamespace::regnamespace, owner.relname),
@@ -257,7 +258,7 @@ relations as materialized (
   group by parent, purpose
 ),
 
--- 5. `Table`: one row for each parent.
+-- 5. `Parent`: one row for each parent.
 facts as (
   select
     oid::bigint,
@@ -300,7 +301,9 @@ facts as (
           where adrelid = attrelid and adnum = attnum and attgenerated = ''
         ),
         'base_type', format('%s.%I', base.typnamespace::regnamespace, base.typname),
-        'is_enum', base.typtype = 'e'
+        'is_enum', base.typtype = 'e',
+        'is_identity', attidentity <> '',
+        'comment', col_description(attrelid, attnum)
       )
       from pg_attribute
       join pg_type declared on declared.oid = atttypid
@@ -340,7 +343,7 @@ facts as (
         and attrelid = tgrelid and attnum = number
       order by position
     ) as key_trigger_columns,
-    -- `Objects`: our functions, the sequence and the filters.
+    -- `OwnObjects`: our functions, the sequence and the filters.
     case when prefix is not null then json_build_object(
       'names', format('%s.%I', our_schema::regnamespace, prefix),
       'latest_day', (

@@ -2,11 +2,8 @@
 select
   -- A crash resets n_live_tup, and an analyze right after a bulk load can double it.
   case when reltuples > 0 then reltuples::bigint else n_live_tup end as rows,
-  n_dead_tup as dead_rows,
-  vacuum_count + autovacuum_count as vacuums,
   reltuples >= 0 as is_analyzed,
   pg_table_size(oid) as table_bytes,
-  pg_indexes_size(oid) as index_bytes,
   -- Each bucket of a histogram has as many rows. The newer half is closer to today's rate. It
   -- counts as at least an hour, so that a short burst is not taken for the rate.
   (
@@ -24,10 +21,7 @@ select
     cast(bounds as timestamptz[]) as times,
     cardinality(times) as last,
     int4div(last + 1, 2) as middle
-  ) as rows_per_day,
-  pg_size_bytes(current_setting('shared_buffers')) as buffer_bytes,
-  (select setting::bigint from pg_settings where name = 'checkpoint_timeout') as checkpoint_seconds,
-  current_setting('full_page_writes')::boolean as has_full_page_writes
+  ) as rows_per_day
 from pg_class
 join pg_stat_all_tables as counters on relid = oid
 where oid = {table}::regclass

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
@@ -17,15 +16,17 @@ use super::{
 };
 use crate::{
     inbox::{
-        Audit, Bound, Day, Identifier, MARKER, PartitionBy, Policy, QualifiedName, Settings,
-        StoredPolicy,
+        Bound, Day, Identifier, MARKER, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy,
     },
-    inspect::{Inbox, Key, Relation, Table, fit},
+    inspect::{Inbox, Key, Parent, Relation, fit},
     postgres::{
-        DbError, ErrorKind, Part, Role, Script, Session, Store, advisory_locks, catalog,
+        DbError, ErrorKind, Part, Role, Session, Store, advisory_locks, catalog,
         ddl::{comments, keep_while, schemas},
         sql,
-        store::{events, inboxes},
+        store::{
+            events::{Audit, EventKind, NewEvent},
+            inboxes,
+        },
     },
     run::apply::execute_with_retries,
 };
@@ -129,18 +130,17 @@ impl Adoption {
     }
 
     async fn record(&self, session: &mut Session, verb: &str) -> Result<(), DbError> {
-        let event = events::command(
-            &self.audit,
-            Some(&self.name),
-            &format!("{verb} {}", self.name),
-        );
+        let text = format!("{verb} {}", self.name);
+        let event = NewEvent::new(EventKind::Command, Some(&self.name), text)
+            .by(&self.audit)
+            .insert();
         Store::open(session).await?.write(vec![event]).await
     }
 
     /// Waits for other adoptions, also for a statement of one that was killed, and then for runs.
-    async fn lock(&self, session: &mut Session) -> Result<Table, DbError> {
+    async fn lock(&self, session: &mut Session) -> Result<Parent, DbError> {
         advisory_locks::acquire_adoption_lock(session).await?;
-        advisory_locks::acquire_run_lock(session, &CancellationToken::new()).await?;
+        advisory_locks::acquire_run_lock(session).await?;
         // A killed process's statement then ends soon. Not every platform has this setting.
         let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
         let _ = session.fetch_value::<String>(&Role::Login, check).await;
@@ -151,7 +151,7 @@ impl Adoption {
     /// for a UUIDv7 table that is not an inbox yet, and never a narrower one than the table has.
     fn key_of_partitioned(
         &self,
-        table: &Table,
+        table: &Parent,
         partition_by: PartitionBy,
         found: Key,
     ) -> Result<Key, DbError> {
@@ -173,7 +173,7 @@ impl Adoption {
     /// The key of a table that can be adopted.
     fn decide(
         &self,
-        table: &Table,
+        table: &Parent,
         source: &Source,
         worth: Option<&Worth>,
     ) -> Result<Key, DbError> {
@@ -183,7 +183,7 @@ impl Adoption {
         if let Ok(key) = &key {
             reasons.extend(match self.settings.partition_by {
                 Some(PartitionBy::MessageId) => refusals::of_uuid_key(key, source),
-                _ => refusals::of_publication(key, source),
+                _ => refusals::of_publication(table, key, source),
             });
         }
         key.ok().filter(|_| reasons.is_empty()).ok_or_else(|| {
@@ -195,20 +195,15 @@ impl Adoption {
     }
 
     /// The inbox as it will be, with the old table as its only partition.
-    fn describe(&self, table: &Table, source: &Source, key: Key) -> Inbox {
-        // Version 0.2 had its policy in a file, which may have been forgotten.
-        let mut policy = if table.is_managed() {
-            Policy::unknown()
-        } else {
-            Policy::default()
-        };
+    fn describe(&self, table: &Parent, source: &Source, key: Key) -> Inbox {
+        let mut policy = Policy::default();
         let mut settings = self.settings.clone();
-        if let Some(function) = source.day_function() {
+        if let Some(function) = source.day_function(table) {
             policy.partition_schema = Identifier(function.schema);
             settings.partition_schema = None;
         }
         let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
-        let parent = Table {
+        let parent = Parent {
             objects: None,
             range_column: None,
             unique_indexes: Vec::new(),
@@ -217,15 +212,15 @@ impl Adoption {
         };
         let mut inbox = Inbox::planned(parent, key, stored, settings);
         let range_column = inbox
-            .table
+            .parent
             .range_column
             .as_ref()
-            .and_then(|name| source.column(name));
-        inbox.table.policy_comment = range_column.and_then(|column| column.comment.clone());
+            .and_then(|name| table.column(name));
+        inbox.parent.policy_comment = range_column.and_then(|column| column.comment.clone());
 
         let old = source.as_partition();
         inbox.stored.other_keys = inbox.key.other_indexes(&old).count();
-        inbox.table.partitions.push(old);
+        inbox.parent.partitions.push(old);
         inbox
     }
 
@@ -234,7 +229,7 @@ impl Adoption {
     async fn plan_to_manage(
         &self,
         session: &mut Session,
-        table: Table,
+        table: Parent,
         partition_by: PartitionBy,
         key: Key,
     ) -> Result<AdoptionPlan, DbError> {
@@ -266,7 +261,7 @@ impl Adoption {
         let inbox = Inbox::planned(table, key, stored, settings);
         let mut statements = comments::store_policy(&inbox);
         for day in inbox
-            .table
+            .parent
             .partitions
             .iter()
             .filter(|day| day.range().is_some())
@@ -285,7 +280,7 @@ impl Adoption {
         plan.steps = prepare(session, &inbox).await?;
         plan.steps.push(AdoptionStep::online(
             "manage the table and its partitions",
-            &inbox.table,
+            &inbox.parent,
             Part::Transaction(statements),
         ));
         Ok(plan)
@@ -293,7 +288,7 @@ impl Adoption {
 }
 
 /// The start of the last partition that does not follow another directly.
-fn end_of_last_gap(table: &Table) -> Bound {
+fn end_of_last_gap(table: &Parent) -> Bound {
     let ranges = Vec::from_iter(table.attached().filter_map(Relation::range));
     let follows_gap = |from: &Bound| ranges.iter().all(|other| other.to != *from);
     let starts = ranges.iter().map(|range| range.from);
@@ -304,18 +299,10 @@ fn end_of_last_gap(table: &Table) -> Bound {
 async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>, DbError> {
     if let Some(condition) = &inbox.policy().keep_while {
         let validate = vec![keep_while::validate(inbox.name(), condition)];
-        let script = Script::transaction(Role::owner(&inbox.table.owner), validate);
-        session
-            .execute(&script)
-            .await
-            .map_err(|error| error.context("keep_while"))?;
+        let result = session.execute_as(&inbox.parent.owner, validate).await;
+        result.map_err(|error| error.context("keep_while"))?;
     }
-    for role in &inbox.policy().consumer_roles {
-        if !catalog::has_role(session, role).await? {
-            let message = format!("consumer_roles: there is no role {role}");
-            return Err(DbError::new(ErrorKind::Refused, message));
-        }
-    }
+    catalog::require_roles(session, &inbox.policy().consumer_roles).await?;
     let title = format!("create the schema {}", inbox.policy().partition_schema);
     let script = schemas::create_for(session, inbox).await?;
     Ok(Vec::from_iter(script.map(|script| AdoptionStep {
@@ -327,7 +314,7 @@ async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionSte
 
 async fn apply_step(
     session: &mut Session,
-    table: &Table,
+    table: &Parent,
     step: &AdoptionStep,
 ) -> Result<(), DbError> {
     let retries = if step.is_exclusive { LOCK_RETRIES } else { 0 };

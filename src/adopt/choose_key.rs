@@ -1,10 +1,10 @@
 //! Reads the key of the messages from a table's unique indexes.
 
-use super::facts::{Index, Source, SourceColumn};
+use super::facts::Source;
 use crate::{
     format,
     inbox::Identifier,
-    inspect::{Key, Table},
+    inspect::{Column, Index, Key, Parent},
 };
 
 /// The key, or why there is none. The rules:
@@ -14,7 +14,7 @@ use crate::{
 /// 3. The time by which a table is partitioned is not part of a key, and a key that contains
 ///    another one does not count.
 pub(super) fn choose_key(
-    table: &Table,
+    table: &Parent,
     source: &Source,
     wanted: &[Identifier],
 ) -> Result<Key, String> {
@@ -25,7 +25,7 @@ pub(super) fn choose_key(
             "part {part} of --key is not one of its columns {columns}"
         ));
     }
-    let candidates = best_candidates(source, wanted);
+    let candidates = best_candidates(table, source, wanted);
     let columns = match &candidates[..] {
         [index] => check_index(index, table)?,
         [] if wanted.is_empty() => {
@@ -58,16 +58,16 @@ pub(super) fn choose_key(
             ));
         }
     };
-    columns
+    let key = Key::new(table, columns).ok_or("it has no unique key besides its time")?;
+    key.columns
         .iter()
-        .filter_map(|name| source.column(name))
-        .try_for_each(check_column)?;
-    Key::new(table, columns).ok_or_else(|| "it has no unique key besides its time".into())
+        .try_for_each(|column| check_column(column, source))?;
+    Ok(key)
 }
 
-fn best_candidates(source: &Source, wanted: &[Identifier]) -> Vec<Index> {
+fn best_candidates(table: &Parent, source: &Source, wanted: &[Identifier]) -> Vec<Index> {
     let mut candidates = candidates(source);
-    let is_natural = |index: &Index| !is_filled_by_database(index, source);
+    let is_natural = |index: &Index| !is_filled_by_database(index, table);
     if !wanted.is_empty() {
         candidates.retain(|index| {
             contains(&index.columns, wanted) && index.columns.len() == wanted.len()
@@ -82,17 +82,15 @@ fn best_candidates(source: &Source, wanted: &[Identifier]) -> Vec<Index> {
 pub(super) fn candidates(source: &Source) -> Vec<Index> {
     let mut indexes = source.unique_indexes.clone();
     for index in &mut indexes {
-        index.columns.retain(|name| {
-            source
-                .column(name)
-                .is_some_and(|column| !column.is_partition_time)
-        });
+        index
+            .columns
+            .retain(|name| !source.time_columns.contains(name));
     }
     indexes.sort_by_key(|index| {
         (
             index.is_partial || index.has_expressions,
             index.columns.len(),
-            !index.has_usual_equality,
+            index.has_other_equality,
         )
     });
     let mut candidates: Vec<Index> = Vec::new();
@@ -112,13 +110,13 @@ fn contains(all: &[Identifier], some: &[Identifier]) -> bool {
 }
 
 /// Whether a column of the key gets a new value for each row, as a surrogate id does.
-pub(super) fn is_filled_by_database(index: &Index, source: &Source) -> bool {
-    let columns = || index.columns.iter().filter_map(|name| source.column(name));
-    let calls = |column: &SourceColumn, parts: &[&str]| {
+pub(super) fn is_filled_by_database(index: &Index, table: &Parent) -> bool {
+    let columns = || index.columns.iter().filter_map(|name| table.column(name));
+    let calls = |column: &Column, parts: &[&str]| {
         let default = column
-            .default_text
+            .default
             .as_deref()
-            .filter(|text| !column.is_generated && !text.starts_with('\''));
+            .filter(|text| !text.starts_with('\''));
         default.is_some_and(|text| parts.iter().any(|part| text.contains(part)))
     };
     columns().any(|column| {
@@ -126,7 +124,7 @@ pub(super) fn is_filled_by_database(index: &Index, source: &Source) -> bool {
     }) || !index.has_expressions && columns().all(|column| calls(column, &["("]))
 }
 
-fn check_index<'a>(index: &'a Index, table: &Table) -> Result<&'a [Identifier], String> {
+fn check_index<'a>(index: &'a Index, table: &Parent) -> Result<&'a [Identifier], String> {
     let is_nullable = Key::new(table, &index.columns).is_some_and(|key| key.is_nullable());
     let flaw = if index.is_partial {
         "is partial"
@@ -134,7 +132,7 @@ fn check_index<'a>(index: &'a Index, table: &Table) -> Result<&'a [Identifier], 
         "is on an expression"
     } else if index.has_equal_nulls && is_nullable {
         "is nullable with `nulls not distinct`"
-    } else if !index.has_usual_equality {
+    } else if index.has_other_equality {
         "has an equality that inboxd cannot hash"
     } else {
         return Ok(&index.columns);
@@ -145,8 +143,8 @@ fn check_index<'a>(index: &'a Index, table: &Table) -> Result<&'a [Identifier], 
     ))
 }
 
-fn check_column(column: &SourceColumn) -> Result<(), String> {
-    if !column.is_type_usable {
+fn check_column(column: &Column, source: &Source) -> Result<(), String> {
+    if source.inaccessible_columns.contains(&column.name) {
         return Err(format!(
             "its owner may not use the type of {}. Grant it `usage` on that type's schema",
             column.name
@@ -154,7 +152,7 @@ fn check_column(column: &SourceColumn) -> Result<(), String> {
     }
     let flaw = if column.is_generated {
         "is generated, and a trigger cannot read it"
-    } else if !column.is_hashable {
+    } else if source.unhashable_columns.contains(&column.name) {
         "has an equality that inboxd cannot hash"
     } else {
         return Ok(());

@@ -1,10 +1,10 @@
-//! What an adoption knows about a table besides [`Table`], from `sql/catalog/adoptable.sql`.
+//! What an adoption knows about a table besides [`Parent`], from `sql/catalog/adoptable.sql`.
 
 use serde::Deserialize;
 
 use crate::{
     inbox::{Day, Identifier, QualifiedName},
-    inspect::{DAY_COLUMN, Relation, Table, UniqueIndex},
+    inspect::{Index, Parent, Relation},
     postgres::{DbError, Role, Session, Sql, sql, sql_file},
 };
 
@@ -13,7 +13,12 @@ pub(super) struct Source {
     pub(super) is_partitioned: bool,
     /// Whether it is a table, without inheritance and without a parent.
     pub(super) is_standalone: bool,
-    pub(super) columns: Vec<SourceColumn>,
+    /// The columns whose equality no hash function agrees with, so that the guard cannot use them.
+    pub(super) unhashable_columns: Vec<Identifier>,
+    /// The columns whose type is in a schema that the owner may not use.
+    pub(super) inaccessible_columns: Vec<Identifier>,
+    /// The dates and times by which the table is partitioned.
+    pub(super) time_columns: Vec<Identifier>,
     /// Those of the table, and those of its newest partition.
     pub(super) unique_indexes: Vec<Index>,
     /// The table itself, or the partitions that hold its rows.
@@ -30,34 +35,6 @@ pub(super) struct Source {
     pub(super) statements_schema: Option<Identifier>,
     /// `None` until an adoption has added its column.
     pub(super) progress: Option<Progress>,
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct SourceColumn {
-    pub(super) name: Identifier,
-    pub(super) is_identity: bool,
-    pub(super) is_generated: bool,
-    pub(super) default_text: Option<String>,
-    pub(super) comment: Option<String>,
-    pub(super) is_hashable: bool,
-    /// Whether the owner may use the schema of its type.
-    pub(super) is_type_usable: bool,
-    /// Whether it is a time by which the table is partitioned.
-    pub(super) is_partition_time: bool,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-pub(super) struct Index {
-    pub(super) name: QualifiedName,
-    /// Without its expressions.
-    pub(super) columns: Vec<Identifier>,
-    /// Whether it has the equality of its columns' types and collations.
-    pub(super) has_usual_equality: bool,
-    pub(super) is_valid: bool,
-    pub(super) is_partial: bool,
-    pub(super) has_expressions: bool,
-    /// `nulls not distinct`
-    pub(super) has_equal_nulls: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -108,59 +85,35 @@ pub(super) struct Definitions {
 }
 
 impl Source {
-    pub(super) async fn read(session: &mut Session, table: &Table) -> Result<Self, DbError> {
+    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self, DbError> {
         let query = sql!(sql_file!("catalog/adoptable"), table = table.oid);
         session.fetch_one(&Role::Login, query).await
     }
 
     /// The default of the column that an interrupted adoption has added.
-    pub(super) fn day_function(&self) -> Option<QualifiedName> {
-        let column = self
-            .progress
-            .and(self.column(&Identifier(DAY_COLUMN.into())))?;
-        column
-            .default_text
-            .as_ref()?
-            .strip_suffix("()")?
-            .parse()
-            .ok()
+    pub(super) fn day_function(&self, table: &Parent) -> Option<QualifiedName> {
+        self.progress.and(table.default_function())
     }
 
     /// The table as the only partition of an inbox, with the unique indexes of its newest leaf.
     pub(super) fn as_partition(&self) -> Relation {
-        let is_unique = |index: &&Index| {
-            self.unique_indexes
-                .iter()
-                .any(|unique| unique.name == index.name)
-        };
-        let indexes = self
+        let newest = self
             .leaves
             .last()
             .into_iter()
             .flat_map(|leaf| &leaf.indexes);
-        let unique = indexes.filter(is_unique);
+        let unique = newest.filter(|index| self.unique_indexes.contains(index));
         Relation {
             bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
             is_partitioned: self.is_partitioned,
-            unique_indexes: unique
-                .map(|index| UniqueIndex {
-                    name: index.name.clone(),
-                    columns: index.columns.clone(),
-                    is_plain: true,
-                    ..UniqueIndex::default()
-                })
-                .collect(),
+            unique_indexes: unique.cloned().collect(),
             ..Relation::default()
         }
-    }
-
-    pub(super) fn column(&self, name: &Identifier) -> Option<&SourceColumn> {
-        self.columns.iter().find(|column| column.name == *name)
     }
 }
 
 impl Definitions {
-    pub(super) async fn read(session: &mut Session, table: &Table) -> Result<Self, DbError> {
+    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self, DbError> {
         let query = sql!(sql_file!("catalog/definitions"), table = table.oid);
         session.fetch_one(&Role::Login, query).await
     }

@@ -10,7 +10,6 @@ mod refusals;
 mod step;
 mod switch;
 mod undo;
-mod upgrade;
 mod warnings;
 mod worth;
 

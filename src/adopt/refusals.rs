@@ -4,14 +4,14 @@ use super::facts::{Dependent, Source};
 use crate::{
     format,
     inbox::{Identifier, Settings},
-    inspect::{Defect, Key, Table},
+    inspect::{Defect, Key, Parent},
     postgres::sql,
 };
 
 /// The attach reads a table of UUIDv7 ids while inserts wait.
 const MAX_BYTES_BY_ID: i64 = 1_000_000;
 
-pub(super) fn of_table(table: &Table, source: &Source) -> Vec<String> {
+pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<String> {
     let mut reasons: Vec<String> = source.dependents.iter().map(describe).collect();
     let owner = &table.owner.name;
     if !source.is_standalone {
@@ -48,19 +48,19 @@ pub(super) fn of_table(table: &Table, source: &Source) -> Vec<String> {
 }
 
 /// The inbox takes the names of the old table's indexes, so the two need different schemas.
-pub(super) fn of_schema(table: &Table, source: &Source, settings: &Settings) -> Option<String> {
+pub(super) fn of_schema(table: &Parent, source: &Source, settings: &Settings) -> Option<String> {
     let schema = settings.partition_schema.as_ref()?;
-    (schema.0 == table.name.schema && source.has_plain_index).then(|| {
+    (*schema == table.name.schema && source.has_plain_index).then(|| {
         format!("its indexes would exist twice in {schema}. Choose another --partition-schema")
     })
 }
 
 /// Without a key as its replica identity, a partition is published with all its columns.
 /// PostgreSQL 18 then refuses the move if one of them is generated.
-pub(super) fn of_publication(key: &Key, source: &Source) -> Option<String> {
+pub(super) fn of_publication(table: &Parent, key: &Key, source: &Source) -> Option<String> {
     let has_identity =
         !key.is_nullable() && source.leaves.iter().all(|leaf| leaf.has_replica_identity);
-    let has_generated = source.columns.iter().any(|column| column.is_generated);
+    let has_generated = table.columns.iter().any(|column| column.is_generated);
     let publication = source
         .publications
         .first()

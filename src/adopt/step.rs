@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::{
-    inspect::Table,
+    inspect::Parent,
     postgres::{Part, Role, Script, Sql, ddl::lock_limits, sql},
 };
 
@@ -22,7 +22,7 @@ pub(crate) struct AdoptionStep {
 }
 
 impl AdoptionStep {
-    pub(super) fn online(title: impl Into<String>, table: &Table, part: Part) -> Self {
+    pub(super) fn online(title: impl Into<String>, table: &Parent, part: Part) -> Self {
         let script = Script::new(Role::owner(&table.owner), vec![part]);
         let script = Script {
             lock_timeout: ONLINE_TIMEOUT,
@@ -39,7 +39,7 @@ impl AdoptionStep {
     /// One transaction, which needs the table for itself only during the `locked` statements.
     pub(super) fn exclusive(
         title: impl Into<String>,
-        facts: &Table,
+        facts: &Parent,
         timeout: Duration,
         before: Vec<Sql>,
         locked: Vec<Sql>,

@@ -9,11 +9,10 @@ use std::time::Duration;
 use super::{
     facts::{Definitions, Leaf, Source, statements},
     step::AdoptionStep,
-    upgrade,
 };
 use crate::{
-    inbox::{Bound, Day, Identifier, PartitionBy, QualifiedName, Range},
-    inspect::{Inbox, ReplicaIdentity, Table},
+    inbox::{Bound, Day, Identifier, MARKER, PartitionBy, QualifiedName, Range},
+    inspect::{Inbox, Parent, ReplicaIdentity},
     plan::Target,
     postgres::{
         Part, Sql,
@@ -28,7 +27,7 @@ pub(super) const IN_TRANSIT: &str = "inboxd_in_transit";
 
 pub(super) struct Switch<'a> {
     /// The table as it is.
-    pub(super) table: &'a Table,
+    pub(super) table: &'a Parent,
     /// The inbox as it will be.
     pub(super) inbox: &'a Inbox,
     pub(super) source: &'a Source,
@@ -85,7 +84,7 @@ impl Switch<'_> {
     fn index(&self, leaf: &Leaf) -> Vec<AdoptionStep> {
         let key = &self.inbox.key;
         let on_key = leaf.indexes.iter().filter(|index| {
-            index.has_usual_equality
+            !index.has_other_equality
                 && !index.is_partial
                 && !index.has_expressions
                 && index
@@ -143,7 +142,6 @@ impl Switch<'_> {
         let mut before = vec![inboxes::delete(inbox.name()), inboxes::save(&inbox.stored)];
         let mut locked = [
             statements(&self.definitions.drop_properties),
-            upgrade::remove_old_guard(self.table, inbox),
             self.replace_table(&old),
             statements(&self.definitions.indexes_and_foreign_keys),
             self.attach(&old, old_end),
@@ -181,10 +179,9 @@ impl Switch<'_> {
                 to: Bound::At(end.start()),
             },
         };
-        let marker = upgrade::marker(self.table).to_comment();
         vec![
             partitions::attach_partition(&target, self.inbox),
-            sql!("comment on table {old} is {marker}", old, marker),
+            sql!("comment on table {old} is {MARKER}", old, MARKER),
         ]
     }
 
@@ -208,7 +205,7 @@ impl Switch<'_> {
 ) partition by range ({column}){tablespace}",
                 table,
                 in_transit,
-                column = self.inbox.table.range_column,
+                column = self.inbox.parent.range_column,
                 tablespace = self
                     .table
                     .tablespace

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     inbox::Day,
-    inspect::{Relation, ReplicaIdentity, Table},
+    inspect::{Parent, Relation, ReplicaIdentity},
     postgres::{
         DbError, Part, Session, Sql,
         ddl::{alter, change_trigger, grants, keep_while},
@@ -23,7 +23,7 @@ const UNMANAGE_HINT: &str = "`inboxd unmanage` ends the maintenance of an inbox"
 /// The one step that undoes a complete or an interrupted adoption.
 pub(super) async fn plan(
     session: &mut Session,
-    table: &Table,
+    table: &Parent,
     lock_timeout: Duration,
 ) -> Result<AdoptionStep, DbError> {
     let step = |before, locked| {
@@ -36,7 +36,7 @@ pub(super) async fn plan(
         )
     };
     let drop_column = sql!("alter table {table} drop inbox_day", table = table.name);
-    if let Some(function) = Source::read(session, table).await?.day_function() {
+    if let Some(function) = Source::read(session, table).await?.day_function(table) {
         return Ok(step(
             Vec::new(),
             vec![drop_column, sql!("drop function {function}()", function)],
@@ -75,7 +75,7 @@ end if",
 }
 
 /// The adopted table and the `inbox_day` of its rows. Fails if that day is no longer open.
-fn old_table(table: &Table) -> Result<(&Relation, Day), DbError> {
+fn old_table(table: &Parent) -> Result<(&Relation, Day), DbError> {
     let is_adopted = |day: &&Relation| day.is_adopted() && !day.is_partitioned;
     let (Some(old), Some(state)) = (
         table.partitions.iter().find(is_adopted),
@@ -96,7 +96,7 @@ fn old_table(table: &Table) -> Result<(&Relation, Day), DbError> {
     Ok((old, day))
 }
 
-fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql> {
+fn restore(facts: &Parent, old: &Relation, definitions: &Definitions) -> Vec<Sql> {
     let (table, in_transit) = (&facts.name, facts.name.sibling(IN_TRANSIT));
     let mut locked = vec![sql!(
         "alter table {table} detach partition {old}",
@@ -120,7 +120,7 @@ fn restore(facts: &Table, old: &Relation, definitions: &Definitions) -> Vec<Sql>
     locked
 }
 
-fn drop_guard(table: &Table) -> Vec<Sql> {
+fn drop_guard(table: &Parent) -> Vec<Sql> {
     let Some(guard) = &table.objects else {
         return Vec::new();
     };

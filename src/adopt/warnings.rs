@@ -8,7 +8,7 @@ use super::{
 use crate::{
     format,
     inbox::{OnExpiry, PartitionBy},
-    inspect::{Inbox, Table},
+    inspect::{Inbox, Parent},
     postgres::{Role, Session, sql},
 };
 
@@ -56,7 +56,7 @@ pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Sourc
                 .into(),
         );
         for (warning, pattern) in STATEMENTS {
-            let seen = find_statement(session, &inbox.table, source, pattern).await;
+            let seen = find_statement(session, &inbox.parent, source, pattern).await;
             let seen = seen.map(|statement| format!(" FOUND in pg_stat_statements: {statement}"));
             warnings.push(format!("{warning}{}", seen.unwrap_or_default()));
         }
@@ -66,7 +66,7 @@ pub(super) async fn collect(session: &mut Session, inbox: &Inbox, source: &Sourc
                 .into(),
         );
     }
-    if let (PartitionBy::MessageId, Some(id)) = (inbox.partition_by, &inbox.table.range_column) {
+    if let (PartitionBy::MessageId, Some(id)) = (inbox.partition_by, &inbox.parent.range_column) {
         warnings.push(format!(
             "It is partitioned by the time in {id}, which must be a UUIDv7."
         ));
@@ -104,7 +104,7 @@ fn of_structure(inbox: &Inbox, source: &Source) -> Vec<String> {
                 "The unique key {} will hold within a day only.",
                 index.name.name
             ));
-        } else if is_filled_by_database(&index, source) {
+        } else if is_filled_by_database(&index, &inbox.parent) {
             warnings.push(
                 "The key has a default. Only inserts that give its value are deduplicated.".into(),
             );
@@ -116,15 +116,12 @@ fn of_structure(inbox: &Inbox, source: &Source) -> Vec<String> {
                 .into(),
         );
     }
-    for time in source
-        .columns
-        .iter()
-        .filter(|column| column.is_partition_time && !inbox.key.names().contains(&column.name))
-    {
-        warnings.push(format!(
-            "{} is not part of the key: a row that differs only in it will be a duplicate.",
-            time.name
-        ));
+    for time in &source.time_columns {
+        if !inbox.key.names().contains(time) {
+            warnings.push(format!(
+                "{time} is not part of the key: a row that differs only in it will be a duplicate."
+            ));
+        }
     }
     if source.is_partitioned && source.has_partman {
         warnings.push(
@@ -162,10 +159,10 @@ fn of_usage(inbox: &Inbox, source: &Source) -> Vec<String> {
     if !source.publications.is_empty() {
         warnings.push("A publication that names the table stays with the old one.".into());
     }
-    if !inbox.table.related_tables.is_empty() {
+    if !inbox.parent.related_tables.is_empty() {
         warnings.push(format!(
             "Because of a foreign key, creating or removing a day locks {} for up to 100 ms.",
-            format::list(&inbox.table.related_tables)
+            format::list(&inbox.parent.related_tables)
         ));
     }
     warnings
@@ -174,7 +171,7 @@ fn of_usage(inbox: &Inbox, source: &Source) -> Vec<String> {
 /// The most frequent statement that names the table and matches. `None` also if that is unknown.
 async fn find_statement(
     session: &mut Session,
-    table: &Table,
+    table: &Parent,
     source: &Source,
     pattern: &str,
 ) -> Option<String> {

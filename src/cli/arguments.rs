@@ -5,8 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    config::Flags,
-    inbox::{Day, Identifier, QualifiedName},
+    duration,
+    inbox::{Day, Identifier, QualifiedName, Settings},
     plan::MAX_FORECAST_DAYS,
 };
 
@@ -24,14 +24,7 @@ use crate::{
 )]
 pub(super) struct Arguments {
     /// Configuration file (TOML). Without one, the stored policies apply.
-    #[arg(
-        long,
-        short,
-        global = true,
-        env = "INBOXD_CONFIG",
-        hide_env_values = true,
-        value_name = "FILE"
-    )]
+    #[arg(long, short, global = true, env = "INBOXD_CONFIG", value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 
     /// Print JSON instead of text, also for errors and the log.
@@ -59,11 +52,10 @@ pub(super) enum Command {
     ///
     /// The exit code is 1 if the verdict is failing, if a setting was not stored, or if a partition
     /// for today or tomorrow is missing.
-    Run(Flags),
+    Run(Settings),
     /// Show what a run would do with these settings. Changes nothing.
-    #[command(after_help = "Examples:
-  inboxd plan --days 30
-  inboxd plan --sql --ahead 45 | psql -v ON_ERROR_STOP=1 \"$DATABASE_URL\"")]
+    #[command(after_help = "Example:
+  inboxd plan --days 30 --retention 14d")]
     Plan(Plan),
     /// Show the inboxes and their problems.
     ///
@@ -146,7 +138,7 @@ pub(super) struct Init {
     pub(super) dry_run: bool,
 
     #[command(flatten)]
-    flags: Flags,
+    settings: Settings,
 }
 
 #[derive(Args)]
@@ -181,7 +173,7 @@ pub(super) struct Adopt {
     pub(super) lock_timeout: Duration,
 
     #[command(flatten)]
-    flags: Flags,
+    settings: Settings,
 }
 
 #[derive(Args)]
@@ -199,13 +191,13 @@ pub(super) struct Serve {
     pub(super) init: bool,
 
     #[command(flatten)]
-    flags: Flags,
+    settings: Settings,
 }
 
 #[derive(Args)]
 pub(super) struct Plan {
-    /// Print the SQL that a run executes now.
-    #[arg(long, conflicts_with = "days")]
+    // Accepted only so that the error can name its replacement.
+    #[arg(long, hide = true)]
     pub(super) sql: bool,
 
     /// Include the next days.
@@ -214,7 +206,7 @@ pub(super) struct Plan {
     pub(super) days: u16,
 
     #[command(flatten)]
-    flags: Flags,
+    settings: Settings,
 }
 
 #[derive(Args)]
@@ -262,7 +254,7 @@ pub(super) struct History {
 #[derive(Args)]
 pub(super) struct Pause {
     /// The length of the pause, such as 30m or 2h.
-    #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration::parse)]
     pub(super) length: Duration,
 }
 
@@ -281,14 +273,30 @@ pub(super) struct Message {
 }
 
 impl Command {
-    pub(super) fn flags(&self) -> Flags {
+    /// The settings from flags and environment variables, for a command that takes any.
+    pub(super) fn settings(&self) -> Settings {
         match self {
-            Self::Init(Init { flags, .. })
-            | Self::Run(flags)
-            | Self::Serve(Serve { flags, .. })
-            | Self::Plan(Plan { flags, .. })
-            | Self::Adopt(Adopt { flags, .. }) => flags.clone(),
-            _ => Flags::default(),
+            Self::Init(Init { settings, .. })
+            | Self::Run(settings)
+            | Self::Serve(Serve { settings, .. })
+            | Self::Plan(Plan { settings, .. })
+            | Self::Adopt(Adopt { settings, .. }) => settings.clone(),
+            _ => Settings::default(),
+        }
+    }
+
+    /// The inbox that `--inbox` limits the command to. A service always maintains all inboxes.
+    pub(super) fn inbox(&self) -> Option<QualifiedName> {
+        match self {
+            Self::Serve(_) => None,
+            Self::History(History { inbox, .. }) => inbox.clone(),
+            Self::Hold(OnDay { choice, .. })
+            | Self::Release(OnDay { choice, .. })
+            | Self::Acknowledge(Acknowledge { choice, .. })
+            | Self::Message(Message { choice, .. })
+            | Self::Repair(choice)
+            | Self::Unmanage(choice) => choice.inbox.clone(),
+            _ => self.settings().table,
         }
     }
 }
@@ -304,13 +312,9 @@ fn column(text: &str) -> Result<Identifier, std::convert::Infallible> {
     ))
 }
 
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    crate::duration::parse(text).ok_or("expected a duration such as 50ms, 30m or 2h")
-}
-
 fn lock_timeout(text: &str) -> Result<Duration, &'static str> {
     let accepted = Duration::from_millis(1)..=Duration::from_secs(60 * 60);
-    Some(duration(text)?)
+    Some(duration::parse(text)?)
         .filter(|timeout| accepted.contains(timeout))
         .ok_or("use 1ms to 1h")
 }

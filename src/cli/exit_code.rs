@@ -1,7 +1,5 @@
 //! The exit codes. Those of `inboxd status` are the ones that monitoring plugins use.
 
-use std::process::ExitCode;
-
 use crate::{
     health::{Snapshot, Status},
     inbox::Day,
@@ -9,6 +7,7 @@ use crate::{
     postgres::store::runs::RunRecord,
 };
 
+pub(super) const SUCCESS: u8 = 0;
 pub(super) const ERROR: u8 = 1;
 pub(super) const USAGE: u8 = 2;
 
@@ -18,16 +17,16 @@ pub(super) const UNKNOWN: u8 = 3;
 /// What a shell reports for a program that Ctrl-C has ended.
 pub(super) const INTERRUPTED: u8 = 130;
 
-pub(super) fn of_status(status: Status) -> ExitCode {
-    ExitCode::from(match status {
+pub(super) fn of_status(status: Status) -> u8 {
+    match status {
         Status::Healthy => 0,
         Status::Warning => 1,
         Status::Failing => 2,
-    })
+    }
 }
 
 /// A run succeeds if its settings are stored, and every inbox has a day for today and tomorrow.
-pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> ExitCode {
+pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     let mut failed = run.steps.iter().filter(|record| record.error().is_some());
     let now = snapshot.observed_at.unwrap_or_default();
     let needed_seconds = (Day::containing(now).plus(1).end() - now).num_seconds();
@@ -39,17 +38,17 @@ pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> ExitCode {
         || snapshot.status == Status::Failing
         || runways.any(|runway| runway < needed_seconds)
     {
-        return ExitCode::from(ERROR);
+        return ERROR;
     }
-    ExitCode::SUCCESS
+    SUCCESS
 }
 
 /// A repair succeeds if the new filters are in use, and no inbox is failing.
-pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> ExitCode {
+pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     let mut failed = run.steps.iter().filter(|record| record.error().is_some());
     if failed.any(|record| record.step.phase == Phase::Close) || snapshot.status == Status::Failing
     {
-        return ExitCode::from(ERROR);
+        return ERROR;
     }
-    ExitCode::SUCCESS
+    SUCCESS
 }

@@ -1,31 +1,29 @@
-//! `inboxd serve --init`: runs `init` if the control schema is missing or that of an older version.
-//!
-//! Any other database is left alone, so a restart neither replaces a dropped inbox with an empty
-//! one nor takes back an unmanaged one.
+//! The two ways for a service to set up its own database: `serve --init` and `serve --embedded`.
 
+use anyhow::Result;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
+use super::{embedded::Embedded, print::print_note, sample_messages, texts};
 use crate::{
-    commands::init::init,
+    commands::init,
     config::Config,
-    inbox::{Replica, ReplicaKind},
-    postgres::{Database, DbError, ErrorKind, Session, Store},
-    run, server,
+    inbox::QualifiedName,
+    postgres::{DbError, ErrorKind, Store},
+    run::{self, Context},
+    server,
 };
 
-/// Sets up and serves. If the set-up fails, it is retried while the page shows the problem.
-pub(super) async fn serve(
-    config: Config,
-    database: Database,
-    replica: Replica,
-    stop: &CancellationToken,
-) -> anyhow::Result<()> {
-    let stop = &stop.child_token();
-    let mut has_begun = false;
+/// Runs `init` if the control schema is missing or that of an older version, and serves. If `init`
+/// fails, it is tried again while the page shows the problem.
+///
+/// Any other database is left alone, so that a restart neither replaces a dropped inbox with an
+/// empty one, nor takes back an unmanaged one.
+pub(super) async fn init_and_serve(config: &Config, mut context: Context) -> Result<()> {
+    context.stop = context.stop.child_token();
+    let (stop, mut has_begun) = (&context.stop, false);
     let mut attempt = async || {
-        let result = init_if_needed(&database, &replica, &mut has_begun, stop).await;
+        let result = init_if_needed(&context, &mut has_begun).await;
         result.inspect_err(|error| tracing::warn!(%error, "could not set up the database"))
     };
     // This comes before the service, whose first verdict would otherwise be an alarm.
@@ -40,44 +38,48 @@ pub(super) async fn serve(
     };
     let service = async {
         let _ends_the_retries = stop.drop_guard_ref();
-        server::serve(config, database.clone(), replica.clone(), stop).await
+        server::serve(config, context.clone()).await
     };
     tokio::join!(service, retries).0
 }
 
-/// `has_begun` outlasts an attempt that fails after it has created the control schema.
-async fn init_if_needed(
-    database: &Database,
-    replica: &Replica,
-    has_begun: &mut bool,
-    stop: &CancellationToken,
-) -> Result<(), DbError> {
-    let Some(session) = stop.run_until_cancelled(database.connect()).await else {
+/// An attempt can fail after it has created the control schema. `has_begun` makes the next go on.
+async fn init_if_needed(context: &Context, has_begun: &mut bool) -> Result<(), DbError> {
+    let Some(session) = context
+        .stop
+        .run_until_cancelled(context.database.connect())
+        .await
+    else {
         return Ok(());
     };
-    let mut session = session?;
-    match Store::open(&mut session).await {
+    match Store::open(&mut session?).await {
         Err(error) if error.kind == ErrorKind::NotInitialized => *has_begun = true,
         store => drop(store?),
     }
     if *has_begun {
-        set_up(session, database, replica, stop).await?;
+        init::init(context).await?;
+        run::run(context).await?;
     }
     Ok(())
 }
 
-/// Creates the inboxes and their next days, as `inboxd init` does.
-pub(super) async fn set_up(
-    session: Session,
-    database: &Database,
-    replica: &Replica,
-    stop: &CancellationToken,
-) -> Result<(), DbError> {
-    let operator = Replica {
-        kind: ReplicaKind::Operator,
-        ..replica.clone()
-    };
-    init(session, &operator, stop).await?;
-    run::run(database, &operator, stop).await?;
-    Ok(())
+/// Serves with a private PostgreSQL, whose inbox accepts messages before the service starts.
+pub(super) async fn serve_embedded(
+    config: &Config,
+    context: Context,
+    postgres: &Embedded,
+    with_samples: bool,
+) -> Result<()> {
+    init::init(&context).await?;
+    run::run(&context).await?;
+    let inbox = context
+        .scope
+        .named_tables()
+        .pop()
+        .unwrap_or_else(QualifiedName::default_inbox);
+    print_note(texts::first_look(postgres, &inbox, config.http.listen));
+    tokio::select! {
+        result = server::serve(config, context.clone()) => result,
+        never = sample_messages::send(&context.database, &inbox), if with_samples => match never {},
+    }
 }

@@ -2,7 +2,8 @@
 
 use std::io::IsTerminal;
 
-use anyhow::{Context, Result};
+use anyhow::{Context as _, Result};
+use clap::CommandFactory;
 use tracing_subscriber::{
     EnvFilter,
     filter::{LevelFilter, filter_fn},
@@ -10,7 +11,7 @@ use tracing_subscriber::{
 };
 
 use super::arguments::{Arguments, Command};
-use crate::config::{Config, LogFormat};
+use crate::config::{Config, LogFormat, Variables};
 
 /// `INBOXD_LOG` filters the log, such as `debug` or `info,inboxd::server=debug`.
 pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
@@ -43,8 +44,26 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     } else {
         log.with_target(false).finish().with(no_secrets).init();
     }
-    for name in &config.unknown_variables {
-        tracing::warn!("{name} is not a setting of inboxd, and is ignored");
-    }
     Ok(())
+}
+
+/// A misspelt variable is not an error, because Kubernetes adds its own for a Service named inboxd.
+pub(super) fn warn_of_unknown(variables: &Variables, config: &Config) {
+    let program = Arguments::command();
+    let flags = program
+        .get_subcommands()
+        .chain([&program])
+        .flat_map(clap::Command::get_arguments);
+    let known = flags
+        .filter_map(|flag| flag.get_env()?.to_str())
+        .chain(["INBOXD_LOG"]);
+    let known = Vec::from_iter(known.chain(config.http.token_variables()));
+    for name in variables.keys().filter(|name| name.starts_with("INBOXD_")) {
+        let is_section_or_service = ["__", "_PORT", "_SERVICE_"]
+            .iter()
+            .any(|part| name.contains(part));
+        if !is_section_or_service && !known.contains(&name.as_str()) {
+            tracing::warn!("{name} is not a setting of inboxd, and is ignored");
+        }
+    }
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use super::{arguments::Arguments, print_text};
+use super::{arguments::Arguments, print::print_text};
 
 pub(super) fn print_completions(shell: Shell) -> Result<()> {
     // The generator would panic if it wrote to a closed pipe.

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::{exit_code::INTERRUPTED, print_note};
+use super::{exit_code::INTERRUPTED, print::print_note};
 
 /// Ctrl-C can arrive twice: from the terminal, and from a program that passes it on.
 const DEBOUNCE: Duration = Duration::from_secs(1);

@@ -1,59 +1,40 @@
-//! `inboxd acknowledge`: accepts that the messages of a day are lost, or that the readers of a
-//! publication cope with the inbox. Either ends a problem.
+//! `inboxd acknowledge`: an operator accepts that the messages of a day are lost, or confirms that
+//! the readers of a publication cope with the inbox. Either ends a problem.
 
-use super::policy::no_policy;
+use super::policy;
 use crate::{
-    inbox::{Audit, Day, Identifier, PartitionMarker, Stage},
+    inbox::{Day, Identifier, Partition, QualifiedName, Stage},
     inspect::Inbox,
-    postgres::{
-        Role, Script, Session, catalog,
-        ddl::comments,
-        store::{events, partitions},
-    },
-    run::CommandError,
+    postgres::{Role, Script, catalog, ddl::comments, store::partitions},
+    run::{CommandError, Context},
 };
 
-/// A detached day is left to its owner.
-pub(crate) async fn acknowledge(
-    session: &mut Session,
-    inbox: &Inbox,
+/// Returns the name of the inbox. A day that is detached becomes an ordinary table of its owner.
+pub(crate) async fn lost_days(
+    context: &Context,
     days: &[Day],
-    audit: &Audit,
-) -> Result<(), CommandError> {
-    let now = catalog::server_state(session).await?.now;
-    let name = inbox.name();
+) -> Result<QualifiedName, CommandError> {
+    let (mut session, inbox) = context.open_inbox().await?;
+    let (name, now) = (inbox.name(), catalog::server_state(&mut session).await?.now);
+    let has_day = |lost: &Partition, day: &Day| lost.range.overlaps((*day).into());
     let mut statements = Vec::new();
     for day in days {
-        if !inbox
-            .lost(now)
-            .any(|lost| lost.range.overlaps((*day).into()))
-        {
+        if !inbox.lost(now).any(|lost| has_day(lost, day)) {
             return Err(CommandError::NotFound(format!(
                 "{day} of {name} is not lost"
             )));
         }
-        statements.push(events::command(
-            audit,
-            Some(name),
-            &format!("acknowledge {name} {day}"),
-        ));
+        statements.push(context.event(Some(name), format!("acknowledge {name} {day}")));
     }
-    for lost in inbox.lost(now) {
-        if !days.iter().any(|day| lost.range.overlaps((*day).into())) {
-            continue;
-        }
-        let forget = partitions::delete_lost(inbox, lost);
+    for lost in inbox
+        .lost(now)
+        .filter(|lost| days.iter().any(|day| has_day(lost, day)))
+    {
+        let forget = partitions::delete_lost(&inbox, lost);
         match (lost.stage, lost.marker.clone()) {
-            (Stage::Attached, Some(marker)) => {
-                let marker = PartitionMarker {
-                    is_damaged: false,
-                    ..marker
-                };
-                statements.push(comments::replace_marker(
-                    &lost.name,
-                    lost.comment.as_deref(),
-                    &marker,
-                ));
+            (Stage::Attached, Some(mut marker)) => {
+                marker.is_damaged = false;
+                statements.push(comments::replace_marker(lost, &marker));
             }
             (Stage::Detaching(_), _) => {
                 let text = format!("{} is not lost: `inboxd run` attaches it again", lost.name);
@@ -62,36 +43,45 @@ pub(crate) async fn acknowledge(
             (Stage::Detached(_), Some(_)) => {
                 statements.extend([comments::unmark(&lost.name), forget])
             }
-            _ => statements.push(forget),
+            (Stage::Attached | Stage::Detached(_), None) | (Stage::Gone, _) => {
+                statements.push(forget)
+            }
         }
     }
-    let script = Script::transaction(Role::owner_or_login(&inbox.table.owner), statements);
-    Ok(session.execute(&script).await?)
+    let role = Role::owner_or_login(&inbox.parent.owner);
+    session
+        .execute(&Script::transaction(role, statements))
+        .await?;
+    Ok(name.clone())
 }
 
-pub(crate) async fn acknowledge_publication(
-    session: &mut Session,
-    inbox: Inbox,
+/// Returns the name of the inbox.
+pub(crate) async fn publication(
+    context: &Context,
     publication: &Identifier,
-    audit: &Audit,
-) -> Result<(), CommandError> {
-    let name = inbox.name().clone();
-    let mut publications = inbox.table.publications.iter();
-    if !publications.any(|one| one.name == *publication) {
+) -> Result<QualifiedName, CommandError> {
+    let (mut session, Inbox { parent, .. }) = context.open_inbox().await?;
+    let name = &parent.name;
+    if parent
+        .publications
+        .iter()
+        .all(|one| one.name != *publication)
+    {
         let text = format!("no publication {publication} includes {name}");
         return Err(CommandError::NotFound(text));
     }
-    // The explicit settings of this process are not stored along with it.
-    let mut stored = inbox
-        .table
+    // This is the policy without the settings of this process, which only a run may store.
+    let mut stored = parent
         .stored_policy()
-        .ok_or_else(|| no_policy(&name))?;
+        .ok_or_else(|| policy::unreadable(name))?;
     stored.acknowledged_publications.insert(publication.clone());
-    let text = format!("acknowledge the publication {publication} of {name}");
     let statements = vec![
-        comments::replace_policy(&inbox.table, &stored),
-        events::command(audit, Some(&name), &text),
+        comments::replace_policy(&parent, &stored),
+        context.event(
+            Some(name),
+            format!("acknowledge the publication {publication} of {name}"),
+        ),
     ];
-    let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
-    Ok(session.execute(&script).await?)
+    session.execute_as(&parent.owner, statements).await?;
+    Ok(parent.name)
 }

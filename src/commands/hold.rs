@@ -1,89 +1,60 @@
-//! `inboxd hold` and `inboxd release`: keeps a day beyond its retention.
+//! `inboxd hold` and `inboxd release`: keep a day beyond its retention, and let it expire again.
 //!
-//! A hold is part of its partition's comment. The transaction that drops a partition reads that
-//! comment under a lock, so a hold either fails or keeps the day.
+//! A hold is stored in the comment of its partition. The transaction that drops a partition reads
+//! that comment under a lock. So a hold either fails, or keeps the day.
 
 use crate::{
-    inbox::{Audit, Day, PartitionMarker},
-    inspect::Inbox,
-    postgres::{
-        Role, Script, Session,
-        ddl::comments,
-        store::{events, partitions},
-    },
-    run::CommandError,
+    inbox::{Day, PartitionMarker, QualifiedName},
+    postgres::{ddl::comments, store::partitions},
+    run::{CommandError, Context},
 };
 
-pub(crate) async fn hold(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: Day,
-    audit: &Audit,
-) -> Result<(), CommandError> {
+/// Returns the name of the inbox.
+pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName, CommandError> {
     let add = |marker: &mut PartitionMarker| {
-        marker.holds.insert(day, audit.reason.clone());
+        marker.holds.insert(day, context.audit.reason.clone());
         true
     };
-    let script = change_markers(inbox, day, "hold", audit, add).ok_or_else(|| {
-        CommandError::NotFound(format!(
-            "{day} of {} has no partition that inboxd would remove",
-            inbox.name()
-        ))
-    })?;
-    Ok(session.execute(&script).await?)
+    change_markers(
+        context,
+        day,
+        "hold",
+        add,
+        "has no partition that inboxd would remove",
+    )
+    .await
 }
 
-/// Ends a hold. The removal delay of its partition begins again.
-pub(crate) async fn release(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: Day,
-    audit: &Audit,
-) -> Result<(), CommandError> {
+/// Returns the name of the inbox. The removal delay of the day begins again.
+pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName, CommandError> {
     let remove = |marker: &mut PartitionMarker| marker.holds.remove(&day).is_some();
-    let script = change_markers(inbox, day, "release", audit, remove).ok_or_else(|| {
-        CommandError::NotFound(format!("{day} of {} is not on hold", inbox.name()))
-    })?;
-    Ok(session.execute(&script).await?)
+    change_markers(context, day, "release", remove, "is not on hold").await
 }
 
-/// Changes the markers of a day's partitions. `None` if `change` returns false for all of them.
-fn change_markers(
-    inbox: &Inbox,
+/// Changes the markers of a day's partitions. Fails with `refusal` unless `change` returns true for
+/// one of them.
+async fn change_markers(
+    context: &Context,
     day: Day,
     verb: &str,
-    audit: &Audit,
     change: impl Fn(&mut PartitionMarker) -> bool,
-) -> Option<Script> {
-    let mut statements = Vec::new();
-    for partition in inbox
-        .partitions
-        .iter()
-        .filter(|partition| partition.range.overlaps(day.into()))
-    {
-        let Some(old) = &partition.marker else {
-            continue;
-        };
-        let mut new = old.clone();
-        if change(&mut new) {
-            statements.push(comments::replace_marker(
-                &partition.name,
-                partition.comment.as_deref(),
-                &new,
-            ));
-            statements.push(partitions::restart_removal_delay(inbox, &partition.name));
+    refusal: &str,
+) -> Result<QualifiedName, CommandError> {
+    let (mut session, inbox) = context.open_inbox().await?;
+    let (name, mut statements) = (inbox.name(), Vec::new());
+    for partition in &inbox.partitions {
+        if let Some(mut marker) = partition.marker.clone()
+            && partition.range.overlaps(day.into())
+            && change(&mut marker)
+        {
+            statements.push(comments::replace_marker(partition, &marker));
+            statements.push(partitions::restart_removal_delay(&inbox, &partition.name));
         }
     }
     if statements.is_empty() {
-        return None;
+        return Err(CommandError::NotFound(format!("{day} of {name} {refusal}")));
     }
-    statements.push(events::command(
-        audit,
-        Some(inbox.name()),
-        &format!("{verb} {} {day}", inbox.name()),
-    ));
-    Some(Script::transaction(
-        Role::owner(&inbox.table.owner),
-        statements,
-    ))
+    statements.push(context.event(Some(name), format!("{verb} {name} {day}")));
+    session.execute_as(&inbox.parent.owner, statements).await?;
+    Ok(name.clone())
 }

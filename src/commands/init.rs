@@ -2,20 +2,19 @@
 //! nothing, so a deployment can repeat it at any time.
 
 use serde::Serialize;
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::{
     format,
-    inbox::{Day, Identifier, Partition, Policy, QualifiedName, Replica, StoredPolicy},
-    inspect::{ControlRows, Damage, Defect, Inbox, Misfit, Table, discover},
+    inbox::{Day, Identifier, Partition, Policy, QualifiedName, Scope, StoredPolicy},
+    inspect::{Defect, GuardDefect, Inbox, Parent, Remembered, UnusableTable, discover},
     postgres::{
         DbError, ErrorKind, Role, Script, Session, Store, advisory_locks, catalog, citus,
         ddl::{default_table, grants, schemas},
         guard,
-        store::{events, inboxes},
+        store::inboxes,
     },
-    run::{apply::execute_with_retries, control_schema, observe},
+    run::{Context, apply::execute_with_retries, control_schema},
 };
 
 const LOCK_RETRIES: usize = 4;
@@ -30,27 +29,24 @@ pub(crate) struct Setup {
 }
 
 /// Sets up the inboxes, and returns the new ones. A run must follow, which creates the next days.
-pub(crate) async fn init(
-    mut session: Session,
-    replica: &Replica,
-    stop: &CancellationToken,
-) -> Result<Vec<QualifiedName>, DbError> {
-    let (session, mut created) = (&mut session, Vec::new());
-    if !advisory_locks::acquire_run_lock(session, stop).await? {
+pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>, DbError> {
+    let (session, stop) = (&mut context.database.connect().await?, &context.stop);
+    let mut created = Vec::new();
+    if !advisory_locks::acquire_run_lock_unless(session, stop).await? {
         return Ok(created);
     }
-    let setups = plan(session, replica).await?;
-    let tables: Vec<&Table> = setups.iter().map(|setup| &setup.inbox.table).collect();
+    let setups = plan(session, context).await?;
+    let tables: Vec<&Parent> = setups.iter().map(|setup| &setup.inbox.parent).collect();
     Store::install(session, &tables).await?;
     for setup in setups.iter().take_while(|_| !stop.is_cancelled()) {
         let inbox = &setup.inbox;
         for script in &setup.scripts {
-            let result = execute_with_retries(session, script, &inbox.table, LOCK_RETRIES).await;
+            let result = execute_with_retries(session, script, &inbox.parent, LOCK_RETRIES).await;
             result.map_err(|error| error.context(format!("set up {}", inbox.name())))?;
         }
         if setup.is_new {
             let name = inbox.name();
-            let event = events::command(&replica.audit, Some(name), &format!("init {name}"));
+            let event = context.event(Some(name), format!("init {name}"));
             Store::open(session)
                 .await?
                 .write(vec![inboxes::save(&inbox.stored), event])
@@ -62,27 +58,33 @@ pub(crate) async fn init(
 }
 
 /// Plans for the inboxes that exist and those that the settings name, or else for `public.inbox`.
-pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec<Setup>, DbError> {
+pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>, DbError> {
     let today = Day::containing(catalog::server_state(session).await?.now);
-    let mut replica = replica.clone();
-    if replica.named_tables().is_empty() && control_schema::own_inboxes(session).await?.is_empty() {
-        replica.name(QualifiedName::default_inbox());
+    let mut context = context.clone();
+    let own_inboxes = control_schema::own_inboxes(session).await?;
+    if context.scope.named_tables().is_empty() && own_inboxes.is_empty() {
+        context.scope.add_table(QualifiedName::default_inbox());
     }
-    let (existing, misfits) = find_inboxes(session, &replica).await?;
+    let scope = &context.scope.clone();
+    let (existing, unusable_tables) = find_inboxes(session, context, own_inboxes).await?;
     let mut setups = Vec::new();
     for inbox in existing
         .iter()
-        .filter(|inbox| inbox.table.owner.is_available)
+        .filter(|inbox| inbox.parent.owner.is_available)
     {
         // A renamed inbox must stop searching its old name before a successor takes it.
-        if replica.includes(inbox.name()) || inbox.damage().any(|found| *found == Damage::Renamed) {
+        if scope.includes(inbox.name())
+            || inbox
+                .guard_defects()
+                .any(|found| *found == GuardDefect::Renamed)
+        {
             setups.push(update(session, inbox.clone(), today).await?);
         }
     }
-    let named = replica.named_tables();
-    for Misfit { name, defect } in misfits
+    let named = scope.named_tables();
+    for UnusableTable { name, defect } in unusable_tables
         .into_iter()
-        .filter(|misfit| named.contains(&misfit.name) || misfit.defect == Defect::OldVersion)
+        .filter(|unusable| named.contains(&unusable.name))
     {
         if defect != Defect::NoTable {
             return Err(DbError::refused(
@@ -90,7 +92,7 @@ pub(crate) async fn plan(session: &mut Session, replica: &Replica) -> Result<Vec
                 format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(&name)),
             ));
         }
-        let inbox = describe_new(session, name, &replica, &existing, today).await?;
+        let inbox = describe_new(session, name, scope, &existing, today).await?;
         schemas::require_free_names(session, &inbox).await?;
         require_distinct_names(&inbox, &setups)?;
         let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
@@ -117,37 +119,36 @@ fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<(), DbErro
     Ok(())
 }
 
-/// All inboxes, also while there is no control schema.
+/// All inboxes, also those outside the scope, and also while there is no control schema.
 async fn find_inboxes(
     session: &mut Session,
-    replica: &Replica,
-) -> Result<(Vec<Inbox>, Vec<Misfit>), DbError> {
-    let mut replica = Replica {
-        only: None,
-        ..replica.clone()
-    };
-    match observe(session, &replica).await {
+    context: Context,
+    own_inboxes: Vec<Parent>,
+) -> Result<(Vec<Inbox>, Vec<UnusableTable>), DbError> {
+    let context = context.limited_to(None);
+    match context.observe(session).await {
         Err(error) if error.kind == ErrorKind::NotInitialized => {
-            for table in control_schema::own_inboxes(session).await? {
-                replica.name(table.name);
-            }
+            let mut scope = context.scope;
+            own_inboxes
+                .into_iter()
+                .for_each(|table| scope.add_table(table.name));
             let now = catalog::server_state(session).await?.now;
-            let candidates = catalog::tables(session, &replica.named_tables()).await?;
-            Ok(discover(candidates, ControlRows::default(), &replica, now))
+            let candidates = catalog::tables(session, &scope.named_tables()).await?;
+            Ok(discover(candidates, Remembered::default(), &scope, now))
         }
-        result => result.map(|observation| (observation.inboxes, observation.misfits)),
+        result => result.map(|observation| (observation.inboxes, observation.unusable_tables)),
     }
 }
 
 async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup, DbError> {
     let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
-    if inbox.damage().eq([&Damage::Renamed]) {
+    if inbox.guard_defects().eq([&GuardDefect::Renamed]) {
         scripts.push(guard::repair(&inbox, today));
     }
     for role in &inbox.policy().consumer_roles {
         let grant = grants::grant_to_consumer(inbox.name(), role);
         scripts.push(Script::transaction(
-            Role::owner(&inbox.table.owner),
+            Role::owner(&inbox.parent.owner),
             vec![grant],
         ));
     }
@@ -163,7 +164,7 @@ async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup
 async fn describe_new(
     session: &mut Session,
     name: QualifiedName,
-    replica: &Replica,
+    scope: &Scope,
     existing: &[Inbox],
     today: Day,
 ) -> Result<Inbox, DbError> {
@@ -184,9 +185,9 @@ async fn describe_new(
         Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,
         _ => session.backend.login.default_role.clone(),
     };
-    let mut inbox = default_table::describe(stored, replica.settings(&name), owner);
-    inbox.table.citus = citus::of_new_table(session);
-    inbox.table.publications = catalog::tables(session, &[]).await?.publications;
+    let mut inbox = default_table::describe(stored, scope.settings_for(&name), owner);
+    inbox.parent.citus = citus::of_new_table(session);
+    inbox.parent.publications = catalog::tables(session, &[]).await?.publications;
     let lost = Partition::gone(inbox.object_names().partition(today), today.into());
     inbox.partitions.extend(was_dropped.then_some(lost));
     Ok(inbox)

@@ -1,55 +1,41 @@
 //! `inboxd message`: finds a message, or forgets it so that its next delivery is processed again.
+//!
+//! An operator names a message by a text for each column of the key, in the order of the key.
 
 use crate::{
     format,
-    inbox::{Audit, QualifiedName},
+    inbox::QualifiedName,
     inspect::Inbox,
     postgres::{
         ErrorKind, Session,
         messages::{self, Deletion, Message},
-        store::events,
     },
-    run::{CommandError, Observation},
+    run::{CommandError, Context},
 };
 
-/// A message as an operator names it.
-pub(crate) struct Search {
-    /// A value for each column of the key, in their order.
-    pub(crate) key: Vec<String>,
-    /// `None` for all inboxes whose key takes these values.
-    pub(crate) inbox: Option<QualifiedName>,
-}
-
-/// Returns the message from each inbox that has it, and at least one.
-pub(crate) async fn find(
-    session: &mut Session,
-    observation: Observation,
-    search: &Search,
-) -> Result<Vec<Message>, CommandError> {
-    let found = locate(session, observation, search).await?;
+/// Returns the message from each inbox that has it. It is an error if none has.
+pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>, CommandError> {
+    let found = locate(&mut context.database.connect().await?, context, key).await?;
     Ok(found.into_iter().map(|(_, message)| message).collect())
 }
 
+/// Returns the name of the inbox that had the message.
 pub(crate) async fn forget(
-    session: &mut Session,
-    observation: Observation,
-    search: &Search,
-    audit: &Audit,
+    context: &Context,
+    key: &[String],
 ) -> Result<QualifiedName, CommandError> {
-    let found = locate(session, observation, search).await?;
+    let mut session = context.database.connect().await?;
+    let found = locate(&mut session, context, key).await?;
     let [(inbox, _)] = &found[..] else {
         let names = format::list(&Vec::from_iter(found.iter().map(|(inbox, _)| inbox.name())));
         return Err(CommandError::Invalid(format!(
             "{names} have this message: name one inbox"
         )));
     };
-    let event = events::command(
-        audit,
-        Some(inbox.name()),
-        &format!("forget {} {}", inbox.name(), format::tuple(&search.key)),
-    );
-    match messages::delete(session, inbox, &search.key, event).await? {
-        Deletion::Deleted => Ok(inbox.name().clone()),
+    let name = inbox.name();
+    let event = context.event(Some(name), format!("forget {name} {}", format::tuple(key)));
+    match messages::delete(&mut session, inbox, key, event).await? {
+        Deletion::Deleted => Ok(name.clone()),
         Deletion::NotFound => Err(unknown()),
         Deletion::InProgress => Err(CommandError::InProgress),
     }
@@ -57,40 +43,35 @@ pub(crate) async fn forget(
 
 async fn locate(
     session: &mut Session,
-    observation: Observation,
-    search: &Search,
+    context: &Context,
+    key: &[String],
 ) -> Result<Vec<(Inbox, Message)>, CommandError> {
-    let inboxes = match &search.inbox {
-        Some(name) => vec![observation.choose(Some(name))?],
+    let observation = context.observe(session).await?;
+    let inboxes = match context.scope.only {
+        Some(_) => vec![observation.only_inbox(&context.scope)?],
         None => observation.inboxes,
     };
-    let keys = Vec::from_iter(
-        inboxes
-            .iter()
-            .map(|inbox| format!("{} has {}", inbox.name(), inbox.key)),
-    );
-    let (mut found, mut fits) = (Vec::new(), inboxes.is_empty());
-    for inbox in inboxes
-        .into_iter()
-        .filter(|inbox| inbox.key.columns.len() == search.key.len())
-    {
-        match messages::find(session, &inbox, &search.key).await {
-            Err(error) if error.kind == ErrorKind::InvalidData => continue,
-            result => found.extend(result?.map(|message| (inbox, message))),
+    let (mut found, mut other_keys, searched) = (Vec::new(), Vec::new(), inboxes.len());
+    for inbox in inboxes {
+        if inbox.key.columns.len() == key.len() {
+            match messages::find(session, &inbox, key).await {
+                Err(error) if error.kind == ErrorKind::InvalidData => {}
+                result => {
+                    found.extend(result?.map(|message| (inbox, message)));
+                    continue;
+                }
+            }
         }
-        fits = true;
+        other_keys.push(format!("the key of {} is {}", inbox.name(), inbox.key));
     }
-    if !fits {
-        return Err(CommandError::Invalid(format!(
-            "the number or the types of the values fit no key: {}",
-            format::list(&keys)
-        )));
+    if searched > 0 && other_keys.len() == searched {
+        let keys = format::list(&other_keys);
+        let text = format!("{keys}: give one value of the right type for each column");
+        return Err(CommandError::Invalid(text));
     }
-    if found.is_empty() {
-        Err(unknown())
-    } else {
-        Ok(found)
-    }
+    Some(found)
+        .filter(|found| !found.is_empty())
+        .ok_or_else(unknown)
 }
 
 fn unknown() -> CommandError {

@@ -1,6 +1,7 @@
 //! The commands of operators, each in a file. The CLI and the HTTP API share them.
 
 pub(crate) mod acknowledge;
+pub(crate) mod history;
 pub(crate) mod hold;
 pub(crate) mod init;
 pub(crate) mod message;

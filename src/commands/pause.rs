@@ -4,60 +4,52 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
     format,
-    inbox::{Audit, PartitionBy},
+    inbox::PartitionBy,
     postgres::{
-        Session, Store,
-        store::{
-            events,
-            pause::{self, Pause},
-        },
+        DbError, Store,
+        store::pause::{self, Pause},
     },
-    run::{CommandError, Observation},
+    run::{CommandError, Context, Observation},
 };
 
 const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
 
+/// `end` gets the database's time, and returns the end of the pause.
 pub(crate) async fn pause(
-    session: &mut Session,
-    observation: &Observation,
-    until: DateTime<Utc>,
-    audit: &Audit,
-) -> Result<(), CommandError> {
-    let now = observation.now;
-    let runway_end = observation
-        .inboxes
+    context: &Context,
+    end: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
+) -> Result<DateTime<Utc>, CommandError> {
+    let mut session = context.database.connect().await?;
+    let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
+    let until = end(now);
+    let by_id = inboxes
         .iter()
-        .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)
-        .filter_map(|inbox| inbox.runway_end(now))
-        .min();
-    if let Some(end) = runway_end.filter(|end| *end <= until) {
-        let end = format::time(end);
-        return Err(CommandError::Invalid(format!(
-            "the partitions run out on {end}: choose a shorter pause"
-        )));
+        .filter(|inbox| inbox.partition_by == PartitionBy::MessageId);
+    let runway_end = by_id.filter_map(|inbox| inbox.runway_end(now)).min();
+    if let Some(end) = runway_end.filter(|end| *end <= until).map(format::time) {
+        let text = format!("the partitions run out on {end}: choose a shorter pause");
+        return Err(CommandError::Invalid(text));
     }
     if until <= now || until > now + MAX_PAUSE {
-        return Err(CommandError::Invalid(
-            "a pause must end in the future, and within a year".into(),
-        ));
+        let text = "a pause must end in the future, and within a year";
+        return Err(CommandError::Invalid(text.into()));
     }
+    let reason = context.audit.reason.clone();
     let statements = vec![
-        pause::save(&Pause {
-            until,
-            reason: audit.reason.clone(),
-        }),
-        events::command(audit, None, &format!("pause until {}", format::time(until))),
+        pause::save(&Pause { until, reason }),
+        context.event(None, format!("pause until {}", format::time(until))),
     ];
-    Ok(Store::open(session).await?.write(statements).await?)
+    Store::open(&mut session).await?.write(statements).await?;
+    Ok(until)
 }
 
 /// Returns whether maintenance was paused.
-pub(crate) async fn resume(session: &mut Session, audit: &Audit) -> Result<bool, CommandError> {
-    let mut store = Store::open(session).await?;
+pub(crate) async fn resume(context: &Context) -> Result<bool, DbError> {
+    let mut session = context.database.connect().await?;
+    let mut store = Store::open(&mut session).await?;
     let was_paused = store.pause().await?.is_some();
-    let event = was_paused.then(|| events::command(audit, None, "resume"));
-    store
-        .write([pause::delete()].into_iter().chain(event).collect())
-        .await?;
+    let mut statements = vec![pause::delete()];
+    statements.extend(was_paused.then(|| context.event(None, "resume".into())));
+    store.write(statements).await?;
     Ok(was_paused)
 }

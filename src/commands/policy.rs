@@ -1,50 +1,39 @@
-//! Changes the stored policy of one inbox at once, as the flags of `inboxd run` do.
+//! Changes the stored policy of one inbox for the HTTP API. On the command line, a run does that.
 
 use crate::{
-    inbox::{Audit, Layer, Policy, QualifiedName, Replica, ReplicaKind, Settings},
+    inbox::{Policy, QualifiedName, Scope, Settings},
     plan,
-    postgres::{Role, Script, Session, catalog, ddl::comments},
-    run::{CommandError, history, observe},
+    postgres::{catalog, ddl::comments},
+    run::{CommandError, Context, record},
 };
 
 /// Returns the policy as it is stored now. Later runs act on it.
-pub(crate) async fn change(
-    session: &mut Session,
-    name: &QualifiedName,
-    settings: Settings,
-    audit: &Audit,
-) -> Result<Policy, CommandError> {
-    if let Some((key, range)) = Policy::default().with(&settings).out_of_range().first() {
-        return Err(CommandError::Invalid(format!("{key}: {range}")));
+pub(crate) async fn change(context: &Context, settings: Settings) -> Result<Policy, CommandError> {
+    if let Some((key, error)) = settings.errors().first() {
+        return Err(CommandError::Invalid(format!("{key}: {error}")));
     }
-    for role in settings.consumer_roles.iter().flatten() {
-        if !catalog::has_role(session, role).await? {
-            return Err(CommandError::Invalid(format!(
-                "consumer_roles: there is no role {role}"
-            )));
-        }
-    }
-    let replica = Replica::new(
-        ReplicaKind::Operator,
-        vec![Layer {
-            table: None,
-            settings,
-        }],
-    );
-    let inbox = observe(session, &replica).await?.choose(Some(name))?;
-    if inbox.table.has_unreadable_policy() {
-        return Err(no_policy(name));
+    let roles = Policy::default().with(&settings).consumer_roles;
+    // A new context, because the service's own applies no settings once it has stored its own.
+    let scope = Scope {
+        settings: vec![settings],
+        only: context.scope.only.clone(),
+    };
+    let changing = Context::new(context.database.clone(), scope, context.stop.clone());
+    let (mut session, inbox) = changing.open_inbox().await?;
+    catalog::require_roles(&mut session, &roles).await?;
+    if inbox.parent.has_unreadable_policy() {
+        return Err(unreadable(inbox.name()));
     }
     if let Some(step) = plan::store_policy(&inbox) {
         let mut statements = comments::store_policy(&inbox);
-        statements.extend(history::of_step(&step, &inbox, audit).map(|event| event.insert()));
-        let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
-        session.execute(&script).await?;
+        statements
+            .extend(record::of_step(&step, &inbox, &context.audit).map(|event| event.insert()));
+        session.execute_as(&inbox.parent.owner, statements).await?;
     }
     Ok(inbox.stored.policy)
 }
 
-pub(super) fn no_policy(inbox: &QualifiedName) -> CommandError {
+pub(super) fn unreadable(inbox: &QualifiedName) -> CommandError {
     CommandError::Invalid(format!(
         "the stored policy of {inbox} cannot be read: `inboxd status` has the remedy"
     ))

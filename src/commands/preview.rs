@@ -1,14 +1,14 @@
-//! `inboxd plan`: the steps of runs to come, with their SQL. Nothing is changed.
+//! `inboxd plan`: the steps of the runs to come. It changes nothing.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use crate::{
     inbox::{Day, QualifiedName},
-    inspect::Inbox,
-    plan::{Action, Conditions, Step, forecast},
-    postgres::{Script, Sql, ddl::partitions, guard},
-    run::Observation,
+    inspect::UnusableTable,
+    plan::{self, Step},
+    postgres::{DbError, ErrorKind},
+    run::{Context, Observation},
 };
 
 #[derive(Debug, Serialize)]
@@ -20,47 +20,35 @@ pub(crate) struct PlannedStep {
     pub(crate) day: Option<Day>,
     /// The other tables that it locks because of foreign keys.
     pub(crate) locks: Vec<QualifiedName>,
-    /// The statements of a step that is due now. Empty if only a run can take it.
-    pub(crate) sql: Vec<Sql>,
 }
 
-/// The steps that are due now and in the next `days`. `ahead` replaces the policy's.
-pub(crate) fn preview(
-    observation: &Observation,
-    days: u16,
-    ahead: Option<u16>,
-) -> Vec<PlannedStep> {
-    let conditions = Conditions {
-        ahead,
-        ..observation.conditions_without_pause()
-    };
+/// The steps that are due now and in the next `days`.
+pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>, DbError> {
+    let observation = context
+        .observe(&mut context.database.connect().await?)
+        .await?;
+    for UnusableTable { name, defect } in &observation.unusable_tables {
+        tracing::warn!("nothing is planned for {name}: {defect}");
+    }
+    // A long forecast must not occupy a thread that the service's maintenance needs.
+    let forecast = tokio::task::spawn_blocking(move || forecast_all(&observation, days)).await;
+    forecast.map_err(|panic| DbError::new(ErrorKind::Refused, panic.to_string()))
+}
+
+fn forecast_all(observation: &Observation, days: u16) -> Vec<PlannedStep> {
     let mut planned = Vec::new();
     for inbox in &observation.inboxes {
-        for (at, step) in forecast(inbox.clone(), conditions, days) {
-            let script = (at == observation.now).then(|| script_by_hand(&step.action, inbox));
+        let conditions = observation.conditions_without_pause();
+        for (at, step) in plan::forecast(inbox.clone(), conditions, days) {
+            let related = step.target().map(|_| inbox.parent.related_tables.clone());
             planned.push(PlannedStep {
                 at,
                 day: step.target().and_then(|target| target.range.day()),
-                locks: step
-                    .target()
-                    .map(|_| inbox.table.related_tables.clone())
-                    .unwrap_or_default(),
-                sql: script
-                    .flatten()
-                    .map(|script| script.statements())
-                    .unwrap_or_default(),
+                locks: related.unwrap_or_default(),
                 step,
             });
         }
     }
     planned.sort_by_key(|planned| (planned.at, planned.step.phase));
     planned
-}
-
-/// The script of an action for a person. `None` if only a run can take it.
-pub(crate) fn script_by_hand(action: &Action, inbox: &Inbox) -> Option<Script> {
-    match action {
-        Action::Open { days, partitions } => guard::open_by_hand(inbox, *days, partitions),
-        _ => partitions::script(action, inbox).filter(|_| !action.needs_reset(inbox)),
-    }
 }

@@ -1,38 +1,23 @@
 //! `inboxd unmanage`: hands an inbox back to its owner. The guard stays, so inserts remain exact,
 //! and the last day takes all messages to come.
 
-use tokio_util::sync::CancellationToken;
-
 use crate::{
-    inbox::{Audit, QualifiedName, Replica},
-    postgres::{
-        Role, Script, Session, Store, advisory_locks, catalog,
-        ddl::comments,
-        store::{events, inboxes},
-    },
-    run::{CommandError, observe},
+    inbox::QualifiedName,
+    postgres::{Store, advisory_locks, catalog, ddl::comments, store::inboxes},
+    run::{CommandError, Context},
 };
 
 /// Removes our markers, or only the record of an inbox whose table is gone. Returns its name.
-pub(crate) async fn unmanage(
-    session: &mut Session,
-    replica: &Replica,
-    name: Option<&QualifiedName>,
-    audit: &Audit,
-) -> Result<QualifiedName, CommandError> {
-    advisory_locks::acquire_run_lock(session, &CancellationToken::new()).await?;
+pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName, CommandError> {
+    let session = &mut context.database.connect().await?;
+    advisory_locks::acquire_run_lock(session).await?;
     let unregister = |name| {
-        vec![
-            inboxes::delete(name),
-            events::command(audit, Some(name), &format!("unmanage {name}")),
-        ]
+        let event = context.event(Some(name), format!("unmanage {name}"));
+        vec![inboxes::delete(name), event]
     };
-    let observation = observe(session, replica).await?;
-    if let Some(name) = name
-        && observation
-            .misfits
-            .iter()
-            .any(|misfit| misfit.name == *name)
+    let observation = context.observe(session).await?;
+    if let Some(name) = &context.scope.only
+        && !observation.unusable_tables.is_empty()
         && !catalog::find_table(session, name)
             .await?
             .is_some_and(|table| table.is_managed())
@@ -41,27 +26,18 @@ pub(crate) async fn unmanage(
         return Ok(name.clone());
     }
 
-    let inbox = observation.choose(name)?;
-    if let Some(held) = inbox
-        .partitions
-        .iter()
-        .find(|partition| partition.is_held())
-    {
-        return Err(CommandError::Invalid(format!(
+    let inbox = observation.only_inbox(&context.scope)?;
+    if let Some(held) = inbox.partitions.iter().find(|day| day.is_held()) {
+        let text = format!(
             "{} is on hold: end that with `inboxd release` first",
             held.name
-        )));
+        );
+        return Err(CommandError::Invalid(text));
     }
-    let ours = inbox
-        .partitions
-        .iter()
-        .filter(|partition| partition.marker.is_some());
-    let mut statements: Vec<_> = ours
-        .map(|partition| comments::unmark(&partition.name))
-        .collect();
-    statements.push(comments::remove_policy(&inbox.table));
+    let ours = inbox.partitions.iter().filter(|day| day.marker.is_some());
+    let mut statements = Vec::from_iter(ours.map(|day| comments::unmark(&day.name)));
+    statements.push(comments::remove_policy(&inbox.parent));
     statements.extend(unregister(inbox.name()));
-    let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
-    session.execute(&script).await?;
+    session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(inbox.name().clone())
 }

@@ -1,53 +1,33 @@
 //! Precedence and error messages. `tests/behaviour/input.rs` tries random values on the program.
 
 use super::*;
-use crate::inbox::{Replica, ReplicaKind, Settings};
+use crate::inbox::{Policy, QualifiedName, Scope, Settings};
 
-fn read(toml: &str, variables: &[(&str, &str)]) -> Result<Config, InvalidConfig> {
+fn read(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, toml).unwrap();
     let variables = variables
         .iter()
         .map(|&(name, value)| (name.into(), value.into()));
-    Config::load(
-        Some(file.path()),
-        &Environment::new(variables),
-        &Flags::default(),
-    )
+    Config::load(Some(file.path()), &variables.collect(), Settings::default())
 }
 
-fn problems(toml: &str) -> Vec<String> {
-    read(toml, &[]).err().map_or(Vec::new(), |error| error.0)
-}
-
-fn settings(config: &Config) -> Settings {
-    let layers = config.layers.clone();
-    let replica = Replica::new(ReplicaKind::Job, layers);
-    replica.settings(&QualifiedName::default_inbox())
+fn policy(config: Config) -> Policy {
+    let scope = Scope {
+        settings: config.settings,
+        only: None,
+    };
+    Policy::unknown().with(&scope.settings_for(&QualifiedName::default_inbox()))
 }
 
 #[test]
-fn a_missing_setting_gets_no_default() {
-    let config = read(
-        "[[inbox]]",
-        &[("INBOXD_RETENTION", ""), ("INBOXD_PORT_8087_TCP", "1")],
-    );
-    assert_eq!(settings(&config.unwrap()), Settings::default());
-}
-
-#[test]
-fn the_environment_overrides_the_file() {
-    let file = "database.url = 'postgres://h/file'\nschedule.cron = '0 * * * *'\n\
-                [[inbox]]\nahead = 2\nretention = '9d'";
+fn a_variable_outranks_the_file() {
+    let file = "database.url = 'postgres://h/file'\nschedule.cron = '0 * * * *'";
     let variables = [
         ("DATABASE_URL", "postgres://h/variable"),
         ("INBOXD_SCHEDULE__CRON", "5 * * * *"),
-        ("INBOXD_AHEAD", "3"),
-        ("INBOXD_CONSUMER_ROLES", "a, b"),
     ];
     let config = read(file, &variables).unwrap();
-    let expected = "ahead = 3\nretention = '9d'\nconsumer_roles = ['a', 'b']";
-    assert_eq!(settings(&config), toml::from_str(expected).unwrap());
     assert_eq!(
         config.database.unwrap().to_string(),
         "database variable at h:5432"
@@ -56,36 +36,46 @@ fn the_environment_overrides_the_file() {
 }
 
 #[test]
-fn every_problem_is_reported_at_once_with_its_key() {
-    let found = problems(
-        "[[inbox]]\ntable = 'a.b.c'\n\
-         [[inbox]]\ntable = 'b'\nahead = 0\nretension = '7d'\nretention = '7 dys'\n\
-         [http]\nlisten = 'localhost'\nadmin_tokens = ['secret']\n\
-         [database]\nurl = 'secret'\n[webhook]\nurl = 'ftp://secret'",
-    );
-    insta::assert_snapshot!("problems", found.join("\n"));
-}
-
-#[test]
-fn single_brackets_get_the_right_spelling() {
-    assert!(
-        problems("[inbox]\nretention = '30d'")
-            .concat()
-            .contains("[[inbox]]")
-    );
-}
-
-#[test]
-fn a_variable_does_not_hide_a_section_of_the_wrong_type() {
-    let variables = [("INBOXD_WEBHOOK__URL", "https://example.org")];
-    assert!(read("webhook = 'https://example.org'", &variables).is_err());
+fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
+    for (file, expected) in [
+        (
+            "[inbox]\nretention = 'secret'",
+            "begin each inbox with [[inbox]]",
+        ),
+        (
+            "[[inbox]]\ntable = 'secret.b.c'",
+            "inbox[0].table: not a valid name",
+        ),
+        (
+            "[[inbox]]\nretention = 'secret'",
+            "retention: expected a duration",
+        ),
+        ("[[inbox]]\nmaintenance = 'secret'", "`inboxd pause`"),
+        ("http.listen = 'secret'", "http.listen: expected an address"),
+        (
+            "http.admin_tokens = ['secret']",
+            "[0]: expected the place of the token",
+        ),
+        ("database.url = 'secret'", "database.url: write it as a URL"),
+        (
+            "webhook.url = 'ftp://secret'",
+            "webhook.url: expected a URL",
+        ),
+        ("\nwebhook.url = secret", "line 2"),
+    ] {
+        let error = format!("{:#}", read(file, &[]).unwrap_err());
+        assert!(
+            error.contains(expected) && !error.contains("secret"),
+            "{error}"
+        );
+    }
 }
 
 #[test]
 fn a_schedule_must_fire_before_the_partitions_run_out() {
-    let schedule = |cron| problems(&format!("[schedule]\ncron = '{cron}'"));
+    let schedule = |cron| read(&format!("schedule.cron = '{cron}'"), &[]);
     for accepted in ["*/10 * * * *", "30 */10 * * * *", "0 3 * * *", "0 3 * * 1"] {
-        assert_eq!(schedule(accepted), [""; 0]);
+        schedule(accepted).unwrap();
     }
     for refused in [
         "0 3 1 * *",
@@ -95,26 +85,19 @@ fn a_schedule_must_fire_before_the_partitions_run_out() {
         "61 * * * *",
         "hourly",
     ] {
-        assert_eq!(schedule(refused).len(), 1, "{refused}");
+        assert!(schedule(refused).is_err(), "{refused}");
     }
 }
 
 #[test]
 fn the_example_in_deploy_changes_nothing_and_shows_the_defaults() {
     let example = include_str!("../../deploy/inboxd.toml");
-    assert_eq!(settings(&read(example, &[]).unwrap()), Settings::default());
+    assert_eq!(policy(read(example, &[]).unwrap()), Policy::unknown());
     let is_setting = |text: &&str| text.split(' ').nth(1) == Some("=");
     let lines = example
         .lines()
         .map(|line| line.strip_prefix("# ").filter(is_setting).unwrap_or(line));
     let config = read(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
-    assert_eq!(
-        Policy::unknown().with(&settings(&config)),
-        Policy::default()
-    );
-    assert_eq!(
-        config.http.read_tokens.len() + config.http.admin_tokens.len(),
-        2
-    );
     assert!(config.database.is_some() && config.webhook_url.is_some());
+    assert_eq!(policy(config), Policy::default());
 }

@@ -10,25 +10,24 @@ use std::{
 
 use super::{
     Problem, ProblemKind, Snapshot, Status,
-    history::backdate,
     snapshot::InboxView,
     stall,
     verdict::{Evidence, judge},
 };
 use crate::{
     clock,
-    inbox::{QualifiedName, Replica},
+    inbox::QualifiedName,
     postgres::{
-        Database, DbError, ErrorKind, Session, Store,
+        DbError, ErrorKind, Session, Store,
         catalog::{
             self, blockers,
             statistics::{self, StatisticsByTable},
         },
         citus,
-        store::events::Selection,
+        store::problems::OpenProblem,
         test_insert::{TestOutcome, may_test, test_insert},
     },
-    run::{Metadata, Observation},
+    run::{Context, Metadata, Observation},
 };
 
 /// A session, and what its earlier checks have found.
@@ -52,16 +51,22 @@ struct Version {
 }
 
 /// A check with a session of its own. A database that cannot be read is part of the result.
-pub(crate) async fn check_once(database: &Database, replica: &Replica) -> Snapshot {
+pub(crate) async fn check_once(context: &Context) -> Snapshot {
     let check = async {
-        Checker::new(database.connect().await?, Duration::MAX)
-            .check(replica)
-            .await
+        let session = context.database.connect().await?;
+        Checker::new(session, Duration::MAX).check(context).await
     };
     match check.await {
-        Ok((snapshot, _)) => snapshot,
+        Ok(checked) => checked.snapshot,
         Err(error) => unreadable(Snapshot::default(), &error),
     }
+}
+
+/// The result of a check, with the facts that it is based on.
+pub(crate) struct Checked {
+    pub(crate) snapshot: Snapshot,
+    pub(crate) observation: Observation,
+    pub(crate) open_problems: Vec<OpenProblem>,
 }
 
 impl Checker {
@@ -76,23 +81,16 @@ impl Checker {
         }
     }
 
-    pub(crate) async fn check(
-        &mut self,
-        replica: &Replica,
-    ) -> Result<(Snapshot, Observation), DbError> {
+    pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked, DbError> {
         let mut store = Store::open(&mut self.session).await?;
-        let latest = Selection {
-            limit: Snapshot::EVENTS.into(),
-            ..Selection::default()
-        };
-        let events = store.events(&latest).await?;
+        let events = store.events(None, None, Snapshot::EVENTS.into()).await?;
         let last_run = store.last_finished_run().await?;
         let open_problems = store.open_problems().await?;
 
         let run_id = last_run.as_ref().map(|run| run.id);
         let event_id = events.first().map(|event| event.id);
-        let observation = self.observe(replica, run_id, event_id).await?;
-        let tables = Vec::from_iter(observation.inboxes.iter().map(|inbox| &inbox.table));
+        let observation = self.observe(context, run_id, event_id).await?;
+        let tables = Vec::from_iter(observation.inboxes.iter().map(|inbox| &inbox.parent));
         let mut evidence = Evidence {
             blockers: blockers::of_inserts(&mut self.session, &tables).await?,
             stalls: stall::find(&mut self.session, &observation).await?,
@@ -106,7 +104,9 @@ impl Checker {
             evidence.failed_inserts.clone_from(&self.failed);
             problems = judge(&evidence);
         }
-        backdate(&mut problems, &open_problems);
+        problems
+            .iter_mut()
+            .for_each(|problem| problem.backdate(&open_problems));
 
         let observation = evidence.observation;
         let untested = observation
@@ -120,23 +120,27 @@ impl Checker {
             stale: false,
             inboxes: InboxView::all(&observation, &self.statistics, &problems),
             problems,
-            last_run: evidence.last_run.map(Into::into),
+            last_run: evidence.last_run,
             next_run_at: None,
             paused: observation.pause.clone(),
             events,
         };
-        Ok((snapshot, observation))
+        Ok(Checked {
+            snapshot,
+            observation,
+            open_problems,
+        })
     }
 
     async fn observe(
         &mut self,
-        replica: &Replica,
+        context: &Context,
         last_run: Option<i64>,
         last_event: Option<i64>,
     ) -> Result<Observation, DbError> {
         let session = &mut self.session;
         let server = catalog::server_state(session).await?;
-        let catalog = catalog::version(session, &replica.named_tables()).await?;
+        let catalog = catalog::version(session, &context.scope.named_tables()).await?;
         let version = Version {
             catalog,
             last_run,
@@ -153,10 +157,10 @@ impl Checker {
         let has_changed = known.is_none();
         let metadata = match known {
             Some((_, metadata)) => metadata,
-            None => Metadata::read(session, replica).await?,
+            None => Metadata::read(session, &context.scope).await?,
         };
         self.metadata = Some((version, metadata.clone()));
-        let found = metadata.observe(session, replica, server).await?;
+        let found = metadata.observe(session, context, server).await?;
         statistics::update(
             session,
             &mut self.statistics,
@@ -191,7 +195,8 @@ impl Checker {
         {
             let name = inbox.name().clone();
             let is_due = !self.passed.contains(&name) && may_test(&self.session, inbox);
-            let result = match citus::reach_all_shards(&mut self.session, &inbox.table, now).await {
+            let result = match citus::reach_all_shards(&mut self.session, &inbox.parent, now).await
+            {
                 Ok(()) if is_due => test_insert(&mut self.session, inbox, now).await,
                 reached => reached.map(|()| TestOutcome::Passed),
             };

@@ -4,9 +4,8 @@ use chrono::TimeDelta;
 
 use super::{Problem, ProblemKind, remedies};
 use crate::{
-    commands::preview::script_by_hand,
-    format::{count, date, rounded, time},
-    inbox::{Day, Identifier, Maintenance, Partition, Stage},
+    format::{date, rounded, time},
+    inbox::{Day, Identifier, Partition, Stage},
     inspect::Inbox,
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
@@ -15,9 +14,6 @@ use crate::{
     },
     run::Observation,
 };
-
-/// If a person does the maintenance once a month, nobody is warned in between.
-const BETWEEN_RUNS_BY_HAND: TimeDelta = TimeDelta::days(31);
 
 /// One more day is due at each midnight, which is no reason to warn before a run has had its turn.
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
@@ -52,7 +48,7 @@ impl<'a> DueSteps<'a> {
                 .or_else(|| self.removed_today())
                 .or_else(|| self.unopened_days()),
             self.failed_configuration(),
-            self.blocked_removal().or_else(|| self.reported_removal()),
+            self.blocked_removal(),
             self.old_filter(),
         ];
         problems.into_iter().flatten().collect()
@@ -110,13 +106,12 @@ impl<'a> DueSteps<'a> {
         } else {
             Problem::warning(kind, summary).detail("Messages of that day are not recognised.")
         };
-        let problem = self.with_cause(Phase::Provide, problem);
-        Some(self.with_sql(&[Phase::Provide, Phase::Open], problem))
+        Some(self.with_cause(Phase::Provide, problem))
     }
 
     /// One day that waits for a long transaction is no reason to warn.
     fn unopened_days(&self) -> Option<Problem> {
-        let Action::Open { days, .. } = &self.due(Phase::Open).next()?.action else {
+        let Action::Open(days) = &self.due(Phase::Open).next()?.action else {
             return None;
         };
         let last = self.inbox.guard.as_ref()?.open.last_day;
@@ -124,7 +119,7 @@ impl<'a> DueSteps<'a> {
             let summary = format!("the days after {} are not open", date(last.start()));
             let problem =
                 Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_DAY_GROWS);
-            self.with_sql(&[Phase::Open], self.with_cause(Phase::Open, problem))
+            self.with_cause(Phase::Open, problem)
         })
     }
 
@@ -164,7 +159,10 @@ impl<'a> DueSteps<'a> {
             ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
             _ => REMOVE_CAUSE,
         };
-        let summary = format!("{} cannot be removed", expired_days(errors.len()));
+        let summary = match errors.len() {
+            1 => "an expired day cannot be removed".into(),
+            days => format!("{days} expired days cannot be removed"),
+        };
         let problem = Problem::warning(ProblemKind::Removal, summary)
             .detail("Messages are not affected.")
             .remedy(remedy);
@@ -177,31 +175,8 @@ impl<'a> DueSteps<'a> {
         }))
     }
 
-    fn reported_removal(&self) -> Option<Problem> {
-        let long_ago = self.observation.now - BETWEEN_RUNS_BY_HAND;
-        let is_overdue = |step: &Step| {
-            matches!(step.action, Action::Finalize(_))
-                || self.inbox.attached().any(|day| {
-                    step.target() == Some(&day.into())
-                        && !self.inbox.policy().retains(day, long_ago)
-                })
-        };
-        if !self.is_by_hand() || !self.due(Phase::Remove).any(is_overdue) {
-            return None;
-        }
-        let mut days: Vec<_> = self.due(Phase::Remove).map(Step::target).collect();
-        days.dedup();
-        let summary = format!("{} can be removed", expired_days(days.len()));
-        let problem =
-            Problem::warning(ProblemKind::Removal, summary).detail("They only take space.");
-        Some(self.with_sql(&[Phase::Configure, Phase::Remove], problem))
-    }
-
     fn old_filter(&self) -> Option<Problem> {
-        let long_ago = self.observation.now - BETWEEN_RUNS_BY_HAND;
-        let is_overdue =
-            self.is_by_hand() && self.inbox.guard.as_ref()?.closed_before.start() < long_ago;
-        (is_overdue || self.has_failed(Phase::Close)).then(|| {
+        self.has_failed(Phase::Close).then(|| {
             let summary = "the duplicate filter is out of date";
             let problem = Problem::warning(ProblemKind::Filter, summary).detail(
                 "Duplicates are still detected, but inserts are slower and open days do not \
@@ -231,7 +206,7 @@ impl<'a> DueSteps<'a> {
         let Some(error) = self.failures(phase).first().copied().or(run_error) else {
             return problem.remedy("Run `inboxd run`.");
         };
-        let table = &self.inbox.table;
+        let table = &self.inbox.parent;
         let (owner, schema) = (
             &table.owner.name,
             Identifier(self.inbox.object_names().prefix.schema),
@@ -251,27 +226,8 @@ impl<'a> DueSteps<'a> {
             })
     }
 
-    /// Adds the statements of these phases, if a person applies them.
-    fn with_sql(&self, phases: &[Phase], mut problem: Problem) -> Problem {
-        let steps = phases
-            .iter()
-            .flat_map(|phase| self.due(*phase))
-            .filter(|_| self.is_by_hand());
-        let scripts = steps.filter_map(|step| script_by_hand(&step.action, self.inbox));
-        let sql: String = scripts.map(|script| script.to_string()).collect();
-        if sql.is_empty() {
-            return problem;
-        }
-        problem.sql = Some(sql);
-        problem.remedy("Run this SQL with `psql -v ON_ERROR_STOP=1`, or run `inboxd run`.")
-    }
-
     pub(super) fn has_failed(&self, phase: Phase) -> bool {
         !self.failures(phase).is_empty()
-    }
-
-    fn is_by_hand(&self) -> bool {
-        self.inbox.policy().maintenance == Maintenance::Report
     }
 
     fn due(&self, phase: Phase) -> impl Iterator<Item = &Step> {
@@ -287,13 +243,5 @@ impl<'a> DueSteps<'a> {
             .filter(is_due)
             .filter_map(StepRecord::error)
             .collect()
-    }
-}
-
-fn expired_days(number: usize) -> String {
-    if number == 1 {
-        "an expired day".into()
-    } else {
-        count(number, "expired day")
     }
 }

@@ -1,19 +1,19 @@
 //! Warns if an inbox has too many days for the server's lock table.
 
 use super::{Problem, ProblemKind};
-use crate::{inspect::Inbox, postgres::catalog::LockTable};
+use crate::{inspect::Inbox, postgres::catalog::ServerState};
 
 /// A duplicate of an old day locks each partition with its indexes. The lock table should hold
 /// that for one in this many connections.
 const CONNECTIONS_PER_DUPLICATE: u64 = 4;
 
-pub(super) fn problem(inbox: &Inbox, server: LockTable) -> Option<Problem> {
+pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
     let policy = inbox.policy();
     inbox.guard.as_ref()?;
     let days =
         (policy.retention? + policy.removal_delay).as_secs() / 86_400 + u64::from(policy.ahead) + 1;
     let indexes = inbox
-        .table
+        .parent
         .partitions
         .iter()
         .map(|day| day.index_count)

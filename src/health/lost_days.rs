@@ -132,12 +132,12 @@ fn align_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
     if day
         .columns
         .iter()
-        .any(|name| inbox.table.column(name).is_none())
+        .any(|name| inbox.parent.column(name).is_none())
     {
         return Vec::new();
     }
     inbox
-        .table
+        .parent
         .columns
         .iter()
         .filter(is_missing)

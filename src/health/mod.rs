@@ -2,13 +2,11 @@
 
 pub(crate) mod check;
 mod due_steps;
-pub(crate) mod history;
 mod lock_table;
 mod lost_days;
 mod problem;
 mod remedies;
 mod retention;
-mod run_view;
 pub(crate) mod snapshot;
 mod stall;
 #[cfg(test)]
@@ -17,6 +15,5 @@ mod verdict;
 
 pub(crate) use self::{
     problem::{Problem, ProblemKind, Status},
-    run_view::RunView,
     snapshot::Snapshot,
 };

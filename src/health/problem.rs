@@ -5,7 +5,14 @@ use serde::Serialize;
 use strum::{Display, VariantArray};
 use utoipa::ToSchema;
 
-use crate::{inbox::QualifiedName, postgres::DbError};
+use crate::{
+    history,
+    inbox::QualifiedName,
+    postgres::{
+        DbError,
+        store::{events::Level, problems::OpenProblem},
+    },
+};
 
 /// The state in one word.
 #[derive(
@@ -58,7 +65,7 @@ pub(crate) enum ProblemKind {
     Lock,
     LockTable,
     LostPartition,
-    Misfit,
+    UnusableTable,
     MissingKey,
     MissingPartition,
     MissingTable,
@@ -68,7 +75,6 @@ pub(crate) enum ProblemKind {
     Publication,
     Removal,
     ReplicaIdentity,
-    ReplicasDisagree,
     RowSecurity,
     RunFailed,
     Sequence,
@@ -81,7 +87,7 @@ pub(crate) enum ProblemKind {
     Unlogged,
     Unmarked,
     Unreadable,
-    Unwatched,
+    ChangeTrigger,
 }
 
 /// Something that is wrong, with one cause.
@@ -106,9 +112,6 @@ pub(crate) struct Problem {
     /// What to do. Commands are in backticks. None of them forgets a message, switches the guard
     /// off, or disables or drops an object that is not inboxd's.
     pub(crate) remedy: Option<String>,
-    /// The statements that are due, with `maintenance = "report"`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) sql: Option<String>,
     #[serde(skip)]
     errors: Vec<DbError>,
 }
@@ -135,7 +138,6 @@ impl Problem {
             since: DateTime::default(),
             detail: String::new(),
             remedy: None,
-            sql: None,
             errors: Vec::new(),
         }
     }
@@ -177,20 +179,47 @@ impl Problem {
         else {
             self.id = format!("{}/{inbox}", self.kind);
             self.inboxes.push(inbox.clone());
-            self.title = title(&self.inboxes, &self.summary);
+            self.title = history::title(&self.inboxes, &self.summary);
             return problems.push(self);
         };
         known.inboxes.push(inbox.clone());
         known.inboxes.dedup();
-        known.title = title(&known.inboxes, &known.summary);
+        known.title = history::title(&known.inboxes, &known.summary);
         known.errors.append(&mut self.errors);
         add_lines(&mut known.detail, &self.detail);
         if let Some(remedy) = self.remedy {
             add_lines(known.remedy.get_or_insert_default(), &remedy);
         }
-        if let Some(sql) = self.sql {
-            known.sql.get_or_insert_default().push_str(&sql);
+    }
+
+    /// Its rows in `inboxd.problems`: one for each of its inboxes, or one for the database.
+    pub(crate) fn rows(&self) -> Vec<OpenProblem> {
+        let remedy = self.remedy.as_deref().unwrap_or_default();
+        let row = |inbox: Option<&QualifiedName>| OpenProblem {
+            key: key(self.kind, self.severity, inbox),
+            inbox: inbox.cloned(),
+            title: self.summary.clone(),
+            since: self.since,
+            level: if self.severity == Status::Failing {
+                Level::Error
+            } else {
+                Level::Warning
+            },
+            detail: format!("{}\n{remedy}", self.detail).trim().into(),
+        };
+        match &self.inboxes[..] {
+            [] => vec![row(None)],
+            inboxes => inboxes.iter().map(Some).map(row).collect(),
         }
+    }
+
+    /// Takes the time at which this problem was first seen, if it is among the open ones.
+    pub(crate) fn backdate(&mut self, open: &[OpenProblem]) {
+        let rows = self.rows();
+        let same = open
+            .iter()
+            .filter(|known| rows.iter().any(|row| row.key == known.key));
+        self.since = same.map(|known| known.since).fold(self.since, Ord::min);
     }
 
     fn cause(&self) -> (ProblemKind, Status, &str, Option<&str>) {
@@ -203,13 +232,10 @@ impl Problem {
     }
 }
 
-/// `orders: inserts fail`, or `3 inboxes: inserts fail`.
-pub(super) fn title(inboxes: &[QualifiedName], summary: &str) -> String {
-    match inboxes {
-        [] => summary.into(),
-        [inbox] => format!("{}: {summary}", inbox.short()),
-        _ => format!("{} inboxes: {summary}", inboxes.len()),
-    }
+/// Identifies a problem from one check to the next.
+pub(super) fn key(kind: ProblemKind, severity: Status, inbox: Option<&QualifiedName>) -> String {
+    let inbox = inbox.map(ToString::to_string).unwrap_or_default();
+    format!("{kind}/{severity}/{inbox}")
 }
 
 /// Appends the lines that a text does not have yet.

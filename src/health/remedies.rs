@@ -9,7 +9,7 @@ use super::{Problem, ProblemKind as Kind};
 use crate::{
     format,
     inbox::{Identifier, MARKER, QualifiedName},
-    inspect::{Damage, Defect, Inbox, Key, Lack, OnTable, SessionSetting},
+    inspect::{Defect, GuardDefect, Inbox, Key, MissingAccess, SessionSetting, TableObject},
     postgres::{Sql, key_sql, sql},
 };
 
@@ -27,21 +27,18 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             "Run `inboxd init {flag}`. If the table was renamed, give it its old name again or \
              change the settings. If it is gone for good, run `inboxd unmanage {flag}`."
         )),
-        Defect::NotManaged | Defect::OtherPartitionKey(_) => {
-            failing(Kind::Misfit).detail(LEFT_ALONE).remedy(format!(
+        Defect::NotManaged | Defect::OtherPartitionKey(_) => failing(Kind::UnusableTable)
+            .detail(LEFT_ALONE)
+            .remedy(format!(
                 "Correct the settings, or see `inboxd adopt --dry-run {flag}`. If it is meant to \
                  be an ordinary table, run `inboxd unmanage {flag}`."
-            ))
-        }
-        Defect::UnknownKey => failing(Kind::Misfit)
+            )),
+        Defect::UnknownKey => failing(Kind::UnusableTable)
             .detail(LEFT_ALONE)
             .remedy("Restore the columns and the trigger inboxd_key from a backup."),
-        Defect::OldVersion => failing(Kind::Misfit)
-            .detail("It gets no more days. Inserts fail when its partitions run out.")
-            .remedy(format!(
-                "Run `inboxd adopt {flag}` with its retention. No message is lost."
-            )),
-        Defect::NewerVersion => failing(Kind::Misfit).detail(LEFT_ALONE).remedy(USE_NEWEST),
+        Defect::NewerVersion => failing(Kind::UnusableTable)
+            .detail(LEFT_ALONE)
+            .remedy(USE_NEWEST),
         Defect::UnreadablePolicy => Problem::warning(Kind::Unreadable, defect)
             .detail(
                 "It is damaged, or a newer inboxd has stored it. It is left as it is, settings \
@@ -52,19 +49,21 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
                  partition column, or delete the line to get the last known policy back."
             )),
         Defect::RenamedDayColumn(name) => {
-            failing(Kind::Misfit).detail(FAIL).remedy(run_sql([sql!(
-                "alter table {inbox} rename {name} to inbox_day",
-                inbox,
-                name
-            )]))
+            failing(Kind::UnusableTable)
+                .detail(FAIL)
+                .remedy(run_sql([sql!(
+                    "alter table {inbox} rename {name} to inbox_day",
+                    inbox,
+                    name
+                )]))
         }
-        Defect::Guard(Damage::Outdated) => Problem::warning(Kind::Guard, defect)
+        Defect::Guard(GuardDefect::Outdated) => Problem::warning(Kind::Guard, defect)
             .detail("Messages are processed once, but no further day is opened or closed."),
         Defect::Guard(damage) if damage.can_double_messages() => {
             failing(Kind::Guard).detail("Inserts can fail, and messages can be processed twice.")
         }
         Defect::Guard(_) => failing(Kind::Guard).detail("Inserts can fail."),
-        Defect::MissingChangeTrigger(_) => Problem::warning(Kind::Unwatched, defect)
+        Defect::MissingChangeTrigger(_) => Problem::warning(Kind::ChangeTrigger, defect)
             .detail("The trigger inboxd_change is missing or was changed."),
         Defect::MissingCtidCheck => Problem::warning(Kind::CtidCheck, defect)
             .detail("The triggers inboxd_update and inboxd_delete are missing or were changed."),
@@ -88,7 +87,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             .detail(
                 "Messages with the same id are skipped, although the rest of their key differs.",
             )
-            .remedy(run_sql(keys.iter().map(|OnTable { table, name }| {
+            .remedy(run_sql(keys.iter().map(|TableObject { table, name }| {
                 sql!("alter table {table} drop constraint {name}", table, name)
             }))),
         Defect::OtherUniqueIndexes(indexes) => failing(Kind::ForeignIndex)
@@ -184,7 +183,7 @@ fn add_key(table: &QualifiedName, key: &Key) -> Sql {
     )
 }
 
-fn ask_owner(noun: &str, objects: &[OnTable], advice: &str) -> String {
+fn ask_owner(noun: &str, objects: &[TableObject], advice: &str) -> String {
     let names = objects
         .iter()
         .map(|one| format!("{} on {}", one.name, one.table));
@@ -237,30 +236,34 @@ fn hand_over(
     statements
 }
 
-fn grant(role: &Identifier, lack: &Lack, inbox: &QualifiedName) -> String {
+fn grant(role: &Identifier, lack: &MissingAccess, inbox: &QualifiedName) -> String {
     let new_policy = Identifier(format!("inbox_for_{}", role.0));
     let (template, name) = match lack {
-        Lack::Existence => return format!("The role {role} was dropped or renamed: restore it."),
-        Lack::Sequence(name) => {
+        MissingAccess::Existence => {
+            return format!("The role {role} was dropped or renamed: restore it.");
+        }
+        MissingAccess::Sequence(name) => {
             return run_sql([sql!("grant usage on {name} to {role}", name, role)]);
         }
-        Lack::Login => (
+        MissingAccess::Login => (
             "alter role {role} login connection limit -1 valid until 'infinity'",
             None,
         ),
-        Lack::Membership(group) => (
+        MissingAccess::Membership(group) => (
             "alter role {role} inherit; grant {name} to {role}",
             Some(group),
         ),
-        Lack::Connect(database) => ("grant connect on database {name} to {role}", Some(database)),
-        Lack::Usage(schema) => ("grant usage on schema {name} to {role}", Some(schema)),
-        Lack::InsertAndSelect => ("grant insert, select on {inbox} to {role}", None),
-        Lack::OwnersPrivileges => ("grant all on {inbox} to {role}", None),
-        Lack::InsertPolicy => (
+        MissingAccess::Connect(database) => {
+            ("grant connect on database {name} to {role}", Some(database))
+        }
+        MissingAccess::Usage(schema) => ("grant usage on schema {name} to {role}", Some(schema)),
+        MissingAccess::InsertAndSelect => ("grant insert, select on {inbox} to {role}", None),
+        MissingAccess::OwnersPrivileges => ("grant all on {inbox} to {role}", None),
+        MissingAccess::InsertPolicy => (
             "create policy {name} on {inbox} for insert to {role} with check (true)",
             Some(&new_policy),
         ),
-        Lack::ExemptionFrom(policy) => {
+        MissingAccess::ExemptionFrom(policy) => {
             return format!(
                 "The policy {policy} refuses every row of {role}: ask its owner to correct it."
             );

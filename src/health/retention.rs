@@ -1,4 +1,4 @@
-//! The warnings about a retention that is unknown, was shortened, or differs between replicas.
+//! The warnings about a retention that is unknown or was shortened.
 
 use chrono::{DateTime, Utc};
 
@@ -11,18 +11,14 @@ use crate::{
 };
 
 pub(super) fn problems(inbox: &Inbox, now: DateTime<Utc>) -> Vec<Problem> {
-    [
-        unknown(inbox),
-        shortened(inbox, now),
-        replicas_disagree(inbox),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    unknown(inbox)
+        .into_iter()
+        .chain(shortened(inbox, now))
+        .collect()
 }
 
 fn unknown(inbox: &Inbox) -> Option<Problem> {
-    (inbox.policy().retention.is_none() && !inbox.table.has_unreadable_policy()).then(|| {
+    (inbox.policy().retention.is_none() && !inbox.parent.has_unreadable_policy()).then(|| {
         Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
             .detail("No policy is stored with the table, so no day is removed.")
             .remedy(format!(
@@ -68,24 +64,4 @@ fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
         "If that was a mistake, correct the setting and run `{undo}`. Otherwise this warning ends \
          by itself."
     )))
-}
-
-fn replicas_disagree(inbox: &Inbox) -> Option<Problem> {
-    let stored = inbox.policy().retention?;
-    let running = inbox.leases.iter().filter(|lease| lease.is_connected);
-    let other = running
-        .filter_map(|lease| lease.settings.retention)
-        .filter(|other| *other != stored)
-        .max()?;
-    let problem = Problem::warning(
-        ProblemKind::ReplicasDisagree,
-        "a running replica has another retention",
-    )
-    .detail(format!(
-        "It has {}, and the stored retention is {}. The longer one applies.",
-        format::duration(other),
-        format::duration(stored),
-    ))
-    .remedy("Give all replicas the same retention, or none, and restart them.");
-    Some(problem)
 }

@@ -8,15 +8,17 @@ use serde::Serialize;
 use strum::{Display, VariantArray};
 use utoipa::ToSchema;
 
-use super::{Problem, RunView, Status};
+use super::{Problem, ProblemKind, Status, problem};
 use crate::{
+    clock,
     format::{self, date},
-    inbox::{Day, Partition, PartitionBy, Policy, QualifiedName, Stage},
+    history::Findings,
+    inbox::{Day, Partition, PartitionBy, Policy, QualifiedName, Scope, Stage},
     inspect::Inbox,
     plan::{Action, Target, plan, removal_at},
     postgres::{
         catalog::statistics::StatisticsByTable,
-        store::{events::Event, pause::Pause},
+        store::{events::Event, pause::Pause, runs::RunRecord},
     },
     run::Observation,
 };
@@ -51,7 +53,7 @@ pub(crate) struct Snapshot {
     #[schema(value_type = Vec<String>)]
     pub(crate) untested: Vec<QualifiedName>,
     /// The last run that has finished.
-    pub(crate) last_run: Option<RunView>,
+    pub(crate) last_run: Option<RunRecord>,
     /// When the schedule starts the next run. `None` without a service.
     pub(crate) next_run_at: Option<DateTime<Utc>>,
     /// The pause of the maintenance.
@@ -164,6 +166,25 @@ impl Snapshot {
     /// The number of events in a snapshot.
     pub(crate) const EVENTS: u8 = 8;
 
+    /// Its problems, for the history. `scope` is that of the check which has made the snapshot.
+    pub(crate) fn findings(&self, scope: Scope) -> Findings {
+        // Another process may have sent a test insert that this one cannot send.
+        let test_key = |inbox| problem::key(ProblemKind::TestInsert, Status::Failing, Some(inbox));
+        let untested = Vec::from_iter(self.untested.iter().map(test_key));
+        let is_stale = self.stale;
+        Findings {
+            at: self
+                .observed_at
+                .filter(|_| !is_stale)
+                .unwrap_or_else(clock::now),
+            found: self.problems.iter().flat_map(Problem::rows).collect(),
+            was_checked: Box::new(move |open| {
+                let is_in_scope = open.inbox.iter().all(|inbox| scope.includes(inbox));
+                is_in_scope && !is_stale && !open.is_exposure() && !untested.contains(&open.key)
+            }),
+        }
+    }
+
     /// Adds a problem that was found elsewhere.
     pub(crate) fn add(&mut self, problem: Problem) {
         self.problems.insert(0, problem);
@@ -195,7 +216,7 @@ impl PartitionView {
             PartitionState::Expiring
         };
         let measured = statistics.get(&partition.oid);
-        let counted = measured.filter(|_| observation.counts_rows);
+        let counted = measured.filter(|_| observation.server.counts_rows);
         let reasons = partition
             .marker
             .iter()
@@ -250,8 +271,8 @@ impl InboxView {
             .inboxes
             .iter()
             .map(|inbox| Self::new(inbox, statistics, observation));
-        let misfits = observation.misfits.iter().map(|misfit| Self {
-            name: misfit.name.clone(),
+        let unusable_tables = observation.unusable_tables.iter().map(|unusable| Self {
+            name: unusable.name.clone(),
             unknown: Measure::VARIANTS
                 .iter()
                 .map(|measure| (*measure, "The table is not a working inbox."))
@@ -266,7 +287,7 @@ impl InboxView {
             ),
             ..view
         };
-        inboxes.chain(misfits).map(with_status).collect()
+        inboxes.chain(unusable_tables).map(with_status).collect()
     }
 
     fn new(inbox: &Inbox, statistics: &StatisticsByTable, observation: &Observation) -> Self {
@@ -274,7 +295,7 @@ impl InboxView {
         let view = |day| PartitionView::new(day, inbox, statistics, observation);
         let mut partitions = Vec::from_iter(inbox.attached().map(view));
         let filters = inbox
-            .table
+            .parent
             .filters()
             .filter_map(|filter| statistics.get(&filter.oid));
         let sizes = partitions
@@ -297,7 +318,7 @@ impl InboxView {
             vacuums: partitions.iter().map(|day| day.vacuums).sum(),
             holds: markers.flat_map(|marker| marker.holds).collect(),
             references: inbox
-                .table
+                .parent
                 .related_tables
                 .iter()
                 .map(ToString::to_string)
@@ -315,7 +336,7 @@ impl InboxView {
 
     fn explain_unknown(&mut self, observation: &Observation) {
         let unmeasured = "A day is locked, or its server does not answer.";
-        let uncounted = if observation.counts_rows {
+        let uncounted = if observation.server.counts_rows {
             unmeasured
         } else {
             NO_COUNTS

@@ -45,7 +45,7 @@ struct Suspect {
 
 /// Returns at once unless some writer waits, or may be waiting unseen.
 pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<Stalls, DbError> {
-    let inboxes = Vec::from_iter(found.inboxes.iter().map(|inbox| inbox.table.oid));
+    let inboxes = Vec::from_iter(found.inboxes.iter().map(|inbox| inbox.parent.oid));
     let (mut stalls, mut in_doubt) = (Stalls::new(), Vec::new());
     for (inbox, suspect) in watch(session, &inboxes).await? {
         let waits = Vec::from_iter(suspect.writers.into_iter().filter_map(|one| one.wait));
@@ -56,7 +56,7 @@ pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<S
         }
     }
     // From outside, a commit that hangs looks like a slow handler. Only a commit shows which it is.
-    in_doubt.extend(inboxes.iter().filter(|_| found.lacks_standby));
+    in_doubt.extend(inboxes.iter().filter(|_| found.server.lacks_standby));
     if !in_doubt.is_empty() && !Store::open(session).await?.can_commit(PATIENCE).await? {
         for inbox in in_doubt {
             stalls.entry(inbox).or_insert(Stall::Commit);

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     inbox::{Day, Identifier, Partition, Policy, Stage},
-    inspect::{Damage, Defect, Inbox, OnTable},
+    inspect::{Defect, GuardDefect, Inbox, TableObject},
     plan::plan,
     postgres::{
         DbError, ErrorKind,
@@ -68,11 +68,8 @@ fn refused(mut evidence: Evidence) -> Evidence {
         })
         .collect();
     evidence.last_run = Some(RunRecord {
-        id: 1,
-        started_at: observation.now,
-        finished_at: None,
         steps,
-        error: None,
+        ..RunRecord::default()
     });
     evidence
 }
@@ -137,7 +134,7 @@ fn the_remedy_follows_from_the_catalog_and_not_from_the_error() {
     for may_create in [true, false] {
         let evidence = refused(inboxes(1, |inbox| {
             inbox.partitions.pop();
-            inbox.table.owner_may_create = may_create;
+            inbox.parent.owner_may_create = may_create;
         }));
         assert_eq!(
             only_problem(&evidence)
@@ -182,7 +179,7 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
 
 #[test]
 fn what_can_lose_or_double_messages_is_failing_and_named() {
-    let index = OnTable::new(&Default::default(), &Identifier("topic_key".into()));
+    let index = TableObject::new(&Default::default(), &Identifier("topic_key".into()));
     for (name, defect) in [
         (
             "today",
@@ -191,11 +188,11 @@ fn what_can_lose_or_double_messages_is_failing_and_named() {
                 tables: vec!["today".parse().unwrap()],
             },
         ),
-        ("inboxd run", Defect::Guard(Damage::Triggers)),
+        ("inboxd run", Defect::Guard(GuardDefect::Triggers)),
         ("topic_key", Defect::OtherUniqueIndexes(vec![index])),
         (
             "mine",
-            Defect::BeforeTriggers(vec![OnTable::new(
+            Defect::BeforeTriggers(vec![TableObject::new(
                 &Default::default(),
                 &Identifier("mine".into()),
             )]),

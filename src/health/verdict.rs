@@ -38,22 +38,20 @@ pub(super) struct Evidence {
 /// Warnings:
 /// 1. A partition is missing for a time to come, or the last day has to take later messages.
 /// 2. The last run failed, or one of its steps failed and is still due.
-/// 3. The retention is unknown or was shortened, replicas disagree about it, or it does not fit
-///    the lock table.
+/// 3. The retention is unknown or was shortened, or is too long for the lock table.
 /// 4. The clocks of database and host differ, or the database has no inbox.
 /// 5. The table differs from what inboxd would have made, but each message is processed once.
-/// 6. Maintenance by hand is overdue by a month.
-/// 7. A subscriber cannot follow a publication, and nobody has acknowledged that.
+/// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     let Observation {
         now,
         inboxes,
-        misfits,
+        unusable_tables,
         ..
     } = &evidence.observation;
     let mut problems = Vec::new();
-    for misfit in misfits {
-        remedies::explain(&misfit.defect, &misfit.name).add_to(&mut problems, &misfit.name);
+    for unusable in unusable_tables {
+        remedies::explain(&unusable.defect, &unusable.name).add_to(&mut problems, &unusable.name);
     }
     for inbox in inboxes {
         for problem in of_inbox(inbox, evidence) {
@@ -71,14 +69,14 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
                 .caused_by(error),
         );
     }
-    if inboxes.is_empty() && misfits.is_empty() {
+    if inboxes.is_empty() && unusable_tables.is_empty() {
         let problem = Problem::warning(ProblemKind::NoInbox, "This database has no inbox");
         problems.push(problem.remedy("Run `inboxd init` or `inboxd adopt`."));
     }
-    if let Some(difference) = evidence.observation.clock_difference {
+    if let Some(difference) = evidence.observation.clock_difference() {
         let title = format!(
             "The clocks of database and host differ by {}",
-            format::rounded(difference.abs())
+            format::rounded(difference)
         );
         let problem = Problem::warning(ProblemKind::Clock, title)
             .detail("Nothing is removed until they agree.");
@@ -98,7 +96,7 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
         let problem = remedies::explain(defect, inbox.name());
         found.push(match defect {
             // One repair serves all damage to the guard.
-            Defect::Guard(damage) if inbox.damage().next() != Some(damage) => continue,
+            Defect::Guard(damage) if inbox.guard_defects().next() != Some(damage) => continue,
             Defect::Guard(_) => due.with_cause(Phase::RepairGuard, problem),
             Defect::MissingChangeTrigger(_) => due.with_cause(Phase::Configure, problem),
             Defect::MissingCtidCheck | Defect::UnprotectedDays(_) | Defect::WrongIdentity(_) => {
@@ -109,13 +107,13 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     }
     found.extend(due.problems());
     found.extend(lost_days::problems(inbox, observation, &due));
-    let stall = || evidence.stalls.get(&inbox.table.oid).map(Stall::problem);
+    let stall = || evidence.stalls.get(&inbox.parent.oid).map(Stall::problem);
     found.extend(waiting_inserts(inbox, evidence).or_else(stall));
     found.extend(remedies::of_publications(inbox));
     let has_setting = found
         .iter()
         .any(|problem| problem.kind == ProblemKind::Setting);
-    if observation.is_read_only && !has_setting {
+    if observation.server.is_read_only && !has_setting {
         let problem = Problem::failing(ProblemKind::Insert, "inserts fail")
             .detail("The database is read-only.")
             .remedy("Connect to the primary, or reset default_transaction_read_only.");
@@ -124,7 +122,7 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     if let Some(error) = evidence.failed_inserts.get(inbox.name()) {
         found.push(failed_insert(inbox, error));
     }
-    found.extend(lock_table::problem(inbox, observation.lock_table));
+    found.extend(lock_table::problem(inbox, &observation.server));
     found.extend(retention::problems(inbox, observation.now));
     found
 }
@@ -133,7 +131,7 @@ fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
     let blocker = evidence
         .blockers
         .iter()
-        .find(|blocker| blocker.locks(&inbox.table))?;
+        .find(|blocker| blocker.locks(&inbox.parent))?;
     let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock");
     Some(
         problem
@@ -145,7 +143,7 @@ fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
 fn failed_insert(inbox: &Inbox, error: &DbError) -> Problem {
     if error.kind != ErrorKind::AcceptedTwice {
         // The shards of Citus are checked without an insert, also by a superuser.
-        let is_distributed = inbox.table.citus == Citus::Distributed;
+        let is_distributed = inbox.parent.citus == Citus::Distributed;
         let kind = if is_distributed {
             ProblemKind::Insert
         } else {

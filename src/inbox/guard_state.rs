@@ -111,7 +111,7 @@ impl GuardState {
     }
 
     /// Opening days, step 1: the guard accepts them, and trial inserts visit them.
-    pub(crate) fn know(mut self, attached: &BTreeSet<Day>) -> Self {
+    pub(crate) fn accept_days(mut self, attached: &BTreeSet<Day>) -> Self {
         if !attached.is_subset(&self.known_days) {
             self.known_days.retain(|day| *day >= self.closed_before);
             self.known_days.extend(attached);
@@ -125,13 +125,13 @@ impl GuardState {
     }
 
     /// Closing days, step 1: the default no longer chooses them.
-    pub(crate) fn avoid_before(mut self, day: Day) -> Self {
+    pub(crate) fn move_default_to(mut self, day: Day) -> Self {
         self.open.first_open = self.open.current(day);
         self
     }
 
     /// Closing days, step 2: the guard refuses them.
-    pub(crate) fn refuse_avoided(self) -> Self {
+    pub(crate) fn refuse_past_days(self) -> Self {
         Self {
             closed_before: self.open.first_open,
             ..self
@@ -205,7 +205,7 @@ mod tests {
                 let (today, closed_before) = (start.plus(offset), state.closed_before);
                 attached.extend((0..created).map(|ahead| today.plus(ahead)));
                 let open = state.days_to_open(&attached, today);
-                state = state.know(&attached).with_open(open).avoid_before(today).refuse_avoided();
+                state = state.accept_days(&attached).with_open(open).move_default_to(today).refuse_past_days();
 
                 prop_assert!(state.closed_before >= closed_before);
                 for clock in (-50..70).map(|offset| start.plus(offset)) {

@@ -15,10 +15,10 @@ pub(crate) use self::{
     guard_state::{BYPASSED, Filter, GuardState, OpenDays},
     marker::{MARKER, PartitionMarker},
     object_names::ObjectNames,
-    partition::{DetachedBy, Expiry, Partition, SeenPartition, Stage},
-    policy::{Maintenance, OnExpiry, PartitionBy, Policy, Settings},
+    partition::{DetachedBy, Expiry, Partition, PartitionRow, Stage},
+    policy::{OnExpiry, PartitionBy, Policy},
     range::{Bound, Range, first_uuid},
-    settings::{Audit, Layer, Lease, Replica, ReplicaKind},
+    settings::{Scope, Settings},
     stored_policy::StoredPolicy,
 };
 pub(crate) use crate::name::{Identifier, QualifiedName};

@@ -52,7 +52,7 @@ pub(crate) struct Expiry {
 
 /// A row of `inboxd.partitions`.
 #[derive(Debug, Clone, Deserialize, Serialize)]
-pub(crate) struct SeenPartition {
+pub(crate) struct PartitionRow {
     pub(crate) name: QualifiedName,
     pub(crate) table_oid: u32,
     pub(crate) range: Range,

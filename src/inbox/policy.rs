@@ -1,9 +1,11 @@
-//! The policy of an inbox, and the settings that change it. A missing setting means "as stored".
+//! The policy of an inbox: how long it keeps messages, and what becomes of an expired day.
 
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 use super::{Identifier, Partition};
 
@@ -22,35 +24,29 @@ pub(crate) struct Policy {
     #[serde(with = "crate::duration")]
     pub(crate) removal_delay: Duration,
     pub(crate) consumer_roles: Vec<Identifier>,
-    pub(crate) maintenance: Maintenance,
     pub(crate) partition_schema: Identifier,
     /// An SQL condition. A day with a matching row is not removed.
     pub(crate) keep_while: Option<String>,
+    #[serde(default, skip_serializing)]
+    pub(crate) maintenance: Maintenance,
 }
 
-/// The parts of a policy that a flag, an environment variable or a file sets explicitly.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Settings {
-    /// It applies to a new inbox. For an existing one, it is checked against the catalog.
-    pub(crate) partition_by: Option<PartitionBy>,
-    #[serde(with = "crate::duration")]
-    pub(crate) retention: Option<Duration>,
-    pub(crate) ahead: Option<u16>,
-    pub(crate) on_expiry: Option<OnExpiry>,
-    #[serde(with = "crate::duration")]
-    pub(crate) removal_delay: Option<Duration>,
-    pub(crate) consumer_roles: Option<Vec<Identifier>>,
-    pub(crate) maintenance: Option<Maintenance>,
-    pub(crate) partition_schema: Option<Identifier>,
-    /// An empty text removes the condition.
-    pub(crate) keep_while: Option<String>,
+/// Version 0.3 stored this setting. A policy with its other value, `report`, is left unreadable, so
+/// that a service which only reported does not begin to drop days after an upgrade.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Maintenance {
+    #[default]
+    Apply,
 }
 
 /// The column by which an inbox is partitioned.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, strum::Display)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, Display, ValueEnum,
+)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
+#[value(rename_all = "snake_case")]
 pub(crate) enum PartitionBy {
     /// The day of the insert. It works with any key, and the guard makes it exact.
     #[default]
@@ -59,21 +55,13 @@ pub(crate) enum PartitionBy {
     MessageId,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OnExpiry {
+    /// Drop the day.
     Drop,
-    /// The partition is detached and left to its owner.
+    /// Detach the day, and leave it to you as an ordinary table.
     Keep,
-}
-
-/// Whether `inboxd serve` applies its plans.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Maintenance {
-    Apply,
-    /// The service changes no partition, and reports the SQL for a person.
-    Report,
 }
 
 /// The policy of a new inbox.
@@ -85,9 +73,9 @@ impl Default for Policy {
             on_expiry: OnExpiry::Drop,
             removal_delay: DAY,
             consumer_roles: Vec::new(),
-            maintenance: Maintenance::Apply,
             partition_schema: Identifier("inboxd_partitions".into()),
             keep_while: None,
+            maintenance: Maintenance::Apply,
         }
     }
 }
@@ -98,28 +86,6 @@ impl Policy {
         Self {
             retention: None,
             ..Self::default()
-        }
-    }
-
-    pub(crate) fn with(&self, settings: &Settings) -> Self {
-        let roles = settings.consumer_roles.as_ref();
-        Self {
-            retention: settings.retention.or(self.retention),
-            ahead: settings.ahead.unwrap_or(self.ahead),
-            on_expiry: settings.on_expiry.unwrap_or(self.on_expiry),
-            removal_delay: settings.removal_delay.unwrap_or(self.removal_delay),
-            consumer_roles: roles.unwrap_or(&self.consumer_roles).clone(),
-            maintenance: settings.maintenance.unwrap_or(self.maintenance),
-            partition_schema: settings
-                .partition_schema
-                .as_ref()
-                .unwrap_or(&self.partition_schema)
-                .clone(),
-            keep_while: settings
-                .keep_while
-                .clone()
-                .or(self.keep_while.clone())
-                .filter(|text| !text.is_empty()),
         }
     }
 
@@ -159,22 +125,5 @@ impl Policy {
             ));
         }
         problems
-    }
-}
-
-impl Settings {
-    /// These settings, with `fallback` for those that are missing.
-    pub(crate) fn or(self, fallback: Self) -> Self {
-        Self {
-            partition_by: self.partition_by.or(fallback.partition_by),
-            retention: self.retention.or(fallback.retention),
-            ahead: self.ahead.or(fallback.ahead),
-            on_expiry: self.on_expiry.or(fallback.on_expiry),
-            removal_delay: self.removal_delay.or(fallback.removal_delay),
-            consumer_roles: self.consumer_roles.or(fallback.consumer_roles),
-            maintenance: self.maintenance.or(fallback.maintenance),
-            partition_schema: self.partition_schema.or(fallback.partition_schema),
-            keep_while: self.keep_while.or(fallback.keep_while),
-        }
     }
 }

@@ -1,131 +1,164 @@
-//! The processes that maintain a database, each with its own explicit settings.
-//!
-//! 1. A process stores its settings once, at its first run. The latest start wins, so replicas
-//!    with different files do not change the policy back and forth.
-//! 2. Each run also renews a [`Lease`] on those settings. No process removes a day that the
-//!    settings of any lease would keep. Of two `keep_while` conditions, the latest applies.
+//! The settings that change a policy. One type serves flags, environment variables, the sections
+//! `[[inbox]]` of the configuration file, and the HTTP API. A missing setting means "as stored".
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::Deserialize;
-use uuid::Uuid;
 
-use super::{Maintenance, Policy, QualifiedName, Settings};
+use super::{Identifier, OnExpiry, PartitionBy, Policy, QualifiedName};
+use crate::duration;
 
-/// Covers a restart, or the time until the next job, if the removal delay is shorter.
-const MIN_LEASE: Duration = Duration::from_secs(60 * 60);
+const NO_REPORT_MODE: &str = "this setting was removed: delete it. `inboxd plan` shows the steps \
+    without applying them, and `inboxd pause` keeps the service from applying them";
 
-/// This process.
-#[derive(Debug, Clone)]
-pub(crate) struct Replica {
-    pub(crate) id: Uuid,
-    pub(crate) kind: ReplicaKind,
-    /// Later layers outrank earlier ones.
-    pub(crate) layers: Vec<Layer>,
-    /// The inbox that a command is limited to.
-    pub(crate) only: Option<QualifiedName>,
-    pub(crate) audit: Audit,
-}
-
-/// The author of a change and the reason for it, as the history records them.
-#[derive(Debug, Clone)]
-pub(crate) struct Audit {
-    /// A person, or the name of a token.
-    pub(crate) actor: String,
-    pub(crate) reason: String,
-}
-
-/// The service acts by itself.
-impl Default for Audit {
-    fn default() -> Self {
-        Self {
-            actor: "inboxd".into(),
-            reason: String::new(),
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReplicaKind {
-    /// `inboxd serve`
-    Service,
-    /// `inboxd run`, which cron may start again.
-    Job,
-    /// Any other command.
-    Operator,
-}
-
-/// The settings from one source.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Layer {
-    /// `None` if the settings are for all inboxes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args)]
+#[serde(default, deny_unknown_fields)]
+#[command(next_help_heading = "Policy (stored in the database; what is left out stays as it is)")]
+pub(crate) struct Settings {
+    /// The inbox. Without it, the settings apply to all inboxes.
+    #[arg(long = "inbox", env = "INBOXD_TABLE", value_name = "TABLE")]
     pub(crate) table: Option<QualifiedName>,
-    pub(crate) settings: Settings,
+
+    /// How long a message is remembered, at least. A new inbox has 7d.
+    #[arg(long, env = "INBOXD_RETENTION", value_name = "DURATION", value_parser = duration::parse)]
+    #[serde(with = "duration")]
+    pub(crate) retention: Option<Duration>,
+
+    /// The number of days that are created in advance. A new inbox has 7.
+    #[arg(long, env = "INBOXD_AHEAD", value_name = "DAYS")]
+    pub(crate) ahead: Option<u16>,
+
+    /// How long an expired day stays, in case the retention was a mistake. A new inbox has 24h.
+    #[arg(long, env = "INBOXD_REMOVAL_DELAY", value_name = "DURATION")]
+    #[arg(value_parser = duration::parse)]
+    #[serde(with = "duration")]
+    pub(crate) removal_delay: Option<Duration>,
+
+    /// What becomes of an expired day. A new inbox drops it.
+    #[arg(long, env = "INBOXD_ON_EXPIRY", value_name = "ACTION")]
+    pub(crate) on_expiry: Option<OnExpiry>,
+
+    /// The roles that may insert, separated by commas.
+    #[arg(
+        long,
+        env = "INBOXD_CONSUMER_ROLES",
+        value_name = "ROLES",
+        value_delimiter = ','
+    )]
+    pub(crate) consumer_roles: Option<Vec<String>>,
+
+    /// For a new inbox: the column by which it is partitioned.
+    #[arg(long, env = "INBOXD_PARTITION_BY", value_name = "COLUMN")]
+    pub(crate) partition_by: Option<PartitionBy>,
+
+    /// For a new inbox: the schema of its partitions, instead of inboxd_partitions.
+    #[arg(long, env = "INBOXD_PARTITION_SCHEMA", value_name = "SCHEMA")]
+    pub(crate) partition_schema: Option<String>,
+
+    /// Keep an expired day while one of its rows matches, such as "done_at is null". An empty
+    /// condition removes the stored one.
+    #[arg(long, env = "INBOXD_KEEP_WHILE", value_name = "CONDITION")]
+    pub(crate) keep_while: Option<String>,
+
+    // Accepted only so that the error can name its replacement.
+    #[arg(long, env = "INBOXD_MAINTENANCE", hide = true)]
+    pub(crate) maintenance: Option<String>,
 }
 
-/// The settings that a replica has for an inbox.
-#[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Lease {
-    pub(crate) inbox: Uuid,
-    pub(crate) replica: Uuid,
-    pub(crate) settings: Settings,
-    /// Whether the replica has stored them as the policy.
-    pub(crate) is_stored: bool,
-    /// Whether the replica is a service that is connected now. Its lease does not run out.
-    pub(crate) is_connected: bool,
-}
-
-impl Replica {
-    pub(crate) fn new(kind: ReplicaKind, layers: Vec<Layer>) -> Self {
+impl Settings {
+    /// These settings, with `fallback` for those that are missing.
+    pub(crate) fn or(self, fallback: Self) -> Self {
         Self {
-            id: Uuid::new_v4(),
-            kind,
-            layers,
-            only: None,
-            audit: Audit::default(),
+            table: self.table.or(fallback.table),
+            retention: self.retention.or(fallback.retention),
+            ahead: self.ahead.or(fallback.ahead),
+            removal_delay: self.removal_delay.or(fallback.removal_delay),
+            on_expiry: self.on_expiry.or(fallback.on_expiry),
+            consumer_roles: self.consumer_roles.or(fallback.consumer_roles),
+            partition_by: self.partition_by.or(fallback.partition_by),
+            partition_schema: self.partition_schema.or(fallback.partition_schema),
+            keep_while: self.keep_while.or(fallback.keep_while),
+            maintenance: self.maintenance.or(fallback.maintenance),
         }
     }
 
-    pub(crate) fn settings(&self, inbox: &QualifiedName) -> Settings {
-        let applies = |layer: &&Layer| layer.table.as_ref().is_none_or(|table| table == inbox);
-        let layers = self.layers.iter().filter(applies);
-        layers.fold(Settings::default(), |lower, layer| {
-            layer.settings.clone().or(lower)
-        })
+    /// The key of each invalid setting, and what is wrong with it. No text repeats a value.
+    pub(crate) fn errors(&self) -> Vec<(&'static str, &'static str)> {
+        let mut errors = Policy::default().with(self).out_of_range();
+        let reason = self.table.as_ref().and_then(QualifiedName::unfit_for_inbox);
+        errors.extend(reason.map(|reason| ("table", reason)));
+        // This may be a connection string in the wrong place, which the server's error would repeat.
+        let mut roles = self.consumer_roles.iter().flatten();
+        if roles.any(|role| role.contains(['\0', '=', '/'])) {
+            errors.push(("consumer_roles", "expected the names of roles"));
+        }
+        errors.extend(
+            self.maintenance
+                .as_ref()
+                .map(|_| ("maintenance", NO_REPORT_MODE)),
+        );
+        errors
     }
+}
 
-    /// The tables that the settings name.
-    pub(crate) fn named_tables(&self) -> Vec<QualifiedName> {
-        let tables = self.layers.iter().filter_map(|layer| layer.table.clone());
-        let mut tables: Vec<_> = tables.filter(|table| self.includes(table)).collect();
-        tables.sort();
-        tables.dedup();
-        tables
+impl Policy {
+    /// This policy, changed by the settings.
+    pub(crate) fn with(&self, settings: &Settings) -> Self {
+        let (settings, mut policy) = (settings.clone(), self.clone());
+        policy.retention = settings.retention.or(policy.retention);
+        policy.ahead = settings.ahead.unwrap_or(policy.ahead);
+        policy.removal_delay = settings.removal_delay.unwrap_or(policy.removal_delay);
+        policy.on_expiry = settings.on_expiry.unwrap_or(policy.on_expiry);
+        if let Some(roles) = settings.consumer_roles {
+            let names = roles
+                .iter()
+                .map(|role| role.trim())
+                .filter(|role| !role.is_empty());
+            policy.consumer_roles = names.map(|name| Identifier(name.into())).collect();
+        }
+        if let Some(schema) = settings.partition_schema {
+            policy.partition_schema = Identifier(schema);
+        }
+        if let Some(condition) = settings.keep_while {
+            policy.keep_while = Some(condition).filter(|condition| !condition.is_empty());
+        }
+        policy
     }
+}
 
-    /// Names a table, as an empty section of the file would.
-    pub(crate) fn name(&mut self, table: QualifiedName) {
-        self.layers.push(Layer {
-            table: Some(table),
-            settings: Settings::default(),
-        });
-    }
+/// The inboxes that a command works on, and the settings that it has for them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Scope {
+    /// Later settings outrank earlier ones. Those without a table apply to all inboxes.
+    pub(crate) settings: Vec<Settings>,
+    /// `None` if the command works on all inboxes.
+    pub(crate) only: Option<QualifiedName>,
+}
 
+impl Scope {
     pub(crate) fn includes(&self, inbox: &QualifiedName) -> bool {
         self.only.as_ref().is_none_or(|only| only == inbox)
     }
 
-    /// How long a lease lasts after a run.
-    pub(crate) fn lease_time(&self, policy: &Policy) -> Duration {
-        match self.kind {
-            ReplicaKind::Service | ReplicaKind::Job => policy.removal_delay.max(MIN_LEASE),
-            ReplicaKind::Operator => Duration::ZERO,
-        }
+    pub(crate) fn settings_for(&self, inbox: &QualifiedName) -> Settings {
+        let applies = |one: &&Settings| one.table.as_ref().is_none_or(|table| table == inbox);
+        let settings = self.settings.iter().filter(applies);
+        settings.fold(Settings::default(), |lower, one| one.clone().or(lower))
     }
 
-    /// Whether this process leaves the partitions to a person. Commands always act.
-    pub(crate) fn only_reports(&self, inbox: &QualifiedName, policy: &Policy) -> bool {
-        let modes = [Some(policy.maintenance), self.settings(inbox).maintenance];
-        self.kind == ReplicaKind::Service && modes.contains(&Some(Maintenance::Report))
+    /// The tables that the settings name. Each is expected to be an inbox.
+    pub(crate) fn named_tables(&self) -> Vec<QualifiedName> {
+        let tables = self.settings.iter().filter_map(|one| one.table.clone());
+        Vec::from_iter(BTreeSet::from_iter(
+            tables.filter(|table| self.includes(table)),
+        ))
+    }
+
+    /// Names a table, as an empty section `[[inbox]]` would.
+    pub(crate) fn add_table(&mut self, table: QualifiedName) {
+        self.settings.push(Settings {
+            table: Some(table),
+            ..Settings::default()
+        });
     }
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Defect, RoleFacts, SessionSetting, Table};
+use super::{Defect, Parent, RoleFacts, SessionSetting};
 use crate::{
     duration,
     inbox::{Identifier, QualifiedName, StoredPolicy},
@@ -15,7 +15,7 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A requirement for inserts that a role does not meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Lack {
+pub(crate) enum MissingAccess {
     Existence,
     Login,
     Membership(Identifier),
@@ -31,7 +31,7 @@ pub(crate) enum Lack {
 
 /// For each consumer role, a role that logs in with its privileges, or the last one that did.
 /// A group that never had a member is no defect.
-pub(super) fn logins(table: &Table, stored: &StoredPolicy) -> BTreeMap<Identifier, Identifier> {
+pub(super) fn logins(table: &Parent, stored: &StoredPolicy) -> BTreeMap<Identifier, Identifier> {
     let login_of = |group: &Identifier| {
         let last = stored.logins.get(group);
         let mut working = members(table, group)
@@ -48,18 +48,18 @@ pub(super) fn logins(table: &Table, stored: &StoredPolicy) -> BTreeMap<Identifie
         .collect()
 }
 
-pub(super) fn defects(table: &Table, stored: &StoredPolicy) -> Vec<Defect> {
+pub(super) fn defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
     let mut groups = table.stored_consumer_roles();
     groups.retain(|group| stored.policy.consumer_roles.contains(group));
 
     let mut lacks = Vec::new();
-    let mut add = |role: &Identifier, found: Vec<Lack>| {
+    let mut add = |role: &Identifier, found: Vec<MissingAccess>| {
         lacks.extend(found.into_iter().map(|lack| (role.clone(), lack)));
     };
     add(&table.owner.name, lacks_of_owner(table));
     for group in &groups {
         let Some(facts) = find_role(table, group) else {
-            add(group, vec![Lack::Existence]);
+            add(group, vec![MissingAccess::Existence]);
             continue;
         };
         add(group, lacks_of_group(table, facts));
@@ -92,7 +92,7 @@ pub(super) fn defects(table: &Table, stored: &StoredPolicy) -> Vec<Defect> {
 
 /// The group and its members, without the owner, who may be a member only to administer it.
 fn members<'a>(
-    table: &'a Table,
+    table: &'a Parent,
     group: &Identifier,
 ) -> impl Iterator<Item = &'a RoleFacts> + Clone {
     table.roles.iter().filter(move |role| {
@@ -100,48 +100,53 @@ fn members<'a>(
     })
 }
 
-fn find_role<'a>(table: &'a Table, name: &Identifier) -> Option<&'a RoleFacts> {
+fn find_role<'a>(table: &'a Parent, name: &Identifier) -> Option<&'a RoleFacts> {
     table.roles.iter().find(|role| role.name == *name)
 }
 
-fn lacks_of_owner(table: &Table) -> Vec<Lack> {
+fn lacks_of_owner(table: &Parent) -> Vec<MissingAccess> {
     let schemas = table.schemas_closed_to_owner.iter().cloned();
-    let privileges = table.owner_lacks_rights.then_some(Lack::OwnersPrivileges);
-    schemas.map(Lack::Usage).chain(privileges).collect()
+    let privileges = table
+        .owner_lacks_rights
+        .then_some(MissingAccess::OwnersPrivileges);
+    schemas
+        .map(MissingAccess::Usage)
+        .chain(privileges)
+        .collect()
 }
 
-fn lacks_of_group(table: &Table, group: &RoleFacts) -> Vec<Lack> {
+fn lacks_of_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
     let mut lacks = Vec::new();
     if !group.may_use_schema {
-        lacks.push(Lack::Usage(Identifier(table.name.schema.clone())));
+        lacks.push(MissingAccess::Usage(Identifier(table.name.schema.clone())));
     }
     if !(group.may_insert && group.may_select) {
-        lacks.push(Lack::InsertAndSelect);
+        lacks.push(MissingAccess::InsertAndSelect);
     }
     if !members(table, &group.name).any(RoleFacts::may_pass_row_security) {
-        lacks.push(Lack::InsertPolicy);
+        lacks.push(MissingAccess::InsertPolicy);
     }
     for policy in &group.insert_policies {
         if group.is_under_row_security && !policy.is_permissive && !policy.may_pass {
-            lacks.push(Lack::ExemptionFrom(policy.name.clone()));
+            lacks.push(MissingAccess::ExemptionFrom(policy.name.clone()));
         }
     }
     for sequence in &group.closed_sequences {
         if members(table, &group.name).all(|role| role.closed_sequences.contains(sequence)) {
-            lacks.push(Lack::Sequence(sequence.clone()));
+            lacks.push(MissingAccess::Sequence(sequence.clone()));
         }
     }
     lacks
 }
 
-fn lacks_of_login(table: &Table, login: &Identifier, group: &Identifier) -> Vec<Lack> {
+fn lacks_of_login(table: &Parent, login: &Identifier, group: &Identifier) -> Vec<MissingAccess> {
     let Some(role) = find_role(table, login) else {
-        return vec![Lack::Existence];
+        return vec![MissingAccess::Existence];
     };
     let lacks = [
-        (!role.can_log_in).then_some(Lack::Login),
-        (!role.may_connect).then(|| Lack::Connect(table.database.name.clone())),
-        (!role.is_in(group)).then(|| Lack::Membership(group.clone())),
+        (!role.can_log_in).then_some(MissingAccess::Login),
+        (!role.may_connect).then(|| MissingAccess::Connect(table.database.name.clone())),
+        (!role.is_in(group)).then(|| MissingAccess::Membership(group.clone())),
     ];
     lacks.into_iter().flatten().collect()
 }
@@ -162,7 +167,7 @@ impl SessionSetting {
         self.name.0 == "session_replication_role" && self.value.eq_ignore_ascii_case("replica")
     }
 
-    fn fails_inserts(&self, role: &RoleFacts, table: &Table) -> bool {
+    fn fails_inserts(&self, role: &RoleFacts, table: &Parent) -> bool {
         let value = self.value.to_lowercase();
         let is_on = value == "on" || value.starts_with(['t', 'y', '1']);
         let may_insert = |other: &RoleFacts| other.name.0 == self.value && other.may_insert;
@@ -171,8 +176,8 @@ impl SessionSetting {
             "row_security" => role.is_under_row_security && !is_on,
             "role" => value != "none" && !table.roles.iter().any(may_insert),
             "statement_timeout" | "transaction_timeout" | "idle_in_transaction_session_timeout" => {
-                let timeout = duration::parse(&value).or_else(|| duration::parse(&(value + "ms")));
-                timeout.is_some_and(|timeout| !timeout.is_zero() && timeout < MIN_TIMEOUT)
+                let timeout = duration::parse(&value).or(duration::parse(&(value + "ms")));
+                timeout.is_ok_and(|timeout| !timeout.is_zero() && timeout < MIN_TIMEOUT)
             }
             _ => false,
         }

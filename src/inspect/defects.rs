@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Adjustment, Damage, Key, Lack, OnTable, Relation, SessionSetting, Table, Trigger, access,
-    guard_defects,
+    Adjustment, GuardDefect, Key, MissingAccess, Parent, Relation, SessionSetting, TableObject,
+    Trigger, access, guard_defects,
 };
 use crate::inbox::{Day, Identifier, PartitionBy, QualifiedName, StoredPolicy, marker};
 
@@ -17,8 +17,6 @@ pub(crate) enum Defect {
     NoTable,
     #[error("the table is not an inbox")]
     NotManaged,
-    #[error("the inbox was made by inboxd 0.2")]
-    OldVersion,
     #[error("a newer inboxd has installed its guard")]
     NewerVersion,
     #[error("the table is not partitioned by {0}")]
@@ -30,7 +28,7 @@ pub(crate) enum Defect {
 
     // A run repairs these.
     #[error(transparent)]
-    Guard(Damage),
+    Guard(GuardDefect),
     #[error("a truncated day would not be noticed")]
     MissingChangeTrigger(Vec<QualifiedName>),
     #[error("a delete by ctid would also hit other days")]
@@ -49,17 +47,17 @@ pub(crate) enum Defect {
     #[error("its stored policy cannot be read")]
     UnreadablePolicy,
     #[error("inboxd 0.3 has given days a key on the id alone")]
-    NarrowedKey(Vec<OnTable>),
+    NarrowedKey(Vec<TableObject>),
     #[error("a further unique index drops new messages")]
-    OtherUniqueIndexes(Vec<OnTable>),
+    OtherUniqueIndexes(Vec<TableObject>),
     #[error("a trigger can drop or change messages")]
-    BeforeTriggers(Vec<OnTable>),
+    BeforeTriggers(Vec<TableObject>),
     #[error("a trigger fires for duplicates")]
-    AfterTriggers(Vec<OnTable>),
+    AfterTriggers(Vec<TableObject>),
     #[error("a rule rewrites inserts or updates")]
-    Rules(Vec<OnTable>),
+    Rules(Vec<TableObject>),
     #[error("a day has a constraint that the inbox does not have")]
-    DayConstraints(Vec<OnTable>),
+    DayConstraints(Vec<TableObject>),
     #[error("our comment on a day was replaced")]
     UnmarkedDays(Vec<QualifiedName>),
     #[error("a sequence has reached its maximum")]
@@ -77,7 +75,7 @@ pub(crate) enum Defect {
         functions: Vec<QualifiedName>,
     },
     #[error("a role has lost the access that inserts need")]
-    NoAccess(Vec<(Identifier, Lack)>),
+    NoAccess(Vec<(Identifier, MissingAccess)>),
     #[error("the database accepts no connections")]
     ClosedDatabase(Identifier),
     #[error("session_replication_role switches the guard off")]
@@ -101,7 +99,7 @@ impl Defect {
 
 /// How a table is partitioned and its key, or why it does not fit at all.
 pub(crate) fn fit(
-    table: &Table,
+    table: &Parent,
     wanted: Option<PartitionBy>,
 ) -> Result<(PartitionBy, Key), Defect> {
     let state = table
@@ -113,7 +111,6 @@ pub(crate) fn fit(
     let Some(found) = table.partition_by() else {
         return Err(match (table.guard_state(), &table.range_column) {
             (Some(_), Some(column)) => Defect::RenamedDayColumn(column.clone()),
-            _ if table.guard_function().is_some() => Defect::OldVersion,
             _ => Defect::OtherPartitionKey(wanted.unwrap_or_default()),
         });
     };
@@ -124,7 +121,7 @@ pub(crate) fn fit(
 }
 
 /// The defects of a table that fits.
-pub(super) fn find(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
+pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
     let is_guarded = table.is_guarded();
     let can_change_rows = |trigger: &Trigger| trigger.is_before() && trigger.is_for_each_row();
     let before = |trigger: &Trigger| {
@@ -182,7 +179,7 @@ pub(super) fn find(table: &Table, key: &Key, stored: &StoredPolicy) -> Vec<Defec
     defects
 }
 
-fn missing_key(table: &Table, key: &Key) -> Option<Defect> {
+fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
     // An adopted table with partitions has no key.
     let needs_key = |day: &Relation| !(day.is_partitioned && day.is_adopted());
     let days = days_where(table, |day| needs_key(day) && !key.is_unique_in(day))?;
@@ -198,7 +195,7 @@ fn missing_key(table: &Table, key: &Key) -> Option<Defect> {
 }
 
 /// Version 0.3 took the id for the whole key of a UUIDv7 inbox, and made it each day's primary key.
-fn narrowed_key(table: &Table, key: &Key) -> Option<Defect> {
+fn narrowed_key(table: &Parent, key: &Key) -> Option<Defect> {
     let indexes = table
         .attached()
         .filter(|day| day.is_marked())
@@ -213,7 +210,7 @@ fn narrowed_key(table: &Table, key: &Key) -> Option<Defect> {
 }
 
 fn other_unique_indexes(
-    table: &Table,
+    table: &Parent,
     key: &Key,
     stored: &StoredPolicy,
     closed_before: Option<Day>,
@@ -221,23 +218,28 @@ fn other_unique_indexes(
     let open = table.attached().filter(|day| is_open(day, closed_before));
     let indexes = open.flat_map(|day| {
         let added = key.other_indexes(day).skip(stored.other_keys);
-        added.chain(day.unique_indexes.iter().filter(|index| index.is_unusual))
+        added.chain(
+            day.unique_indexes
+                .iter()
+                .filter(|index| index.is_deferrable_or_exclusion),
+        )
     });
     let origins = BTreeSet::from_iter(indexes.map(|index| index.origin.clone()));
     non_empty(origins).map(Defect::OtherUniqueIndexes)
 }
 
-fn rules(table: &Table) -> Option<Defect> {
+fn rules(table: &Parent) -> Option<Defect> {
     let of_days = table.attached().map(|day| (&day.name, &day.rules));
     let all = of_days.chain([(&table.name, &table.rules)]);
-    let rules = all.flat_map(|(table, names)| names.iter().map(|name| OnTable::new(table, name)));
+    let rules =
+        all.flat_map(|(table, names)| names.iter().map(|name| TableObject::new(table, name)));
     non_empty(rules).map(Defect::Rules)
 }
 
-fn day_constraints(table: &Table, closed_before: Option<Day>) -> Option<Defect> {
+fn day_constraints(table: &Parent, closed_before: Option<Day>) -> Option<Defect> {
     let mut found = Vec::new();
     for day in table.attached().filter(|day| !day.is_adopted()) {
-        let matters = |constraint: &&OnTable| {
+        let matters = |constraint: &&TableObject| {
             if constraint.table == day.name {
                 is_open(day, closed_before)
             } else {
@@ -250,12 +252,12 @@ fn day_constraints(table: &Table, closed_before: Option<Day>) -> Option<Defect> 
     non_empty(found).map(Defect::DayConstraints)
 }
 
-fn days_where(table: &Table, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
+fn days_where(table: &Parent, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
     let days = table.attached().filter(|day| matches(day));
     non_empty(days.map(|day| day.name.clone()))
 }
 
-fn days_to_adjust(table: &Table, matches: fn(&Adjustment) -> bool) -> Option<Vec<QualifiedName>> {
+fn days_to_adjust(table: &Parent, matches: fn(&Adjustment) -> bool) -> Option<Vec<QualifiedName>> {
     let adjustments = table.adjustments().into_iter().filter(matches);
     non_empty(adjustments.map(|one| one.table))
 }
@@ -265,7 +267,7 @@ fn is_open(day: &Relation, closed_before: Option<Day>) -> bool {
     range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before.start()))
 }
 
-fn users_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<OnTable>> {
+fn users_triggers(table: &Parent, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<TableObject>> {
     let is_users = |trigger: &Trigger| {
         !trigger.has_our_name() && table.stray_triggers().all(|ours| ours != trigger)
     };
@@ -279,12 +281,12 @@ fn users_triggers(table: &Table, matters: impl Fn(&Trigger) -> bool) -> Option<V
         let fires = |one: &&Trigger| one.is_for_each_row() || *name == table.name;
         let active = triggers.iter().filter(|one| one.is_enabled).filter(fires);
         let harmful = active.filter(|trigger| is_users(trigger) && matters(trigger));
-        found.extend(harmful.map(|trigger| OnTable::new(name, &trigger.name)));
+        found.extend(harmful.map(|trigger| TableObject::new(name, &trigger.name)));
     }
     non_empty(found)
 }
 
-fn other_owner(table: &Table) -> Option<Defect> {
+fn other_owner(table: &Parent) -> Option<Defect> {
     let owner = table.owner.name.clone();
     let relations = table.our_relations().filter(|found| found.owner != owner);
     let relations = Vec::from_iter(relations.map(|found| found.name.clone()));

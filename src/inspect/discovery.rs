@@ -1,37 +1,39 @@
 //! Finds the inboxes of a database, and the policy of each.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::{Defect, Inbox, Publication, Relation, Table, access, defects, fit};
+use super::{Defect, Inbox, Parent, Publication, Relation, access, defects, fit};
 use crate::inbox::{
-    Lease, Partition, Policy, QualifiedName, Replica, SeenPartition, Stage, StoredPolicy, marker,
+    Partition, PartitionRow, Policy, QualifiedName, Scope, Stage, StoredPolicy, marker,
 };
 
 /// The tables that are or should be inboxes.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Candidates {
-    pub(crate) tables: Vec<Table>,
+    pub(crate) tables: Vec<Parent>,
     /// The tables with our marker or our change trigger that are not partitions.
     pub(crate) detached: Vec<Relation>,
     pub(crate) publications: Vec<Publication>,
 }
 
-/// The rows of the control schema about the inboxes.
+/// What earlier runs have remembered about the inboxes, in the control schema and in memory.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ControlRows {
+pub(crate) struct Remembered {
     /// A copy of each policy, as the last run saw it.
     pub(crate) inboxes: Vec<StoredPolicy>,
-    pub(crate) partitions: HashMap<Uuid, Vec<SeenPartition>>,
-    pub(crate) leases: Vec<Lease>,
+    pub(crate) partitions: HashMap<Uuid, Vec<PartitionRow>>,
+    /// The inboxes for which this process has stored its settings already. It does so only once, so
+    /// that replicas with different settings do not change a policy back and forth.
+    pub(crate) configured: HashSet<Uuid>,
 }
 
 /// A table that should be an inbox and is left alone.
 #[derive(Debug, Clone)]
-pub(crate) struct Misfit {
+pub(crate) struct UnusableTable {
     pub(crate) name: QualifiedName,
     pub(crate) defect: Defect,
 }
@@ -41,16 +43,16 @@ pub(crate) struct Misfit {
 /// 1. A table is an inbox if `init` or `adopt` has marked it, whatever the settings name.
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
 ///    must be trusted with the control schema.
-/// 3. A name that the settings or the control schema have, and that is not an inbox, is a misfit.
+/// 3. A name that the settings or the control schema have, and that is not an inbox, is a unusable.
 ///    So is an ordinary table that has taken the name of a renamed inbox, and its consumers.
 pub(crate) fn discover(
     mut candidates: Candidates,
-    mut control: ControlRows,
-    replica: &Replica,
+    mut remembered: Remembered,
+    scope: &Scope,
     now: DateTime<Utc>,
-) -> (Vec<Inbox>, Vec<Misfit>) {
-    let mut expected = replica.named_tables();
-    let (mut inboxes, mut misfits) = (Vec::<Inbox>::new(), Vec::new());
+) -> (Vec<Inbox>, Vec<UnusableTable>) {
+    let mut expected = scope.named_tables();
+    let (mut inboxes, mut unusable_tables) = (Vec::<Inbox>::new(), Vec::new());
     // A copy of an inbox has the same id, so the original comes first.
     candidates
         .tables
@@ -66,53 +68,53 @@ pub(crate) fn discover(
     let ordinary = Vec::from_iter(ordinary.map(|table| table.name.clone()));
     for table in candidates.tables {
         let is_known = expected.contains(&table.name)
-            || control
+            || remembered
                 .inboxes
                 .iter()
                 .any(|known| known.table == table.name);
         if !(is_known || table.is_managed() && table.owner_may_use_control_schema) {
             continue;
         }
-        let mut stored = policy_of(&table, &control);
+        let mut stored = policy_of(&table, &remembered);
         let old_name = table.stored_policy().map(|old| old.table);
         let is_replaced = old_name.is_some_and(|old| old != table.name && ordinary.contains(&old));
         if is_replaced || inboxes.iter().any(|other| other.stored.id == stored.id) {
             stored.id = Uuid::new_v4();
         }
         expected.retain(|name| *name != table.name);
-        control.inboxes.retain(|known| known.id != stored.id);
+        remembered.inboxes.retain(|known| known.id != stored.id);
         let name = table.name.clone();
         match assemble(
             table,
             stored,
             &candidates.detached,
-            &mut control,
-            replica,
+            &mut remembered,
+            scope,
             now,
         ) {
             Ok(inbox) => inboxes.push(inbox),
-            Err(defect) => misfits.push(Misfit { name, defect }),
+            Err(defect) => unusable_tables.push(UnusableTable { name, defect }),
         }
     }
-    expected.extend(control.inboxes.into_iter().map(|known| known.table));
+    expected.extend(remembered.inboxes.into_iter().map(|known| known.table));
     for name in expected {
-        let is_listed = inboxes.iter().any(|inbox| inbox.table.name == name)
-            || misfits.iter().any(|misfit| misfit.name == name);
-        misfits.extend((!is_listed).then_some(Misfit {
+        let is_listed = inboxes.iter().any(|inbox| inbox.parent.name == name)
+            || unusable_tables.iter().any(|unusable| unusable.name == name);
+        unusable_tables.extend((!is_listed).then_some(UnusableTable {
             name,
             defect: Defect::NoTable,
         }));
     }
-    inboxes.retain(|inbox| replica.includes(inbox.name()));
-    misfits.retain(|misfit| replica.includes(&misfit.name));
+    inboxes.retain(|inbox| scope.includes(inbox.name()));
+    unusable_tables.retain(|unusable| scope.includes(&unusable.name));
     inboxes.sort_by(|a, b| a.name().cmp(b.name()));
-    (inboxes, misfits)
+    (inboxes, unusable_tables)
 }
 
 /// The policy with the table, or else its copy in the control schema, or else the unknown one.
-fn policy_of(table: &Table, control: &ControlRows) -> StoredPolicy {
+fn policy_of(table: &Parent, remembered: &Remembered) -> StoredPolicy {
     let name = table.name.clone();
-    let copy = control.inboxes.iter().find(|known| known.table == name);
+    let copy = remembered.inboxes.iter().find(|known| known.table == name);
     // Others can write the copy, so its roles count only if they have their privileges already.
     let copy = copy.cloned().map(|mut copy| {
         let consumers = &table.readers() - &table.backup_roles();
@@ -138,14 +140,14 @@ fn policy_of(table: &Table, control: &ControlRows) -> StoredPolicy {
 }
 
 fn assemble(
-    table: Table,
+    table: Parent,
     mut stored: StoredPolicy,
     detached: &[Relation],
-    control: &mut ControlRows,
-    replica: &Replica,
+    remembered: &mut Remembered,
+    scope: &Scope,
     now: DateTime<Utc>,
 ) -> Result<Inbox, Defect> {
-    let settings = replica.settings(&table.name);
+    let settings = scope.settings_for(&table.name);
     let (partition_by, key) = fit(&table, settings.partition_by)?;
     if !table.is_managed() {
         return Err(Defect::NotManaged);
@@ -154,28 +156,22 @@ fn assemble(
         stored.other_keys = key.count_other_keys(&table);
     }
     stored.key = key.names();
-    let leases: Vec<Lease> = control
-        .leases
-        .extract_if(.., |lease| lease.inbox == stored.id)
-        .collect();
-    let is_applied = |lease: &Lease| lease.replica == replica.id && lease.is_stored;
-    if !leases.iter().any(is_applied) && !table.has_unreadable_policy() {
+    if !remembered.configured.contains(&stored.id) && !table.has_unreadable_policy() {
         stored.change(&settings, now);
     }
     stored.logins = access::logins(&table, &stored);
-    let seen = control.partitions.remove(&stored.id).unwrap_or_default();
+    let seen = remembered.partitions.remove(&stored.id).unwrap_or_default();
     let given_up = detached.iter().filter(|day| day.marker().is_none());
     let mut inbox = Inbox {
         partitions: Partition::list(&table, detached, seen),
-        given_up_tables: given_up.map(|day| day.name.clone()).collect(),
+        abandoned_days: given_up.map(|day| day.name.clone()).collect(),
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),
-        table,
+        parent: table,
         partition_by,
         key,
         stored,
         settings,
-        leases,
     };
     inbox.apply_closings();
     let mut partitions = std::mem::take(&mut inbox.partitions);

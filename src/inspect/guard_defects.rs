@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-use super::{Key, Objects, Relation, Table, Trigger};
+use super::{Key, OwnObjects, Parent, Relation, Trigger};
 use crate::inbox::{BYPASSED, Filter, GuardState, OpenDays, PartitionMarker, QualifiedName};
 
 pub(crate) const CHECK_CTID: &str = include_str!("../../sql/partitions/check_ctid.sql");
@@ -36,7 +36,7 @@ const OF_NOTE_CHANGE: Attributes = Attributes {
 
 /// A defect of the guard.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Damage {
+pub(crate) enum GuardDefect {
     #[error("the guard is missing or disabled")]
     Triggers,
     #[error("the default of inbox_day is missing or was changed")]
@@ -59,14 +59,14 @@ pub(crate) enum Damage {
     Outdated,
 }
 
-impl Damage {
+impl GuardDefect {
     /// A rename and a revoked privilege only make inserts fail. An older guard still works.
     pub(crate) fn can_double_messages(&self) -> bool {
         !matches!(self, Self::Renamed | Self::Privileges | Self::Outdated)
     }
 }
 
-impl Table {
+impl Parent {
     /// Whether the default's function has other days than the guard's state.
     pub(crate) fn has_other_day_function(&self) -> bool {
         let found = self
@@ -80,7 +80,7 @@ impl Table {
 }
 
 impl GuardState {
-    pub(crate) fn signature(table: &Table, key: &Key, schema: &str) -> String {
+    pub(crate) fn signature(table: &Parent, key: &Key, schema: &str) -> String {
         let types = Vec::from_iter(key.columns.iter().map(|column| &column.base_type));
         format!(
             "{} {key} of {} in {schema}",
@@ -93,7 +93,7 @@ impl GuardState {
 impl Filter {
     /// Whether every partition is new to it, as after a restore or `pg_upgrade`. Those copy the
     /// filter together with the days, so it is still right.
-    pub(crate) fn is_restored(&self, table: &Table) -> bool {
+    pub(crate) fn is_restored(&self, table: &Parent) -> bool {
         let is_known = |day: &Relation| {
             let attached = day
                 .attachment
@@ -116,16 +116,18 @@ impl Filter {
 }
 
 /// The damage to the guard of a table that is partitioned by `inbox_day`.
-pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
+pub(super) fn damage(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
-        return vec![Damage::Triggers, Damage::Default, Damage::Sequence];
+        return vec![
+            GuardDefect::Triggers,
+            GuardDefect::Default,
+            GuardDefect::Sequence,
+        ];
     };
     let names = &objects.names;
-    let default = table.day_column().and_then(|day| day.default.as_deref());
-    let default = default.and_then(|call| call.strip_suffix("()")?.parse().ok());
     let function = |name: QualifiedName, checksum: &str, attributes| {
         let is_intact = has_function(objects, &name, checksum, attributes);
-        (is_intact, Damage::Function(name))
+        (is_intact, GuardDefect::Function(name))
     };
     let signature = GuardState::signature(table, key, &names.prefix.schema);
     let filter = state
@@ -135,22 +137,28 @@ pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
     let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
     let mut comparisons = vec![
-        (has_guard_trigger(table, objects), Damage::Triggers),
-        (default == Some(names.day_function()), Damage::Default),
+        (has_guard_trigger(table, objects), GuardDefect::Triggers),
+        (
+            table.default_function() == Some(names.day_function()),
+            GuardDefect::Default,
+        ),
         function(names.guard(), &state.checksum, OF_GUARD),
         function(names.day_function(), &day_checksum(state.open), OF_DAY),
-        (state.signature == signature, Damage::Renamed),
-        (has_privileges(objects), Damage::Privileges),
-        (has_sequence(objects, &state), Damage::Sequence),
-        (has_filter(objects, &state), Damage::Filter),
-        (!table.partitions.iter().any(is_missed), Damage::UnknownRows),
-        (!is_bypassed(objects, &state), Damage::Bypassed),
+        (state.signature == signature, GuardDefect::Renamed),
+        (has_privileges(objects), GuardDefect::Privileges),
+        (has_sequence(objects, &state), GuardDefect::Sequence),
+        (has_filter(objects, &state), GuardDefect::Filter),
+        (
+            !table.partitions.iter().any(is_missed),
+            GuardDefect::UnknownRows,
+        ),
+        (!is_bypassed(objects, &state), GuardDefect::Bypassed),
     ];
     if state.is_outdated() {
-        comparisons.push((false, Damage::Outdated));
+        comparisons.push((false, GuardDefect::Outdated));
     } else {
         comparisons.extend([
-            (has_all_triggers(table, objects, key), Damage::Triggers),
+            (has_all_triggers(table, objects, key), GuardDefect::Triggers),
             function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN),
         ]);
     }
@@ -164,7 +172,12 @@ pub(super) fn damage(table: &Table, key: &Key) -> Vec<Damage> {
     damage
 }
 
-fn has_function(ours: &Objects, name: &QualifiedName, checksum: &str, wanted: Attributes) -> bool {
+fn has_function(
+    ours: &OwnObjects,
+    name: &QualifiedName,
+    checksum: &str,
+    wanted: Attributes,
+) -> bool {
     ours.function(name).is_some_and(|found| {
         found.checksum == checksum
             && found.is_definer == wanted.is_definer
@@ -174,14 +187,14 @@ fn has_function(ours: &Objects, name: &QualifiedName, checksum: &str, wanted: At
 }
 
 /// The least that a guard of any version needs to be exact.
-fn has_guard_trigger(table: &Table, objects: &Objects) -> bool {
+fn has_guard_trigger(table: &Parent, objects: &OwnObjects) -> bool {
     let is_guard = |trigger: &&Trigger| trigger.function == objects.names.guard();
     let copies = table.partitions.iter().flat_map(|day| &day.triggers);
     let mut all = table.triggers.iter().chain(copies).filter(is_guard);
     table.triggers.iter().any(|trigger| is_guard(&trigger)) && all.all(|one| one.is_enabled)
 }
 
-fn has_all_triggers(table: &Table, objects: &Objects, key: &Key) -> bool {
+fn has_all_triggers(table: &Parent, objects: &OwnObjects, key: &Key) -> bool {
     let expected = Trigger::of_guard(&objects.names);
     // A day's copy is among its triggers only if it is not enabled like the original.
     let mut copies = table.partitions.iter().flat_map(|day| &day.triggers);
@@ -195,13 +208,13 @@ fn has_all_triggers(table: &Table, objects: &Objects, key: &Key) -> bool {
 
 /// See `sql/guard/report_bypass.sql`. After a repair the sequence keeps its value until the
 /// reset, so that value is damage only while a filter is in use.
-fn is_bypassed(objects: &Objects, state: &GuardState) -> bool {
+fn is_bypassed(objects: &OwnObjects, state: &GuardState) -> bool {
     let sequence = objects.relation(&objects.names.sequence());
     sequence.and_then(Relation::marker) == Some(PartitionMarker::damaged())
         || state.filter.is_some() && objects.latest_day == Some(BYPASSED.into())
 }
 
-fn has_privileges(objects: &Objects) -> bool {
+fn has_privileges(objects: &OwnObjects) -> bool {
     let day = objects.function(&objects.names.day_function());
     let mut relations = objects.relations.iter().filter(|found| found.is_marked());
     day.is_none_or(|day| day.all_may_execute)
@@ -212,14 +225,14 @@ fn has_privileges(objects: &Objects) -> bool {
         && !relations.any(|found| found.owner_lacks_rights)
 }
 
-fn has_sequence(objects: &Objects, state: &GuardState) -> bool {
+fn has_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
     let needed = state.filter.as_ref().map_or(0, |filter| filter.latest_day);
     let sequence = objects.relation(&objects.names.sequence());
     sequence.is_some_and(|found| found.limits == Some([1, i64::MAX]) && !found.is_unlogged)
         && objects.latest_day.is_none_or(|latest| latest >= needed)
 }
 
-fn has_filter(objects: &Objects, state: &GuardState) -> bool {
+fn has_filter(objects: &OwnObjects, state: &GuardState) -> bool {
     let Some(filter) = &state.filter else {
         return true;
     };
@@ -242,7 +255,7 @@ fn has_filter(objects: &Objects, state: &GuardState) -> bool {
 }
 
 /// `None` if all our days have the change trigger, and its function is intact.
-pub(super) fn days_without_change_trigger(table: &Table) -> Option<Vec<QualifiedName>> {
+pub(super) fn days_without_change_trigger(table: &Parent) -> Option<Vec<QualifiedName>> {
     let is_intact = table.objects.as_ref().is_some_and(|ours| {
         let checksum = body_checksum(NOTE_CHANGE);
         has_function(ours, &ours.names.note_change(), &checksum, OF_NOTE_CHANGE)
@@ -255,7 +268,7 @@ pub(super) fn days_without_change_trigger(table: &Table) -> Option<Vec<Qualified
     (!is_intact || !days.is_empty()).then_some(days)
 }
 
-pub(super) fn has_ctid_check(table: &Table) -> bool {
+pub(super) fn has_ctid_check(table: &Parent) -> bool {
     table.objects.as_ref().is_some_and(|ours| {
         let expected = Trigger::of_ctid_check(&ours.names);
         has_function(

@@ -2,16 +2,16 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{DAY_COLUMN, Damage, Defect, Key, Table};
+use super::{DAY_COLUMN, Defect, GuardDefect, Key, Parent};
 use crate::inbox::{
-    Bound, Day, GuardState, Identifier, Lease, ObjectNames, Partition, PartitionBy, Policy,
-    QualifiedName, Settings, Stage, StoredPolicy,
+    Bound, Day, GuardState, Identifier, ObjectNames, Partition, PartitionBy, Policy, QualifiedName,
+    Settings, Stage, StoredPolicy, marker,
 };
 
 /// Everything that the plan and the verdict know about one inbox at one moment.
 #[derive(Debug, Clone)]
 pub(crate) struct Inbox {
-    pub(crate) table: Table,
+    pub(crate) parent: Parent,
     pub(crate) partition_by: PartitionBy,
     pub(crate) key: Key,
     /// This process's explicit settings.
@@ -21,16 +21,15 @@ pub(crate) struct Inbox {
     /// In the order of their ranges, without a default partition.
     pub(crate) partitions: Vec<Partition>,
     /// The detached days without our marker, of all inboxes. Their names are still in use.
-    pub(crate) given_up_tables: Vec<QualifiedName>,
+    pub(crate) abandoned_days: Vec<QualifiedName>,
     pub(crate) guard: Option<GuardState>,
-    pub(crate) leases: Vec<Lease>,
     pub(crate) defects: Vec<Defect>,
 }
 
 impl Inbox {
     /// The inbox that `init` or `adopt` is about to make of a table.
     pub(crate) fn planned(
-        mut table: Table,
+        mut table: Parent,
         key: Key,
         mut stored: StoredPolicy,
         settings: Settings,
@@ -43,34 +42,24 @@ impl Inbox {
         stored.policy = stored.policy.with(&settings);
         stored.key = key.names();
         Self {
-            table,
+            parent: table,
             partition_by,
             key,
             settings,
             stored,
             partitions: Vec::new(),
-            given_up_tables: Vec::new(),
+            abandoned_days: Vec::new(),
             guard: None,
-            leases: Vec::new(),
             defects: Vec::new(),
         }
     }
 
     pub(crate) fn name(&self) -> &QualifiedName {
-        &self.table.name
+        &self.parent.name
     }
 
     pub(crate) fn policy(&self) -> &Policy {
         &self.stored.policy
-    }
-
-    /// The stored policy, and the policy of each replica. The most careful one decides a removal.
-    pub(crate) fn all_policies(&self) -> impl Iterator<Item = Policy> {
-        let leased = self
-            .leases
-            .iter()
-            .map(|lease| self.policy().with(&lease.settings));
-        leased.chain([self.policy().clone()])
     }
 
     pub(crate) fn object_names(&self) -> ObjectNames {
@@ -78,13 +67,13 @@ impl Inbox {
             schema: self.policy().partition_schema.0.clone(),
             name: self.name().name.clone(),
         };
-        self.table
+        self.parent
             .objects
             .as_ref()
             .map_or(ObjectNames { prefix }, |ours| ours.names.clone())
     }
 
-    pub(crate) fn damage(&self) -> impl Iterator<Item = &Damage> {
+    pub(crate) fn guard_defects(&self) -> impl Iterator<Item = &GuardDefect> {
         self.defects.iter().filter_map(|defect| match defect {
             Defect::Guard(damage) => Some(damage),
             _ => None,
@@ -129,8 +118,10 @@ impl Inbox {
         }
     }
 
+    /// Whether the comment has exactly this policy. A removal compares the same text under a lock.
     pub(crate) fn is_policy_stored(&self) -> bool {
-        self.table.stored_policy().as_ref() == Some(&self.stored)
+        let comment = self.parent.policy_comment.as_ref();
+        comment.is_some_and(|comment| comment.contains(&marker::encode(&self.stored)))
     }
 
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Partition> {
@@ -176,7 +167,7 @@ impl Inbox {
 
     /// Whether a message of this moment has a partition.
     pub(crate) fn accepts_messages(&self, now: DateTime<Utc>) -> bool {
-        self.table.default_partition().is_some()
+        self.parent.default_partition().is_some()
             || self
                 .attached()
                 .any(|day| day.range.contains(self.insert_time(now)))
@@ -200,11 +191,11 @@ impl Inbox {
             name: Identifier("app".into()),
             is_available: true,
         };
-        let table = Table {
+        let table = Parent {
             name,
             owner,
             owner_may_create: true,
-            ..Table::default()
+            ..Parent::default()
         };
         let id = Column {
             name: Identifier("id".into()),
@@ -217,7 +208,7 @@ impl Inbox {
             stored,
             Settings::default(),
         );
-        inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
+        inbox.parent.policy_comment = Some(inbox.stored.to_comment(None));
         let names = inbox.object_names();
         inbox.partitions.extend(
             days.into_iter()

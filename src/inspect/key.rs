@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Column, Relation, Table, UniqueIndex};
+use super::{Column, Index, Parent, Relation};
 use crate::inbox::{Identifier, PartitionBy};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(crate) struct Key {
 
 impl Key {
     /// `None` if the table lacks one of the columns.
-    pub(crate) fn new(table: &Table, names: &[Identifier]) -> Option<Self> {
+    pub(crate) fn new(table: &Parent, names: &[Identifier]) -> Option<Self> {
         let columns: Option<Vec<_>> = names
             .iter()
             .map(|name| table.column(name).cloned())
@@ -24,7 +24,7 @@ impl Key {
 
     /// The key of an inbox. The trigger's columns come first, because they follow a rename. They
     /// count only if a day has that key, because somebody may have replaced the trigger.
-    pub(crate) fn of(table: &Table) -> Option<Self> {
+    pub(crate) fn of(table: &Parent) -> Option<Self> {
         match table.partition_by()? {
             PartitionBy::MessageId => Self::with_id(table),
             PartitionBy::InboxDay => {
@@ -43,7 +43,7 @@ impl Key {
 
     /// The key of a UUIDv7 inbox: the stored one while the table has it, or else the table's own.
     /// It is the id alone only if no key is known, because a narrower key would skip new messages.
-    fn with_id(table: &Table) -> Option<Self> {
+    fn with_id(table: &Parent) -> Option<Self> {
         let stored = table.stored_policy();
         let stored = stored.and_then(|stored| Self::new(table, &stored.key));
         let keys = Self::all_with_id(table);
@@ -58,9 +58,9 @@ impl Key {
 
     /// The unique keys of a UUIDv7 table that contain its id, the shortest first. They are those of
     /// the parent if it has any, or else those of its partitions.
-    pub(crate) fn all_with_id(table: &Table) -> Vec<Self> {
-        let has_id = |index: &&UniqueIndex| {
-            index.is_plain
+    pub(crate) fn all_with_id(table: &Parent) -> Vec<Self> {
+        let has_id = |index: &&Index| {
+            index.is_plain()
                 && table
                     .range_column
                     .iter()
@@ -110,16 +110,16 @@ impl Key {
     }
 
     /// The index that makes exactly this key unique.
-    pub(crate) fn find_index<'a>(&self, indexes: &'a [UniqueIndex]) -> Option<&'a UniqueIndex> {
+    pub(crate) fn find_index<'a>(&self, indexes: &'a [Index]) -> Option<&'a Index> {
         indexes.iter().find(|index| {
-            index.is_plain
+            index.is_plain()
                 && index.columns.len() == self.columns.len()
                 && self.is_within(&index.columns)
         })
     }
 
     /// How many other unique keys every partition of a table has.
-    pub(crate) fn count_other_keys(&self, table: &Table) -> usize {
+    pub(crate) fn count_other_keys(&self, table: &Parent) -> usize {
         let days = table.partitions.iter().filter(|day| !day.is_partitioned);
         days.map(|day| self.other_indexes(day).count())
             .min()
@@ -130,7 +130,7 @@ impl Key {
     pub(crate) fn other_indexes<'a>(
         &self,
         partition: &'a Relation,
-    ) -> impl Iterator<Item = &'a UniqueIndex> {
+    ) -> impl Iterator<Item = &'a Index> {
         partition
             .unique_indexes
             .iter()

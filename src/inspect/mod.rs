@@ -14,14 +14,14 @@ mod properties;
 mod subscribers;
 
 pub(crate) use self::{
-    access::Lack,
+    access::MissingAccess,
     defects::{Defect, fit},
-    discovery::{Candidates, ControlRows, Misfit, discover},
+    discovery::{Candidates, Remembered, UnusableTable, discover},
     facts::{
-        Citus, Column, DAY_COLUMN, Function, Grant, Objects, OnTable, Owner, Publication, Relation,
-        ReplicaIdentity, RoleFacts, SessionSetting, Table, Trigger, UniqueIndex,
+        Citus, Column, DAY_COLUMN, Function, Grant, Index, OwnObjects, Owner, Parent, Publication,
+        Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
     },
-    guard_defects::{CHECK_CTID, Damage, KEEP_KEY, NOTE_CHANGE, body_checksum},
+    guard_defects::{CHECK_CTID, GuardDefect, KEEP_KEY, NOTE_CHANGE, body_checksum},
     inbox::Inbox,
     key::Key,
     properties::Adjustment,

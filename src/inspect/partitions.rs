@@ -1,15 +1,15 @@
 //! Lists the partitions of an inbox, by matching the catalog with the rows that the last run stored.
 //! A stored row without a table is a day that somebody has dropped.
 
-use super::{Relation, Table};
-use crate::inbox::{DetachedBy, Expiry, Partition, Range, SeenPartition, Stage};
+use super::{Parent, Relation};
+use crate::inbox::{DetachedBy, Expiry, Partition, PartitionRow, Range, Stage};
 
 impl Partition {
     /// All partitions of a table, in their order. `detached` has the days of all inboxes.
     pub(super) fn list(
-        table: &Table,
+        table: &Parent,
         detached: &[Relation],
-        mut unmatched: Vec<SeenPartition>,
+        mut unmatched: Vec<PartitionRow>,
     ) -> Vec<Self> {
         let mut partitions = Vec::new();
         let is_seen = |day: &Relation| unmatched.iter().any(|seen| seen.is_table(day));
@@ -20,7 +20,7 @@ impl Partition {
             };
             // A rename keeps the oid, and a restore keeps the marker. An empty table that somebody
             // has created in the place of a day has neither.
-            let is_same = |seen: &mut SeenPartition| {
+            let is_same = |seen: &mut PartitionRow| {
                 seen.is_table(relation)
                     || (seen.name == relation.name || seen.range == range)
                         && (relation.is_marked() || is_restored)
@@ -40,9 +40,9 @@ impl Partition {
         partitions
     }
 
-    fn in_table(relation: &Relation, range: Range, seen: Option<&SeenPartition>) -> Self {
+    fn in_table(relation: &Relation, range: Range, seen: Option<&PartitionRow>) -> Self {
         let stage = if relation.is_detach_pending {
-            Stage::Detaching(seen.map_or(DetachedBy::Person, SeenPartition::detached_by))
+            Stage::Detaching(seen.map_or(DetachedBy::Person, PartitionRow::detached_by))
         } else {
             Stage::Attached
         };
@@ -50,7 +50,7 @@ impl Partition {
     }
 
     /// `None` if a run has completed its removal.
-    fn outside_table(relation: Option<&Relation>, seen: SeenPartition) -> Option<Self> {
+    fn outside_table(relation: Option<&Relation>, seen: PartitionRow) -> Option<Self> {
         let stage = Stage::Detached(seen.detached_by());
         relation
             .map(|relation| Self::found(relation, seen.range, stage, seen.expiry))
@@ -74,7 +74,7 @@ impl Partition {
     }
 }
 
-impl SeenPartition {
+impl PartitionRow {
     fn is_table(&self, day: &Relation) -> bool {
         self.table_oid == day.oid && Some(self.range) == day.range()
     }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{Function, Grant, Relation, Table};
+use super::{Function, Grant, Parent, Relation};
 use crate::inbox::Identifier;
 
-impl Table {
+impl Parent {
     /// The roles that can read every row. Row-level security does not apply to partitions.
     pub(crate) fn readers(&self) -> BTreeSet<&Identifier> {
         let sees_all = |grant: &&Grant| !self.has_row_security || grant.bypasses_row_security;

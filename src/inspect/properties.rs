@@ -1,7 +1,7 @@
 //! A day is like its table. PostgreSQL passes neither row-level security nor the replica identity
 //! on to partitions, so this module finds the differences, and a run removes them.
 
-use super::{ReplicaIdentity, Table};
+use super::{Parent, ReplicaIdentity};
 use crate::inbox::QualifiedName;
 
 const POSTGRESQL_18: u32 = 180_000;
@@ -14,7 +14,7 @@ pub(crate) struct Adjustment {
     pub(crate) replica_identity: Option<ReplicaIdentity>,
 }
 
-impl Table {
+impl Parent {
     /// The changes that make all days like the inbox. One of the inbox itself comes first.
     ///
     /// Row-level security is enabled without policies, so only the owner can read a day directly.

@@ -1,6 +1,6 @@
 //! The publications that include an inbox, and whether a subscriber can follow them.
 
-use super::{Inbox, Publication, Table};
+use super::{Inbox, Parent, Publication};
 use crate::inbox::Identifier;
 
 /// Why the subscriber of a publication would stop, or miss messages.
@@ -25,7 +25,7 @@ pub(crate) enum SubscriberRisk {
 
 impl Publication {
     /// Those that include a table, one of its partitions, or the schema of our objects.
-    pub(crate) fn of_table(all: &[Self], table: &Table) -> Vec<Self> {
+    pub(crate) fn of_table(all: &[Self], table: &Parent) -> Vec<Self> {
         let ours = table.objects.as_ref().map(|ours| &ours.names.prefix.schema);
         let matters = |one: &&Self| {
             one.includes(table)
@@ -37,7 +37,7 @@ impl Publication {
 
     /// `None` if a subscriber can follow it. The inbox may be one that is only planned.
     pub(crate) fn risk(&self, inbox: &Inbox) -> Option<SubscriberRisk> {
-        let table = &inbox.table;
+        let table = &inbox.parent;
         if self.is_for_all_tables || self.schemas.contains(&inbox.object_names().prefix.schema) {
             Some(SubscriberRisk::NewTables)
         } else if !self.includes(table) {
@@ -58,19 +58,19 @@ impl Publication {
     }
 
     /// Whether it lists the table itself, and not only its schema or all tables.
-    pub(crate) fn names(&self, table: &Table) -> bool {
+    pub(crate) fn names(&self, table: &Parent) -> bool {
         self.tables.contains(&table.oid)
     }
 
-    pub(super) fn has_column_list(&self, table: &Table) -> bool {
+    pub(super) fn has_column_list(&self, table: &Parent) -> bool {
         self.tables_with_column_list.contains(&table.oid)
     }
 
-    fn includes(&self, table: &Table) -> bool {
+    fn includes(&self, table: &Parent) -> bool {
         self.is_for_all_tables || self.names(table) || self.schemas.contains(&table.name.schema)
     }
 
-    fn includes_a_day(&self, table: &Table) -> bool {
+    fn includes_a_day(&self, table: &Parent) -> bool {
         let mut days = table.partitions.iter();
         days.any(|day| self.tables.contains(&day.oid))
     }
@@ -80,7 +80,7 @@ impl Inbox {
     /// The publications that a subscriber cannot follow, without those that were acknowledged.
     pub(crate) fn risky_publications(&self) -> Vec<(&Identifier, SubscriberRisk)> {
         let known = &self.stored.acknowledged_publications;
-        let publications = self.table.publications.iter();
+        let publications = self.parent.publications.iter();
         publications
             .filter(|one| !known.contains(&one.name))
             .filter_map(|one| Some((&one.name, one.risk(self)?)))

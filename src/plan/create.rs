@@ -71,9 +71,7 @@ fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
         (_, PartitionBy::MessageId, Some(retention)) => Day::containing(now - retention),
         _ => today,
     };
-    let last = today
-        .plus(conditions.ahead.unwrap_or(policy.ahead).into())
-        .max(first);
+    let last = today.plus(policy.ahead.into()).max(first);
     (
         Bound::At(first.start()).max(inbox.stored.removed_until),
         last.end(),
@@ -85,7 +83,7 @@ fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
     let name = inbox.object_names().partition(day);
     let uses_name = |other: &Partition| other.name == name && other.stage != Stage::Gone;
-    let is_taken = inbox.partitions.iter().any(uses_name) || inbox.given_up_tables.contains(&name);
+    let is_taken = inbox.partitions.iter().any(uses_name) || inbox.abandoned_days.contains(&name);
     if day.start() == from && !is_taken {
         return name;
     }

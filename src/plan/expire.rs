@@ -28,10 +28,10 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     }
     let retention = format::duration(inbox.policy().retention.unwrap_or_default());
     let reason = format!("expired; messages are remembered for {retention}");
-    let keeps = inbox
-        .all_policies()
-        .any(|policy| policy.on_expiry == OnExpiry::Keep);
-    let last_action = if keeps { Action::Keep } else { Action::Drop };
+    let last_action = match inbox.policy().on_expiry {
+        OnExpiry::Drop => Action::Drop,
+        OnExpiry::Keep => Action::Keep,
+    };
     for partition in removable(inbox, conditions) {
         if partition.stage == Stage::Attached {
             steps.push(step(Action::Detach(partition.into()), &reason));
@@ -91,13 +91,10 @@ pub(crate) fn removal_at(
     if partition.marker.is_none() || partition.is_held() {
         return None;
     }
-    let lasted =
-        expiry(partition, inbox.policy(), now).map_or(Duration::ZERO, |expiry| expiry.lasted);
-    inbox.all_policies().try_fold(now, |latest, policy| {
-        let earliest = policy.expires_at(partition)? + policy.removal_delay;
-        let end_of_delay = now + policy.removal_delay.saturating_sub(lasted);
-        Some(latest.max(earliest).max(end_of_delay))
-    })
+    let policy = inbox.policy();
+    let lasted = expiry(partition, policy, now).map_or(Duration::ZERO, |expiry| expiry.lasted);
+    let earliest = policy.expires_at(partition)? + policy.removal_delay;
+    Some(earliest.max(now + policy.removal_delay.saturating_sub(lasted)))
 }
 
 /// Why a partition that is detached, or being detached, must stay.

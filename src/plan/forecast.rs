@@ -37,13 +37,13 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     }
     // The catalog's facts would make each run plan the same repairs, so they are forgotten. Only
     // the schema of our objects is kept, for the names of new days.
-    inbox.table.partitions.clear();
-    inbox.table.descendants.clear();
-    inbox.table.publications.clear();
+    inbox.parent.partitions.clear();
+    inbox.parent.descendants.clear();
+    inbox.parent.publications.clear();
     inbox.stored.policy.partition_schema.0 = inbox.object_names().prefix.schema;
-    let has_objects = inbox.table.objects.take().is_some();
-    if (!steps.is_empty() || has_objects) && !inbox.table.has_unreadable_policy() {
-        inbox.table.policy_comment = Some(inbox.stored.to_comment(None));
+    let has_objects = inbox.parent.objects.take().is_some();
+    if (!steps.is_empty() || has_objects) && !inbox.parent.has_unreadable_policy() {
+        inbox.parent.policy_comment = Some(inbox.stored.to_comment(None));
     }
     inbox.defects.clear();
     steps
@@ -69,10 +69,11 @@ fn simulate(inbox: &mut Inbox, action: &Action, now: DateTime<Utc>) {
                 .partitions
                 .retain(|partition| partition.name != target.partition);
         }
-        (Action::Open { days, partitions }, Some(guard)) => {
+        (Action::Open(days), Some(guard)) => {
+            let partitions = inbox.partitions.iter();
             guard
                 .known_days
-                .extend(partitions.iter().flat_map(|day| day.range.days()));
+                .extend(partitions.flat_map(|day| day.range.days()));
             guard.open = *days;
         }
         (Action::Filter { until }, Some(guard)) => {
@@ -91,8 +92,8 @@ fn simulate(inbox: &mut Inbox, action: &Action, now: DateTime<Utc>) {
             };
             *guard = guard
                 .clone()
-                .avoid_before(*until)
-                .refuse_avoided()
+                .move_default_to(*until)
+                .refuse_past_days()
                 .use_filter(filter, at, Bound::Min);
             inbox.apply_closings();
         }

@@ -7,17 +7,18 @@ use crate::{
 };
 
 pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
-    let reason = match inbox.table.stored_policy() {
-        Some(old) if old == inbox.stored => return None,
-        None if inbox.table.has_unreadable_policy() => return None,
+    let reason = match inbox.parent.stored_policy() {
+        _ if inbox.is_policy_stored() || inbox.parent.has_unreadable_policy() => return None,
         Some(old) if old.table != inbox.stored.table => {
             format!("it was renamed from {}", old.table)
         }
         Some(old) if old.policy != inbox.stored.policy => changes(&old.policy, inbox.policy()),
         Some(old) if old.key != inbox.stored.key => "a column of its key was renamed".into(),
         Some(old) if old.logins != inbox.stored.logins => "a consumer can log in".into(),
-        Some(old) if old.version != inbox.stored.version => "an older inboxd has stored it".into(),
-        Some(_) => "removed days are never created again".into(),
+        Some(old) if old.removed_until != inbox.stored.removed_until => {
+            "it records the days that were removed, so that they are not created again".into()
+        }
+        Some(_) => "an older inboxd has stored it".into(),
         None => "the table had none".into(),
     };
     Some(Step::new(
@@ -41,7 +42,7 @@ fn changes(old: &Policy, new: &Policy) -> String {
 }
 
 pub(super) fn guard(inbox: &Inbox) -> Option<Step> {
-    let reason = inbox.damage().next()?.to_string();
+    let reason = inbox.guard_defects().next()?.to_string();
     Some(Step::new(
         inbox,
         Phase::RepairGuard,
@@ -57,7 +58,7 @@ pub(super) fn days(inbox: &Inbox) -> Vec<Step> {
         let step = |phase, action| Step::new(inbox, phase, action, defect.to_string());
         match defect {
             Defect::MissingChangeTrigger(_) => {
-                steps.push(step(Phase::Configure, Action::WatchDays))
+                steps.push(step(Phase::Configure, Action::RepairChangeTrigger))
             }
             Defect::MissingCtidCheck => steps.push(step(Phase::Adjust, Action::RepairCtidCheck)),
             Defect::MissingKey { tables, .. } => {
@@ -88,11 +89,11 @@ pub(super) fn adjust_days(inbox: &Inbox) -> Vec<Step> {
         };
         Step::new(inbox, Phase::Adjust, Action::Adjust { table }, reason)
     };
-    inbox.table.adjustments().into_iter().map(step).collect()
+    inbox.parent.adjustments().into_iter().map(step).collect()
 }
 
 pub(super) fn follow_privileges(inbox: &Inbox) -> Option<Step> {
-    let table = &inbox.table;
+    let table = &inbox.parent;
     let is_wrong = !table.relations_with_wrong_privileges().is_empty()
         || table.functions_with_wrong_privileges().next().is_some();
     let reason = "its objects are read by its readers, and written by its owner alone";

@@ -16,14 +16,14 @@ use crate::{inbox::StoredPolicy, inspect::Inbox};
 ///    reset if a clock or an insert was far ahead, and after a restore.
 /// 6. The days that follow today without a gap are opened for inserts.
 /// 7. A partition is removed if it has our marker and no hold, every run for `removal_delay` found
-///    it expired, no replica would keep it, and the clocks agree. Its retention counts from its
+///    it expired, and the clocks agree. Its retention counts from its
 ///    closing, or from its end if that is later.
 /// 8. A minute after midnight the past days are closed and added to the filter.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
     // Any DDL during a pause can break the replication for which it was made.
     let is_changed = |old: StoredPolicy| old.policy != inbox.stored.policy;
-    if !conditions.is_paused || inbox.table.stored_policy().is_none_or(is_changed) {
+    if !conditions.is_paused || inbox.parent.stored_policy().is_none_or(is_changed) {
         steps.extend(repair::store_policy(inbox));
     }
     steps.extend(repair::reattach(inbox, conditions));

@@ -17,8 +17,6 @@ pub(crate) struct Conditions {
     pub(crate) now: DateTime<Utc>,
     pub(crate) clocks_agree: bool,
     pub(crate) is_paused: bool,
-    /// The days to create in advance, for this plan alone.
-    pub(crate) ahead: Option<u16>,
 }
 
 impl Conditions {
@@ -27,7 +25,6 @@ impl Conditions {
             now,
             clocks_agree: true,
             is_paused: false,
-            ahead: None,
         }
     }
 }
@@ -48,7 +45,7 @@ pub(crate) enum Action {
     /// Install the guard again. It searches everywhere until it has a new filter.
     RepairGuard,
     /// Repair the change trigger, which records a truncated day.
-    WatchDays,
+    RepairChangeTrigger,
     /// Repair the triggers that refuse an update or a delete by `ctid` alone.
     RepairCtidCheck,
     /// Give a day the row-level security and the replica identity of the inbox.
@@ -60,13 +57,8 @@ pub(crate) enum Action {
     SetPrivileges,
     Create(Target),
     Attach(Target),
-    /// Let the default of `inbox_day` choose these days. It needs these partitions.
-    Open {
-        #[serde(flatten)]
-        days: OpenDays,
-        #[serde(skip)]
-        partitions: Vec<Target>,
-    },
+    /// Let the default of `inbox_day` choose these days.
+    Open(OpenDays),
     /// Let the guard search everywhere, and accept rows from a day on again.
     Reset {
         reopen: Option<Day>,
@@ -156,14 +148,14 @@ impl fmt::Display for Step {
         let verb = match self.action {
             Action::StorePolicy => "store the policy of",
             Action::RepairGuard => "repair the guard of",
-            Action::WatchDays => "watch the days of",
+            Action::RepairChangeTrigger => "repair the change trigger of",
             Action::RepairCtidCheck => "repair the ctid check of",
             Action::Adjust { ref table } => return write!(f, "adjust {table}"),
             Action::RestoreKey(_) => "restore the key of",
             Action::SetPrivileges => "set privileges for",
             Action::Create(_) => "create",
             Action::Attach(_) => "attach",
-            Action::Open { .. } => "open the next days of",
+            Action::Open(_) => "open the next days of",
             Action::Reset { .. } => "reset the guard of",
             Action::Detach(_) => "detach",
             Action::Finalize(_) => "finalize the detach of",

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use chrono::{DateTime, TimeDelta, Utc};
 use proptest::prelude::*;
-use uuid::Uuid;
 
 use super::{forecast::simulate_run, *};
 use crate::{inbox::*, inspect::*};
@@ -96,17 +95,6 @@ fn fate(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
         .join(", ")
 }
 
-fn lease(inbox: &mut Inbox, settings: &str) {
-    let settings = toml::from_str(settings).unwrap();
-    inbox.leases.push(Lease {
-        inbox: Uuid::nil(),
-        replica: Uuid::nil(),
-        settings,
-        is_stored: true,
-        is_connected: true,
-    });
-}
-
 fn hold(inbox: &mut Inbox) {
     let holds = [("2026-12-10".parse().unwrap(), String::new())].into();
     inbox.partitions[0].marker = Some(PartitionMarker {
@@ -117,7 +105,7 @@ fn hold(inbox: &mut Inbox) {
 
 type Change = fn(&mut Inbox, &mut Conditions);
 
-const REASONS_TO_STAY: [(&str, Change); 7] = [
+const REASONS_TO_STAY: [(&str, Change); 6] = [
     ("a hold", |inbox, _| hold(inbox)),
     ("a pause", |_, conditions| conditions.is_paused = true),
     ("the delay", |inbox, _| inbox.partitions[0].expiry = None),
@@ -127,11 +115,8 @@ const REASONS_TO_STAY: [(&str, Change); 7] = [
     ("an open day", |inbox, _| {
         inbox.partitions[0].retained_from = None
     }),
-    ("a replica's retention", |inbox, _| {
-        lease(inbox, "retention = '30d'")
-    }),
-    ("a replica's delay", |inbox, _| {
-        lease(inbox, "removal_delay = '2d'")
+    ("a longer retention", |inbox, _| {
+        inbox.stored.policy.retention = Some(720 * HOUR)
     }),
 ];
 
@@ -139,7 +124,7 @@ const REASONS_TO_STAY: [(&str, Change); 7] = [
 fn only_a_day_of_ours_without_any_reason_to_stay_is_removed() {
     assert_eq!(fate(|_, _| {}), "detach, drop");
     assert_eq!(
-        fate(|inbox, _| lease(inbox, "on_expiry = 'keep'")),
+        fate(|inbox, _| inbox.stored.policy.on_expiry = OnExpiry::Keep),
         "detach, keep"
     );
     assert_eq!(fate(|_, conditions| conditions.clocks_agree = false), "");
@@ -205,7 +190,7 @@ fn a_day_is_opened_after_it_is_created_and_closed_a_minute_after_midnight() {
 #[test]
 fn a_damaged_guard_is_repaired_and_not_changed_in_any_other_way() {
     let mut inbox = guarded();
-    inbox.defects.push(Defect::Guard(Damage::Filter));
+    inbox.defects.push(Defect::Guard(GuardDefect::Filter));
     assert_eq!(
         run(&mut inbox, at("2026-12-23T12:00:00Z")),
         ["create 2026_12_25", "repair the guard of public.inbox"]

@@ -16,22 +16,26 @@ pub(super) const PAUSE_LOCK: i64 = RUN_LOCK + 1;
 /// Lets one adoption at a time work on a database. Runs go on beside it.
 const ADOPTION_LOCK: i64 = RUN_LOCK + 2;
 
-// `migrations/0004_replication.sql` uses RUN_LOCK + 3.
+// `migrations/0005_control_schema.sql` uses RUN_LOCK + 3.
 
-/// "inbx" in ASCII: the first key of the lock that shows that a replica is connected.
-pub(super) const REPLICA_LOCKS: i32 = 0x696e_6278;
+/// The first of the two keys of the lock under which a guard's sequence is raised.
+pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
 
-/// The first key of the lock under which a guard's sequence is raised.
-pub(super) const SEQUENCE_LOCKS: i32 = REPLICA_LOCKS + 1;
-
-/// The first key of the lock of the replica that posts to a webhook.
-const WEBHOOK_LOCKS: i32 = REPLICA_LOCKS + 2;
+/// The first of the two keys of the lock that decides which replica posts to a webhook.
+const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
 
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until no other run works on this database. Returns `false` if `stop` comes first.
-pub(crate) async fn acquire_run_lock(
+/// Waits until no other run works on this database.
+pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<(), DbError> {
+    acquire_run_lock_unless(session, &CancellationToken::new())
+        .await
+        .map(drop)
+}
+
+/// As [`acquire_run_lock`], but gives up and returns `false` once `stop` is cancelled.
+pub(crate) async fn acquire_run_lock_unless(
     session: &mut Session,
     stop: &CancellationToken,
 ) -> Result<bool, DbError> {

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::{DbError, Role, Session, Sql, sql, sql_file};
 use crate::{
     inbox::first_uuid,
-    inspect::{Citus, Table},
+    inspect::{Citus, Parent},
 };
 
 /// Citus itself waits half a minute for a silent worker.
@@ -48,18 +48,18 @@ pub(super) fn isolate(statement: &Sql) -> Sql {
     )
 }
 
-pub(super) fn refuses_concurrent_detach(table: &Table) -> bool {
+pub(super) fn refuses_concurrent_detach(table: &Parent) -> bool {
     table.citus == Citus::Distributed
 }
 
-pub(crate) fn refuses_row_locks(table: &Table) -> bool {
+pub(crate) fn refuses_row_locks(table: &Parent) -> bool {
     table.citus == Citus::Distributed
 }
 
 /// Reads the ids of one millisecond from every shard. A range of ids excludes no shard.
 pub(crate) async fn reach_all_shards(
     session: &mut Session,
-    table: &Table,
+    table: &Parent,
     now: DateTime<Utc>,
 ) -> Result<(), DbError> {
     if table.citus != Citus::Distributed {
@@ -84,7 +84,7 @@ pub(crate) async fn reach_all_shards(
 /// The statistics of each day. Empty unless all workers have answered.
 pub(super) async fn statistics<T: DeserializeOwned>(
     session: &mut Session,
-    table: &Table,
+    table: &Parent,
 ) -> Vec<T> {
     let query = sql!(
         "select json_agg(day) from ({days}) as day",

@@ -35,7 +35,7 @@ pub(crate) async fn find(
     inbox: &Inbox,
     texts: &[String],
 ) -> Result<Option<Message>, DbError> {
-    let columns = inbox.table.columns.iter();
+    let columns = inbox.parent.columns.iter();
     let shown = columns
         .filter(|column| !["json", "jsonb", "bytea", "xml"].contains(&&*column.base_type.name));
     let query = sql!(
@@ -52,7 +52,7 @@ pub(crate) async fn find(
         MAX_VALUE_BYTES,
     );
     session
-        .fetch_one(&Role::owner_or_login(&inbox.table.owner), query)
+        .fetch_one(&Role::owner_or_login(&inbox.parent.owner), query)
         .await
 }
 
@@ -86,7 +86,7 @@ pub(crate) async fn delete(
     );
     session
         .fetch_json(
-            &Role::owner_or_login(&inbox.table.owner),
+            &Role::owner_or_login(&inbox.parent.owner),
             statement,
             STATEMENT_TIMEOUT,
         )

@@ -16,7 +16,7 @@ pub(crate) async fn restore_key(
 ) -> Result<Option<Script>, DbError> {
     let script = |parts| Script {
         statement_timeout: SCAN_TIMEOUT,
-        ..Script::new(Role::owner(&inbox.table.owner), parts)
+        ..Script::new(Role::owner(&inbox.parent.owner), parts)
     };
     // A longer suffix would cut the date off a long name, and two days would share one name.
     let index = day.with_suffix("key");
@@ -36,7 +36,7 @@ pub(crate) async fn restore_key(
         let _ = session.execute(&script(vec![drop])).await;
         return Err(error);
     }
-    let facts = inbox.table.attached().filter(|facts| facts.name == *day);
+    let facts = inbox.parent.attached().filter(|facts| facts.name == *day);
     let mut indexes = facts.flat_map(|facts| &facts.unique_indexes);
     if inbox.key.is_nullable() || indexes.any(|index| index.is_primary) {
         return Ok(None);

@@ -6,8 +6,10 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
-    DbError, ErrorKind, Role, Script, Session, Sql, citus, ddl::partitions, guard, sql, sql_file,
-    store::inboxes,
+    DbError, ErrorKind, Role, Script, Session, Sql, citus,
+    ddl::partitions,
+    guard, sql, sql_file,
+    store::problems::{self, OpenProblem, UNKNOWN_TIME},
 };
 use crate::{
     inbox::Partition,
@@ -27,7 +29,7 @@ pub(crate) enum TestOutcome {
 
 /// An insert runs the owner's triggers, so a superuser does not test another role's table.
 pub(crate) fn may_test(session: &Session, inbox: &Inbox) -> bool {
-    let (owner, login) = (&inbox.table.owner, &session.backend.login);
+    let (owner, login) = (&inbox.parent.owner, &session.backend.login);
     owner.is_available && (!login.is_superuser || login.name == owner.name)
 }
 
@@ -37,13 +39,16 @@ pub(crate) async fn test_insert(
     now: DateTime<Utc>,
 ) -> Result<TestOutcome, DbError> {
     // The policies may refuse the owner's rows. With a guard, this is a problem of its own.
-    if inbox.table.has_row_security && inbox.table.forces_row_security {
+    if inbox.parent.has_row_security && inbox.parent.forces_row_security {
         return Ok(TestOutcome::Passed);
     }
     let script = Script {
         lock_timeout: LOCK_TIMEOUT,
         statement_timeout: STATEMENT_TIMEOUT,
-        ..Script::transaction(Role::owner(&inbox.table.owner), vec![statement(inbox, now)])
+        ..Script::transaction(
+            Role::owner(&inbox.parent.owner),
+            vec![statement(inbox, now)],
+        )
     };
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
@@ -60,31 +65,39 @@ pub(crate) async fn test_insert(
     }
 }
 
-/// Makes the guard search all days from now on. The next run repairs it and records the exposure.
+/// Begins an exposure, and makes the guard search all days. The next run repairs the guard.
 async fn report_exposure(
     session: &mut Session,
     inbox: &Inbox,
     error: &DbError,
 ) -> Result<(), DbError> {
-    let expose = inboxes::expose_since_unknown(inbox.stored.id, &error.message);
-    let mut statements = vec![expose];
+    // The catalog does not show this fault, so earlier checks of the catalog prove nothing.
+    let exposure = [OpenProblem::exposure(
+        inbox,
+        error.message.clone(),
+        UNKNOWN_TIME,
+    )];
+    let mut statements = vec![
+        problems::end(&exposure, None),
+        problems::begin(&exposure, None),
+    ];
     statements.extend(inbox.guard.as_ref().map(|_| {
         let report = guard::report_bypass(&inbox.object_names());
         sql!("do $body$ begin {report}; end $body$", report)
     }));
-    let script = Script::transaction(Role::owner(&inbox.table.owner), statements);
+    let script = Script::transaction(Role::owner(&inbox.parent.owner), statements);
     match session.execute(&script).await {
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
-        // After any other error, the next test fails again.
+        // After any other error, the next test fails too and tries again.
         _ => Ok(()),
     }
 }
 
 fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let is_given = |column: &&Column| !column.is_generated && column.name.0 != DAY_COLUMN;
-    let columns = inbox.table.columns.iter().filter(is_given);
+    let columns = inbox.parent.columns.iter().filter(is_given);
     let columns = Vec::from_iter(columns.map(|column| &column.name));
-    let can_lock_rows = !citus::refuses_row_locks(&inbox.table);
+    let can_lock_rows = !citus::refuses_row_locks(&inbox.parent);
     // The latest day comes first. But a guard has nothing to do for a duplicate of today.
     let mut days = Vec::from_iter(inbox.attached().filter(|day| {
         can_lock_rows && inbox.has_begun(day, now) && inbox.policy().retains(day, now)
@@ -95,7 +108,7 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
         sql_file!("guard/test_insert"),
         inbox = inbox.name(),
         guard = inbox.object_names().guard().name,
-        range_column = inbox.table.range_column,
+        range_column = inbox.parent.range_column,
         find_sample = Sql::join(days.map(|day| find_sample(inbox, day)), "\n"),
         values = Vec::from_iter(columns.iter().map(|name| sql!("sample.{name}", name))),
         columns,

@@ -6,13 +6,13 @@ use backon::{BackoffBuilder, ConstantBuilder};
 
 use crate::{
     inbox::Day,
-    inspect::{Inbox, Table},
+    inspect::{Inbox, Parent},
     plan::{Action, Step},
     postgres::{
         DbError, ErrorKind, Script, Session,
         catalog::{
             self,
-            blockers::{self, Awaited},
+            blockers::{self, WaitsFor},
         },
         ddl::{partitions, schemas},
         guard,
@@ -28,19 +28,24 @@ pub(crate) async fn apply(
     step: &Step,
     inbox: &Inbox,
 ) -> Result<(), DbError> {
-    let awaited = match step.action {
-        Action::Finalize(_) | Action::RestoreKey(_) => Awaited::Snapshots,
-        Action::Create(_) | Action::Filter { .. } | Action::Reset { .. } => Awaited::Writers,
-        _ => Awaited::Users,
+    let waits_for = match step.action {
+        Action::Finalize(_) | Action::RestoreKey(_) => WaitsFor::Snapshots,
+        Action::Create(_) | Action::Filter { .. } | Action::Reset { .. } => WaitsFor::Writers,
+        _ => WaitsFor::Users,
     };
     let start = Instant::now();
     let script = match prepare(session, &step.action, inbox).await {
         Ok(Some(script)) => script,
         Ok(None) => return Ok(()),
         Err(error) => {
-            return Err(
-                blockers::explain(session, &inbox.table, awaited, start.elapsed(), error).await,
-            );
+            return Err(blockers::explain(
+                session,
+                &inbox.parent,
+                waits_for,
+                start.elapsed(),
+                error,
+            )
+            .await);
         }
     };
     let retries = match step.action {
@@ -52,7 +57,7 @@ pub(crate) async fn apply(
         Action::Detach(_) => 0,
         _ => 1,
     };
-    let result = retry(session, &script, &inbox.table, retries, awaited).await;
+    let result = retry(session, &script, &inbox.parent, retries, waits_for).await;
     // A row has become unfinished during the detach, and its worker must find it again.
     if let (Err(error), Action::Drop(day) | Action::Keep(day)) = (&result, &step.action)
         && error.kind == ErrorKind::UnfinishedWork
@@ -75,8 +80,8 @@ async fn prepare(
     // Somebody has dropped all our objects, and maybe their schema.
     if matches!(
         action,
-        Action::WatchDays | Action::RepairGuard | Action::RepairCtidCheck
-    ) && inbox.table.objects.is_none()
+        Action::RepairChangeTrigger | Action::RepairGuard | Action::RepairCtidCheck
+    ) && inbox.parent.objects.is_none()
     {
         schemas::require_free_names(session, inbox).await?;
         if let Some(create) = schemas::create_for(session, inbox).await? {
@@ -88,7 +93,7 @@ async fn prepare(
             let today = Day::containing(catalog::server_state(session).await?.now);
             return Ok(Some(guard::repair(inbox, today)));
         }
-        Action::Open { days, .. } => guard::open(session, inbox.name(), *days).await?,
+        Action::Open(days) => guard::open(session, inbox.name(), *days).await?,
         Action::Filter { until } => guard::close_before(session, inbox, *until).await?,
         Action::RestoreKey(day) => return restore_key(session, inbox, &day.partition).await,
         Action::Reset { reopen } => guard::reset(session, inbox.name(), *reopen).await?,
@@ -102,18 +107,18 @@ async fn prepare(
 pub(crate) async fn execute_with_retries(
     session: &mut Session,
     script: &Script,
-    inbox: &Table,
+    inbox: &Parent,
     retries: usize,
 ) -> Result<(), DbError> {
-    retry(session, script, inbox, retries, Awaited::Users).await
+    retry(session, script, inbox, retries, WaitsFor::Users).await
 }
 
 async fn retry(
     session: &mut Session,
     script: &Script,
-    inbox: &Table,
+    inbox: &Parent,
     retries: usize,
-    awaited: Awaited,
+    waits_for: WaitsFor,
 ) -> Result<(), DbError> {
     let mut delays = ConstantBuilder::new()
         .with_delay(RETRY_DELAY)
@@ -128,7 +133,7 @@ async fn retry(
             Some(delay) if error.kind == ErrorKind::Busy => tokio::time::sleep(delay).await,
             _ => {
                 let waited = start.elapsed().max(RETRY_DELAY);
-                return Err(blockers::explain(session, inbox, awaited, waited, error).await);
+                return Err(blockers::explain(session, inbox, waits_for, waited, error).await);
             }
         }
     }

@@ -3,12 +3,12 @@
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    inspect::Table,
+    inspect::Parent,
     postgres::{DbError, ErrorKind, Session, Store, advisory_locks, catalog},
 };
 
 /// Creates or upgrades the control schema if the database has inboxes, so that they get their days.
-pub(crate) async fn restore_control_schema(
+pub(crate) async fn restore(
     session: &mut Session,
     stop: &CancellationToken,
 ) -> Result<(), DbError> {
@@ -17,23 +17,25 @@ pub(crate) async fn restore_control_schema(
         store => return store.map(drop),
     }
     let tables = own_inboxes(session).await?;
-    // A service of version 0.2 still needs its own control schema, until its inboxes are adopted.
-    if tables.iter().any(|table| table.partition_by().is_some())
-        && advisory_locks::acquire_run_lock(session, stop).await?
-    {
+    if !tables.is_empty() && advisory_locks::acquire_run_lock_unless(session, stop).await? {
         Store::install(session, &Vec::from_iter(&tables)).await?;
     }
     Ok(())
 }
 
 /// The marked tables whose owner this session can act as, the oldest first.
-pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Table>, DbError> {
+pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>, DbError> {
     let mut tables = catalog::tables(session, &[]).await?.tables;
     // Any role can mark a table, and must not get the control schema from a superuser that way.
     let is_superuser = session.backend.login.is_superuser;
-    let is_trusted = |table: &Table| {
+    let is_trusted = |table: &Parent| {
         !is_superuser || table.owner_may_create_schemas || table.owner_may_use_control_schema
     };
-    tables.retain(|table| table.is_managed() && table.owner.is_available && is_trusted(table));
+    tables.retain(|table| {
+        table.is_managed()
+            && table.partition_by().is_some()
+            && table.owner.is_available
+            && is_trusted(table)
+    });
     Ok(tables)
 }

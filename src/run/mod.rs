@@ -1,15 +1,17 @@
 //! A run: it observes the database, applies the steps that are due, and records them.
 
 pub(crate) mod apply;
+mod context;
 pub(crate) mod control_schema;
 mod error;
-pub(crate) mod history;
 mod observe;
 mod passes;
+pub(crate) mod record;
 pub(crate) mod retry;
 
 pub(crate) use self::{
+    context::Context,
     error::CommandError,
-    observe::{Metadata, Observation, observe},
-    passes::{Run, is_responsible, run},
+    observe::{Metadata, Observation},
+    passes::{Run, run},
 };

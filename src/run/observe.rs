@@ -1,19 +1,22 @@
-//! Reads everything that a plan needs. It changes nothing.
+//! Reads everything that a plan and a verdict need. It changes nothing in the database.
+
+use std::collections::HashSet;
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::CommandError;
+use super::{CommandError, Context};
 use crate::{
-    inbox::{QualifiedName, Replica},
-    inspect::{Candidates, ControlRows, Inbox, Misfit, discover},
+    inbox::Scope,
+    inspect::{Candidates, Inbox, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
-        DbError, Session, Store, catalog,
-        store::{inboxes::Exposure, pause::Pause},
+        DbError, Session, Store,
+        catalog::{self, ServerState},
+        store::pause::Pause,
     },
 };
 
-/// While the clocks of host and database differ by more, nothing is removed.
+/// Nothing is removed while the clocks of host and database differ by more than this.
 const CLOCK_TOLERANCE: TimeDelta = TimeDelta::minutes(5);
 
 /// The database at one moment.
@@ -21,84 +24,87 @@ const CLOCK_TOLERANCE: TimeDelta = TimeDelta::minutes(5);
 pub(crate) struct Observation {
     /// The database's clock.
     pub(crate) now: DateTime<Utc>,
-    /// The difference to the host's clock, if it is beyond the tolerance.
-    pub(crate) clock_difference: Option<TimeDelta>,
-    pub(crate) is_read_only: bool,
-    pub(crate) lacks_standby: bool,
-    pub(crate) counts_rows: bool,
-    pub(crate) lock_table: catalog::LockTable,
+    pub(crate) server: ServerState,
     pub(crate) pause: Option<Pause>,
-    pub(crate) exposures: Vec<Exposure>,
     pub(crate) inboxes: Vec<Inbox>,
-    pub(crate) misfits: Vec<Misfit>,
+    pub(crate) unusable_tables: Vec<UnusableTable>,
 }
 
-/// The costly part of an observation. It changes only with the catalog, a run or a command.
+/// The part of an observation that is costly to read. It changes only with the catalog, a run or a
+/// command, so health checks reuse it.
 #[derive(Clone)]
 pub(crate) struct Metadata {
     candidates: Candidates,
-    control: ControlRows,
+    remembered: Remembered,
 }
 
-pub(crate) async fn observe(
-    session: &mut Session,
-    replica: &Replica,
-) -> Result<Observation, DbError> {
-    let server = catalog::server_state(session).await?;
-    Metadata::read(session, replica)
-        .await?
-        .observe(session, replica, server)
-        .await
+impl Context {
+    pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation, DbError> {
+        let server = catalog::server_state(session).await?;
+        let metadata = Metadata::read(session, &self.scope).await?;
+        metadata.observe(session, self, server).await
+    }
+
+    /// Connects, and returns the inbox that a command is limited to, or the only one.
+    pub(crate) async fn open_inbox(&self) -> Result<(Session, Inbox), CommandError> {
+        let mut session = self.database.connect().await?;
+        let inbox = self.observe(&mut session).await?.only_inbox(&self.scope)?;
+        Ok((session, inbox))
+    }
 }
 
 impl Metadata {
-    pub(crate) async fn read(session: &mut Session, replica: &Replica) -> Result<Self, DbError> {
+    pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self, DbError> {
         let mut store = Store::open(session).await?;
-        let control = ControlRows {
+        let remembered = Remembered {
             inboxes: store.inboxes().await?,
             partitions: store.partitions().await?,
-            leases: Vec::new(),
+            configured: HashSet::new(),
         };
-        let mut names = replica.named_tables();
-        names.extend(control.inboxes.iter().map(|known| known.table.clone()));
+        let mut names = scope.named_tables();
+        names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
+        let candidates = catalog::tables(session, &names).await?;
         Ok(Self {
-            candidates: catalog::tables(session, &names).await?,
-            control,
+            candidates,
+            remembered,
         })
     }
 
-    /// The state of the `server` is from before the metadata was read or confirmed.
+    /// `server` must have been read before the metadata, so that its time is not too late.
     pub(crate) async fn observe(
         mut self,
         session: &mut Session,
-        replica: &Replica,
-        server: catalog::ServerState,
+        context: &Context,
+        server: ServerState,
     ) -> Result<Observation, DbError> {
-        let mut store = Store::open(session).await?;
-        self.control.leases = store.leases().await?;
-        let (inboxes, misfits) = discover(self.candidates, self.control, replica, server.now);
+        let now = server.now;
+        self.remembered.configured = context.memory().configured.clone();
+        let (inboxes, unusable_tables) =
+            discover(self.candidates, self.remembered, &context.scope, now);
         let mut observation = Observation {
-            now: server.now,
-            clock_difference: Some(server.now - server.host_time)
-                .filter(|by| by.abs() > CLOCK_TOLERANCE),
-            is_read_only: server.is_read_only,
-            lacks_standby: server.lacks_standby,
-            counts_rows: server.counts_rows,
-            lock_table: server.lock_table,
-            pause: store.pause().await?,
-            exposures: store.exposures().await?,
+            now,
+            server,
+            pause: Store::open(session).await?.pause().await?,
             inboxes,
-            misfits,
+            unusable_tables,
         };
         let conditions = observation.conditions();
         for inbox in &mut observation.inboxes {
             inbox.stored.removed_until = plan::removed_until(inbox, conditions);
+            if inbox.exposure(now).is_none() {
+                context.memory().exact_at.insert(inbox.stored.id, now);
+            }
         }
         Ok(observation)
     }
 }
 
 impl Observation {
+    /// The difference between the clocks of database and host, if it is beyond the tolerance.
+    pub(crate) fn clock_difference(&self) -> Option<TimeDelta> {
+        Some((self.server.now - self.server.host_time).abs()).filter(|by| *by > CLOCK_TOLERANCE)
+    }
+
     pub(crate) fn conditions(&self) -> Conditions {
         Conditions {
             is_paused: self.pause.is_some(),
@@ -109,37 +115,24 @@ impl Observation {
     /// The verdict and `inboxd plan` show the steps that are due, also during a pause.
     pub(crate) fn conditions_without_pause(&self) -> Conditions {
         Conditions {
-            clocks_agree: self.clock_difference.is_none(),
+            clocks_agree: self.clock_difference().is_none(),
             ..Conditions::at(self.now)
         }
     }
 
-    /// `None` unless the last run found that the inbox lets duplicates through.
-    pub(crate) fn stored_exposure(&self, inbox: &Inbox) -> Option<&Exposure> {
-        self.exposures
-            .iter()
-            .find(|known| known.id == inbox.stored.id)
-    }
-
-    /// The inbox with this name, or the only one.
-    pub(crate) fn choose(mut self, name: Option<&QualifiedName>) -> Result<Inbox, CommandError> {
-        let names: Vec<String> = self
-            .inboxes
-            .iter()
-            .map(|inbox| inbox.name().to_string())
-            .collect();
-        let is_meant = |other: &QualifiedName| name.is_none_or(|name| name == other);
-        self.inboxes.retain(|inbox| is_meant(inbox.name()));
+    /// Fails unless exactly one inbox was observed within the scope.
+    pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox, CommandError> {
         if self.inboxes.len() > 1 {
-            let names = names.join(", ");
-            return Err(CommandError::Invalid(format!(
-                "there are several inboxes: add --inbox with one of {names}"
-            )));
+            let names = Vec::from_iter(self.inboxes.iter().map(|inbox| inbox.name().to_string()));
+            let text = format!(
+                "there are several inboxes: add --inbox with one of {}",
+                names.join(", ")
+            );
+            return Err(CommandError::Invalid(text));
         }
         self.inboxes.pop().ok_or_else(|| {
-            let misfit = self.misfits.iter().find(|misfit| is_meant(&misfit.name));
-            CommandError::NotFound(match (misfit, name) {
-                (Some(Misfit { name, defect }), _) => format!("{name}: {defect}"),
+            CommandError::NotFound(match (self.unusable_tables.first(), &scope.only) {
+                (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
                 (None, Some(name)) => format!("{name} is not an inbox; `inboxd status` lists them"),
                 (None, None) => "this database has no inbox; `inboxd init` creates one".into(),
             })

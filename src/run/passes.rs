@@ -4,18 +4,15 @@
 use std::time::Instant;
 
 use chrono::{DateTime, Utc};
-use tokio_util::sync::CancellationToken;
 
-use super::{Observation, apply::apply, control_schema, history, observe, retry};
+use super::{Context, apply::apply, control_schema, record, retry};
 use crate::{
-    inbox::Replica,
     inspect::Inbox,
-    plan::{self, Action, Conditions, Phase, Step},
+    plan::{self, Phase, Step},
     postgres::{
-        Database, DbError, ErrorKind, Session, Store, advisory_locks, catalog,
+        DbError, ErrorKind, Session, Store, advisory_locks, catalog,
         store::{
-            events::{self, NewEvent},
-            inboxes, leases, partitions,
+            events::NewEvent,
             runs::{RunRecord, StepOutcome, StepRecord},
         },
     },
@@ -30,40 +27,26 @@ pub(crate) struct Run {
     pub(crate) id: i64,
     /// Whether it leaves out the steps whose pause after a failure has not ended.
     pub(crate) is_automatic: bool,
-    database: Database,
+    context: Context,
     session: Session,
-    replica: Replica,
-    stop: CancellationToken,
     steps: Vec<StepRecord>,
     steps_of_last_run: Vec<StepRecord>,
 }
 
-/// Does what is due for all inboxes. After `stop` no further step begins.
-pub(crate) async fn run(
-    database: &Database,
-    replica: &Replica,
-    stop: &CancellationToken,
-) -> Result<RunRecord, DbError> {
-    Run::begin(database, replica, stop).await?.finish().await
+/// Applies the steps that are due, for all inboxes in the scope.
+pub(crate) async fn run(context: &Context) -> Result<RunRecord, DbError> {
+    Run::begin(context).await?.finish().await
 }
 
 impl Run {
-    pub(crate) async fn begin(
-        database: &Database,
-        replica: &Replica,
-        stop: &CancellationToken,
-    ) -> Result<Self, DbError> {
-        let mut session = database.connect().await?;
-        control_schema::restore_control_schema(&mut session, stop).await?;
-        let id = Store::open(&mut session).await?.begin_run().await?;
-        let (database, replica, stop) = (database.clone(), replica.clone(), stop.clone());
+    pub(crate) async fn begin(context: &Context) -> Result<Self, DbError> {
+        let mut session = context.database.connect().await?;
+        control_schema::restore(&mut session, &context.stop).await?;
         Ok(Self {
-            id,
+            id: Store::open(&mut session).await?.begin_run().await?,
             is_automatic: false,
-            database,
+            context: context.clone(),
             session,
-            replica,
-            stop,
             steps: Vec::new(),
             steps_of_last_run: Vec::new(),
         })
@@ -74,9 +57,9 @@ impl Run {
         let error = self.work().await.err();
         let recorded = async {
             if error.is_some() {
-                self.session = self.database.connect().await?;
+                self.session = self.context.database.connect().await?;
             }
-            self.record(history::of_run(self.id, &self.steps, &self.replica.audit))
+            self.record(record::of_run(self.id, &self.steps, &self.context.audit))
                 .await?;
             Store::open(&mut self.session)
                 .await?
@@ -88,7 +71,7 @@ impl Run {
     }
 
     async fn work(&mut self) -> Result<(), DbError> {
-        if !advisory_locks::acquire_run_lock(&mut self.session, &self.stop).await? {
+        if !advisory_locks::acquire_run_lock_unless(&mut self.session, &self.context.stop).await? {
             return Ok(());
         }
         let mut store = Store::open(&mut self.session).await?;
@@ -110,17 +93,23 @@ impl Run {
     ///
     /// Only the first pass removes days, so that a run does not detach again what it has attached.
     async fn pass(&mut self, may_remove: bool) -> Result<(), DbError> {
-        let observation = observe(&mut self.session, &self.replica).await?;
-        self.save_state(&observation).await?;
+        let observation = self.context.observe(&mut self.session).await?;
+        record::observation(&mut self.session, &self.context, &observation).await?;
 
-        for (inbox, step) in due_steps(&observation, &self.replica) {
+        let mut due = Vec::new();
+        for inbox in &observation.inboxes {
+            let steps = plan::plan(inbox, observation.conditions());
+            due.extend(steps.into_iter().map(|step| (inbox, step)));
+        }
+        due.sort_by_key(|(_, step)| step.phase);
+        for (inbox, step) in due {
             if step.phase == Phase::Remove && !may_remove {
                 continue;
             }
             let follows_failure = |earlier: &StepRecord| {
                 earlier.error().is_some() && earlier.step.belongs_with(&step)
             };
-            if self.stop.is_cancelled() || self.steps.iter().any(follows_failure) {
+            if self.context.stop.is_cancelled() || self.steps.iter().any(follows_failure) {
                 continue;
             }
             let record = self.take(step, inbox, observation.now).await?;
@@ -144,7 +133,7 @@ impl Run {
         let (outcome, retry) = match apply(&mut self.session, &step, inbox).await {
             Ok(()) => {
                 tracing::debug!(reason = step.reason, "{step}");
-                self.record(history::of_step(&step, inbox, &self.replica.audit))
+                self.record(record::of_step(&step, inbox, &self.context.audit))
                     .await?;
                 (StepOutcome::Done, None)
             }
@@ -175,53 +164,4 @@ impl Run {
             .write(vec![event.insert()])
             .await
     }
-
-    /// Updates the control schema: inboxes, leases, partitions and exposures.
-    async fn save_state(&mut self, observation: &Observation) -> Result<(), DbError> {
-        // For the removal delay, a wrong clock or a pause counts as a gap between two runs.
-        let Conditions {
-            now,
-            clocks_agree,
-            is_paused,
-            ..
-        } = observation.conditions();
-        let mut statements = Vec::new();
-        for inbox in &observation.inboxes {
-            let is_readable = !inbox.table.has_unreadable_policy();
-            statements.extend(is_readable.then(|| inboxes::save(&inbox.stored)));
-            statements.extend(leases::renew(&self.replica, inbox));
-            statements.extend((clocks_agree && !is_paused).then(|| partitions::save(inbox, now)));
-        }
-        statements.extend(history::track_exposures(observation));
-        statements.extend(clocks_agree.then(events::prune));
-        statements.push(leases::delete_ended());
-        let tables: Vec<_> = observation
-            .inboxes
-            .iter()
-            .map(|inbox| &inbox.table)
-            .collect();
-        let mut store = Store::open(&mut self.session).await?;
-        store.write(statements).await?;
-        store.share_with(&tables).await
-    }
-}
-
-/// The steps of all inboxes, the most urgent first.
-fn due_steps<'a>(observation: &'a Observation, replica: &Replica) -> Vec<(&'a Inbox, Step)> {
-    let mut steps = Vec::new();
-    for inbox in &observation.inboxes {
-        for step in plan::plan(inbox, observation.conditions()) {
-            if is_responsible(replica, inbox, &step) {
-                steps.push((inbox, step));
-            }
-        }
-    }
-    steps.sort_by_key(|(_, step)| step.phase);
-    steps
-}
-
-/// Whether this replica applies a step. A replica that only reports still stores its settings.
-pub(crate) fn is_responsible(replica: &Replica, inbox: &Inbox, step: &Step) -> bool {
-    !replica.only_reports(inbox.name(), inbox.policy())
-        || (step.action == Action::StorePolicy && inbox.table.owner.is_available)
 }

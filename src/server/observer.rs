@@ -2,35 +2,29 @@
 //!
 //! A problem that a run can repair is shown only after a run has tried to repair it.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use chrono::{DateTime, Utc};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, timeout_at},
 };
-use uuid::Uuid;
 
 use super::{
     rates::Rates,
     recorder::Recorder,
     run_reason::{self, RunReason, Throttle},
-    scheduler::Worker,
+    scheduler::Runs,
     watchdog,
 };
 use crate::{
     clock,
-    config::cron::Cron,
+    config::Cron,
     health::{
         Problem, Snapshot,
-        check::{Checker, unreadable},
+        check::{Checked, Checker, unreadable},
     },
-    inbox::Replica,
-    postgres::{
-        Database, DbError, ErrorKind, Store,
-        store::{inboxes, leases},
-    },
-    run::Observation,
+    postgres::{DbError, ErrorKind},
+    run::Context,
 };
 
 /// Together with the default interval, below 15 seconds.
@@ -42,7 +36,7 @@ const SECOND_CHECK: Duration = Duration::from_secs(2);
 /// With many inboxes, the test inserts after a run are spread over several checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
 
-type CheckResult = Result<(Snapshot, Observation), DbError>;
+type CheckResult = Result<Checked, DbError>;
 
 /// Reads the current snapshot, from any task.
 #[derive(Clone)]
@@ -73,42 +67,32 @@ impl Snapshots {
 }
 
 pub(super) struct Observer {
-    database: Database,
-    replica: Replica,
+    context: Context,
     cron: Cron,
-    worker: Worker,
+    runs: Runs,
     sender: watch::Sender<Option<Arc<Snapshot>>>,
     /// The requests that wait for the next snapshot. Dropping a sender wakes its request.
     refresh: mpsc::Receiver<oneshot::Sender<()>>,
     checker: Option<Checker>,
     recorder: Recorder,
     rates: Rates,
-    /// The inboxes that the last check found exact, with its time.
-    exact_at: HashMap<Uuid, DateTime<Utc>>,
     throttle: Throttle,
 }
 
 impl Observer {
-    /// An observer that starts runs through `worker`, and the reader of its snapshots.
-    pub(super) fn new(
-        database: Database,
-        replica: Replica,
-        cron: Cron,
-        worker: Worker,
-    ) -> (Self, Snapshots) {
+    /// An observer that starts runs through `runs`, and the reader of its snapshots.
+    pub(super) fn new(context: Context, cron: Cron, runs: Runs) -> (Self, Snapshots) {
         let (sender, receiver) = watch::channel(None);
         let (refresh, waiters) = mpsc::channel(8);
         let observer = Self {
             rates: Rates::default(),
-            database,
-            replica,
+            context,
             cron,
-            worker,
+            runs,
             sender,
             refresh: waiters,
             checker: None,
             recorder: Recorder::new(),
-            exact_at: HashMap::new(),
             throttle: Throttle::new(),
         };
         (observer, Snapshots { receiver, refresh })
@@ -125,7 +109,7 @@ impl Observer {
             tokio::select! {
                 () = sleep(interval) => {}
                 waiter = self.refresh.recv() => waiters.extend(waiter),
-                () = self.worker.run_ended() => {}
+                () = self.runs.run_ended() => {}
             }
         }
     }
@@ -135,11 +119,11 @@ impl Observer {
         let deadline = Instant::now() + TIMEOUT;
         let mut result = self.check(deadline).await;
         while self.throttle.should_run(self.reasons_to_run(&result)) {
-            let _ = timeout_at(deadline - SECOND_CHECK, self.worker.run_to_end()).await;
+            let _ = timeout_at(deadline - SECOND_CHECK, self.runs.run_to_end()).await;
             result = self.check(deadline).await.or(result);
         }
         let mut snapshot = match result {
-            Ok((mut snapshot, _)) => {
+            Ok(Checked { mut snapshot, .. }) => {
                 if let Some(problem) = self.overdue(&snapshot) {
                     snapshot.add(problem);
                 }
@@ -160,34 +144,33 @@ impl Observer {
         let last = self.checker.take();
         let attempt = async {
             if let Some(mut checker) = last
-                && let Ok(checked) = checker.check(&self.replica).await
+                && let Ok(checked) = checker.check(&self.context).await
             {
                 return Ok((checker, checked));
             }
-            let mut checker = Checker::new(self.database.connect().await?, TIME_FOR_TESTS);
-            leases::keep_alive(&mut checker.session, &self.replica).await?;
-            checker
-                .check(&self.replica)
-                .await
-                .map(|checked| (checker, checked))
+            let mut checker = Checker::new(self.context.database.connect().await?, TIME_FOR_TESTS);
+            let result = checker.check(&self.context).await;
+            result.map(|checked| (checker, checked))
         };
-        let (checker, (mut snapshot, observation)) = timeout_at(deadline, attempt)
-            .await
-            .map_err(|_| DbError::no_answer(TIMEOUT))??;
+        let result = timeout_at(deadline, attempt).await;
+        let (checker, mut checked) = result.map_err(|_| DbError::no_answer(TIMEOUT))??;
+        let Checked {
+            snapshot,
+            observation,
+            ..
+        } = &mut checked;
         self.rates
-            .add(&observation, &checker.statistics, &mut snapshot.inboxes);
-        self.checker = (!observation.is_read_only).then_some(checker);
-        // If this fails, the history reports a longer exposure.
-        let _ = timeout_at(deadline, self.store_last_exact(&observation)).await;
-        Ok((snapshot, observation))
+            .add(observation, &checker.statistics, &mut snapshot.inboxes);
+        self.checker = (!observation.server.is_read_only).then_some(checker);
+        Ok(checked)
     }
 
     fn reasons_to_run(&self, result: &CheckResult) -> Vec<RunReason> {
         match result {
-            Ok((snapshot, observation)) if !observation.is_read_only => {
-                let mut reasons = run_reason::of_inboxes(snapshot, observation, &self.replica);
-                reasons.extend(self.overdue(snapshot).map(|_| RunReason::Overdue));
-                reasons.extend(self.worker.last_error().map(|_| RunReason::LastRunFailed));
+            Ok(checked) if !checked.observation.server.is_read_only => {
+                let mut reasons = run_reason::of_inboxes(checked);
+                reasons.extend(self.overdue(&checked.snapshot).map(|_| RunReason::Overdue));
+                reasons.extend(self.runs.last_error().map(|_| RunReason::LastRunFailed));
                 reasons
             }
             Err(error) if error.kind == ErrorKind::NotInitialized => {
@@ -198,31 +181,7 @@ impl Observer {
     }
 
     fn overdue(&self, snapshot: &Snapshot) -> Option<Problem> {
-        watchdog::overdue(snapshot, &self.cron, self.worker.last_error())
-    }
-
-    /// Stores when an inbox that lets duplicates through was last exact. The run that repairs it
-    /// records the exposure from that time on.
-    async fn store_last_exact(&mut self, observation: &Observation) -> Result<(), DbError> {
-        let last_exact = std::mem::take(&mut self.exact_at);
-        let mut statements = Vec::new();
-        for inbox in &observation.inboxes {
-            let id = inbox.stored.id;
-            if inbox.exposure(observation.now).is_some() {
-                statements.extend(last_exact.get(&id).map(|at| inboxes::was_exact_at(id, *at)));
-            } else if observation.stored_exposure(inbox).is_none() {
-                self.exact_at.insert(id, observation.now);
-            }
-        }
-        match &mut self.checker {
-            Some(checker) if !statements.is_empty() => {
-                Store::open(&mut checker.session)
-                    .await?
-                    .write(statements)
-                    .await
-            }
-            _ => Ok(()),
-        }
+        watchdog::overdue(snapshot, &self.cron, self.runs.last_error())
     }
 
     async fn record(&mut self, snapshot: &mut Snapshot, deadline: Instant) {
@@ -230,9 +189,7 @@ impl Observer {
         let Some(checker) = &mut self.checker else {
             return;
         };
-        let flush = self
-            .recorder
-            .flush(&mut checker.session, &self.replica, snapshot);
+        let flush = self.recorder.flush(&mut checker.session, snapshot);
         // The next check tries again.
         if let Ok(Err(error)) = timeout_at(deadline, flush).await {
             tracing::debug!(%error, "could not write the history");

@@ -106,7 +106,7 @@ impl Rates {
         let current = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
         let name = current.map(|filter| inbox.object_names().filter(filter.number));
         let filter = inbox
-            .table
+            .parent
             .filters()
             .find(|found| Some(&found.name) == name.as_ref());
         let calls = filter.and_then(|filter| growth(&filter.oid));
@@ -128,12 +128,12 @@ impl Growth {
 }
 
 fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static str> {
-    if !observation.counts_rows {
+    if !observation.server.counts_rows {
         Some(NO_COUNTS)
-    } else if observation.is_read_only {
+    } else if observation.server.is_read_only {
         Some("A read-only server counts no inserts.")
     } else {
-        (inbox.table.citus == Citus::Distributed).then_some("Citus counts on its workers.")
+        (inbox.parent.citus == Citus::Distributed).then_some("Citus counts on its workers.")
     }
 }
 

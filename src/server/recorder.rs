@@ -9,15 +9,13 @@ use chrono::{DateTime, Utc};
 
 use crate::{
     clock,
-    health::{
-        Snapshot,
-        history::{Change, Sighting, backdate},
-    },
-    inbox::Replica,
+    health::Snapshot,
+    history::{Change, Findings},
+    inbox::Scope,
     postgres::{
         DbError, Session, Store,
         store::{
-            events::{Event, EventKind, Level, Selection},
+            events::{Event, EventKind, Level},
             problems::OpenProblem,
         },
     },
@@ -33,7 +31,7 @@ pub(super) struct Recorder {
     started: DateTime<Utc>,
     /// The problems whose beginning is logged. `None` before the first check.
     open: Option<Vec<OpenProblem>>,
-    unrecorded: VecDeque<Sighting>,
+    unrecorded: VecDeque<Findings>,
     /// The latest events. Ids alone would not do, because a new control schema repeats them.
     seen: Option<HashSet<(i64, DateTime<Utc>)>>,
 }
@@ -62,18 +60,30 @@ impl Recorder {
     pub(super) fn note(&mut self, snapshot: &mut Snapshot) {
         let is_first = self.open.is_none();
         let open = self.open.get_or_insert_default();
-        backdate(&mut snapshot.problems, open);
-        let sighting = Sighting::of(snapshot);
-        let changes = sighting.changes(open);
-        // Replicas may disagree, for example about the clock. So each writes only after a change.
+        snapshot
+            .problems
+            .iter_mut()
+            .for_each(|problem| problem.backdate(open));
+        let findings = snapshot.findings(Scope::default());
+        let changes = findings.changes(open);
+        // Replicas may disagree, for example about the clock. If each wrote after every check, they
+        // would end and begin the problem for ever. So each writes only when its own view changes.
         if is_first || !changes.is_empty() {
             self.unrecorded.truncate(MAX_UNRECORDED);
-            self.unrecorded.push_back(sighting);
+            self.unrecorded.push_back(findings);
         }
-        for Change { rows, event } in changes {
-            let detail = Some(event.detail).filter(|detail| !detail.is_empty());
-            log_at!(event.level, event = %event.kind, detail, "{}", one_line(&event.description));
-            if event.kind == EventKind::ProblemBegan {
+        for Change {
+            has_begun,
+            rows,
+            event,
+        } in changes
+        {
+            if let Some(event) = event {
+                let detail = Some(event.detail).filter(|detail| !detail.is_empty());
+                let text = one_line(&event.description);
+                log_at!(event.level, event = %event.kind, detail, "{text}");
+            }
+            if has_begun {
                 open.extend(rows);
             } else {
                 open.retain(|known| rows.iter().all(|row| row.key != known.key));
@@ -85,24 +95,22 @@ impl Recorder {
     pub(super) async fn flush(
         &mut self,
         session: &mut Session,
-        replica: &Replica,
         snapshot: &mut Snapshot,
     ) -> Result<(), DbError> {
         let has_news = !self.unrecorded.is_empty()
             || self.seen.is_none()
             || snapshot.events.iter().any(|event| self.is_new(event));
-        while let Some(sighting) = self.unrecorded.front() {
-            sighting.record(session, replica).await?;
+        while let Some(findings) = self.unrecorded.front() {
+            findings.record(session).await?;
             self.unrecorded.pop_front();
         }
         if !has_news {
             return Ok(());
         }
-        let selection = Selection {
-            limit: MAX_NEW_EVENTS,
-            ..Selection::default()
-        };
-        let mut events = Store::open(session).await?.events(&selection).await?;
+        let mut events = Store::open(session)
+            .await?
+            .events(None, None, MAX_NEW_EVENTS)
+            .await?;
         let new = events.iter().rev().filter(|event| self.is_new(event));
         new.for_each(log);
         self.seen = Some(events.iter().map(|event| (event.id, event.at)).collect());

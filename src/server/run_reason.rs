@@ -1,15 +1,15 @@
 //! Decides when the observer starts a run, instead of waiting for the schedule.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use tokio::time::Instant;
 
 use crate::{
-    health::Snapshot,
-    inbox::{QualifiedName, Replica},
+    health::check::Checked,
+    history::{Change, Findings},
     plan::{Phase, Step, plan},
     postgres::DbError,
-    run::{Observation, is_responsible, retry},
+    run::retry,
 };
 
 /// The time between runs for a reason that the first run did not remove.
@@ -22,35 +22,41 @@ pub(super) enum RunReason {
     Overdue,
     LastRunFailed,
     UrgentStep(Step),
-    /// This inbox lets duplicates through, and no run has recorded that yet.
-    ExposureBegan(QualifiedName),
-    ExposureEnded(QualifiedName),
+    /// An exposure has begun or ended, which only a run records.
+    Exposure {
+        key: String,
+        has_begun: bool,
+    },
 }
 
 /// Every step is urgent, except for:
 ///
 /// 1. A removal.
 /// 2. A step whose pause after a costly failure has not ended.
-pub(super) fn of_inboxes(
-    snapshot: &Snapshot,
-    observation: &Observation,
-    replica: &Replica,
-) -> Vec<RunReason> {
+pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
+    let Checked {
+        snapshot,
+        observation,
+        open_problems,
+    } = checked;
     let last_run = snapshot.last_run.as_ref().map_or(&[][..], |run| &run.steps);
     let is_postponed = |step: &Step| retry::postponed(step, last_run, observation.now).is_some();
     let mut reasons = Vec::new();
     for inbox in &observation.inboxes {
         let urgent = plan(inbox, observation.conditions())
             .into_iter()
-            .filter(|step| is_responsible(replica, inbox, step))
             .filter(|step| step.phase != Phase::Remove && !is_postponed(step));
         reasons.extend(urgent.map(RunReason::UrgentStep));
-        let exposure = inbox.exposure(observation.now);
-        match (exposure, observation.stored_exposure(inbox)) {
-            (Some(_), None) => reasons.push(RunReason::ExposureBegan(inbox.name().clone())),
-            (None, Some(_)) => reasons.push(RunReason::ExposureEnded(inbox.name().clone())),
-            _ => {}
-        }
+    }
+    let exposures = Findings::of_exposures(&observation.inboxes, &HashMap::new(), observation.now);
+    for Change {
+        rows, has_begun, ..
+    } in exposures.changes(open_problems)
+    {
+        reasons.extend(rows.into_iter().map(|row| RunReason::Exposure {
+            key: row.key,
+            has_begun,
+        }));
     }
     reasons
 }

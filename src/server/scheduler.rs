@@ -14,20 +14,18 @@ use std::{
 
 use tokio::sync::{mpsc, watch};
 use tokio_cron_scheduler::{Job, JobScheduler};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::cron::Cron,
-    inbox::Replica,
-    postgres::{Database, DbError, Heartbeat},
-    run::Run,
+    config::Cron,
+    postgres::DbError,
+    run::{Context, Run},
 };
 
 const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// Starts runs, from any task.
 #[derive(Clone)]
-pub(super) struct Worker {
+pub(super) struct Runs {
     wake: mpsc::Sender<()>,
     /// Whether an operator has asked for the next run.
     is_requested: Arc<AtomicBool>,
@@ -45,7 +43,7 @@ struct Progress {
     error: Option<DbError>,
 }
 
-impl Worker {
+impl Runs {
     /// Starts a run for an operator, which also tries the steps that the service has postponed.
     pub(super) async fn request(&mut self) -> Result<i64, DbError> {
         self.is_requested.store(true, Ordering::SeqCst);
@@ -100,71 +98,56 @@ impl Worker {
 
 /// The task that runs the maintenance.
 pub(super) struct Scheduler {
-    database: Database,
-    replica: Replica,
-    heartbeat: Heartbeat,
+    context: Context,
+    runs: Runs,
     woken: mpsc::Receiver<()>,
-    wake: mpsc::Sender<()>,
-    is_requested: Arc<AtomicBool>,
     progress: watch::Sender<Progress>,
 }
 
 impl Scheduler {
     /// A scheduler, and the handle that starts runs outside the schedule.
-    pub(super) fn new(
-        database: &Database,
-        replica: Replica,
-        heartbeat: Heartbeat,
-    ) -> (Self, Worker) {
+    pub(super) fn new(context: Context) -> (Self, Runs) {
         let (wake, woken) = mpsc::channel(1);
-        let (sender, progress) = watch::channel(Progress::default());
-        let scheduler = Self {
-            database: database.with_heartbeat(&heartbeat),
-            replica,
-            heartbeat,
-            woken,
-            wake: wake.clone(),
+        let progress = watch::Sender::default();
+        let runs = Runs {
+            wake,
             is_requested: Arc::default(),
-            progress: sender,
+            progress: progress.subscribe(),
         };
-        let is_requested = scheduler.is_requested.clone();
         (
-            scheduler,
-            Worker {
-                wake,
-                is_requested,
+            Self {
+                context,
+                runs: runs.clone(),
+                woken,
                 progress,
             },
+            runs,
         )
     }
 
-    /// Does a run now and whenever the pattern fires. After `shutdown` the current step still ends.
-    pub(super) async fn run(
-        mut self,
-        cron: Cron,
-        shutdown: CancellationToken,
-    ) -> anyhow::Result<()> {
+    /// Does a run now and whenever the pattern fires. At the shutdown, the current step still ends.
+    pub(super) async fn run(mut self, cron: Cron) -> anyhow::Result<()> {
         let mut jobs = JobScheduler::new().await?;
-        let wake = self.wake.clone();
+        let wake = self.runs.wake.clone();
         let job = Job::new(cron.pattern(), move |_, _| {
             let _ = wake.try_send(());
         })?;
         jobs.add(job).await?;
         jobs.start().await?;
-        let _ = self.wake.try_send(());
+        let _ = self.runs.wake.try_send(());
         loop {
             tokio::select! {
-                _ = self.woken.recv() => self.run_once(&shutdown).await,
-                () = tokio::time::sleep(IDLE_HEARTBEAT) => self.heartbeat.beat(),
-                () = shutdown.cancelled() => break,
+                _ = self.woken.recv() => self.run_once().await,
+                () = tokio::time::sleep(IDLE_HEARTBEAT) => self.context.database.heartbeat.beat(),
+                () = self.context.stop.cancelled() => break,
             }
         }
         jobs.shutdown().await?;
         Ok(())
     }
 
-    async fn run_once(&self, shutdown: &CancellationToken) {
-        let begun = Run::begin(&self.database, &self.replica, shutdown).await;
+    async fn run_once(&self) {
+        let begun = Run::begin(&self.context).await;
         self.progress.send_modify(|progress| {
             *progress = Progress {
                 attempts: progress.attempts + 1,
@@ -174,7 +157,7 @@ impl Scheduler {
             }
         });
         let Ok(mut run) = begun else { return };
-        run.is_automatic = !self.is_requested.swap(false, Ordering::SeqCst);
+        run.is_automatic = !self.runs.is_requested.swap(false, Ordering::SeqCst);
         // In a task of its own a panic ends the run, and not the worker.
         let result = tokio::spawn(run.finish()).await;
         let error = match result {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chrono::TimeDelta;
 
 use crate::{
-    config::cron::Cron,
+    config::Cron,
     health::{Problem, ProblemKind, Snapshot},
     postgres::{DbError, Heartbeat},
 };

@@ -7,9 +7,9 @@ mod role;
 mod trigger;
 
 pub(crate) use self::{
-    parent::{Citus, Column, DAY_COLUMN, Function, Objects, Owner, Table},
+    parent::{Citus, Column, DAY_COLUMN, Function, OwnObjects, Owner, Parent},
     publication::Publication,
-    relation::{Descendant, Grant, OnTable, Relation, ReplicaIdentity, UniqueIndex},
+    relation::{Descendant, Grant, Index, Relation, ReplicaIdentity, TableObject},
     role::{RoleFacts, SessionSetting},
     trigger::Trigger,
 };

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::{
-    Descendant, Grant, Publication, Relation, ReplicaIdentity, RoleFacts, Trigger, UniqueIndex,
-};
+use super::{Descendant, Grant, Index, Publication, Relation, ReplicaIdentity, RoleFacts, Trigger};
 use crate::inbox::{
     Day, GuardState, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, StoredPolicy,
     marker,
@@ -17,7 +15,7 @@ pub(crate) const DAY_COLUMN: &str = "inbox_day";
 
 /// An inbox's parent table, or a table that may become one.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Table {
+pub(crate) struct Parent {
     pub(crate) oid: u32,
     pub(crate) name: QualifiedName,
     pub(crate) owner: Owner,
@@ -45,7 +43,7 @@ pub(crate) struct Table {
     /// Such as 150004 for 15.4.
     pub(crate) server_version: u32,
     /// Those of the parent itself. An inbox with a guard has its key on the partitions.
-    pub(crate) unique_indexes: Vec<UniqueIndex>,
+    pub(crate) unique_indexes: Vec<Index>,
     /// The publications that include the table or one of our objects for it.
     #[serde(default)]
     pub(crate) publications: Vec<Publication>,
@@ -58,7 +56,7 @@ pub(crate) struct Table {
     /// The columns that the trigger `inboxd_key` protects.
     pub(crate) key_trigger_columns: Vec<Identifier>,
     /// `None` if it has no trigger of ours.
-    pub(crate) objects: Option<Objects>,
+    pub(crate) objects: Option<OwnObjects>,
     pub(crate) partitions: Vec<Relation>,
     pub(crate) descendants: Vec<Descendant>,
 }
@@ -99,11 +97,13 @@ pub(crate) struct Column {
     pub(crate) declared_type: String,
     pub(crate) default: Option<String>,
     pub(crate) is_enum: bool,
+    pub(crate) is_identity: bool,
+    pub(crate) comment: Option<String>,
 }
 
 /// Our objects for an inbox, besides its partitions.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Objects {
+pub(crate) struct OwnObjects {
     pub(crate) names: ObjectNames,
     /// The sequence's value, as [`Day::number`]. `None` if it has none, or cannot be read.
     pub(crate) latest_day: Option<i64>,
@@ -128,7 +128,7 @@ pub(crate) struct Function {
     pub(crate) others_may_execute: bool,
 }
 
-impl Objects {
+impl OwnObjects {
     pub(crate) fn function(&self, name: &QualifiedName) -> Option<&Function> {
         self.functions.iter().find(|found| found.name == *name)
     }
@@ -144,7 +144,7 @@ impl Column {
     }
 }
 
-impl Table {
+impl Parent {
     /// The partitions, without one whose detach has begun.
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Relation> {
         self.partitions.iter().filter(|day| !day.is_detach_pending)
@@ -199,6 +199,16 @@ impl Table {
         self.column(&Identifier(DAY_COLUMN.into()))
     }
 
+    /// The function that the default of `inbox_day` calls.
+    pub(crate) fn default_function(&self) -> Option<QualifiedName> {
+        self.day_column()?
+            .default
+            .as_ref()?
+            .strip_suffix("()")?
+            .parse()
+            .ok()
+    }
+
     /// The days that have a partition with a unique index of its own.
     pub(crate) fn attached_days(&self) -> BTreeSet<Day> {
         self.attached()
@@ -248,7 +258,7 @@ impl Table {
     }
 }
 
-impl Table {
+impl Parent {
     /// Citus could not distribute a UUIDv7 inbox that has triggers, or whose days have.
     pub(crate) fn takes_triggers(&self) -> bool {
         self.is_guarded() || self.citus == Citus::Absent

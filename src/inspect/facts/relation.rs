@@ -26,13 +26,13 @@ pub(crate) struct Relation {
     /// Such as `fillfactor=90`.
     pub(crate) storage_parameters: Vec<String>,
     pub(crate) index_count: u64,
-    pub(crate) unique_indexes: Vec<UniqueIndex>,
+    pub(crate) unique_indexes: Vec<Index>,
     pub(crate) is_unlogged: bool,
     /// Without the copies of the parent's triggers, unless only one of the two is enabled.
     pub(crate) triggers: Vec<Trigger>,
     pub(crate) rules: Vec<Identifier>,
     /// The checks and foreign keys, in both directions, that do not come from the parent.
-    pub(crate) constraints: Vec<OnTable>,
+    pub(crate) constraints: Vec<TableObject>,
     /// The name and the type of each column. Empty for an attached partition.
     pub(crate) columns: Vec<(Identifier, String)>,
     /// The minimum and the maximum of a sequence.
@@ -43,23 +43,38 @@ pub(crate) struct Relation {
     pub(crate) has_check_with_foreign_code: bool,
 }
 
-/// A unique index or an exclusion constraint.
+/// An index. For an inbox only unique indexes and exclusion constraints are read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct UniqueIndex {
+#[serde(default)]
+pub(crate) struct Index {
     pub(crate) name: QualifiedName,
+    /// Its key columns, without expressions.
     pub(crate) columns: Vec<Identifier>,
     pub(crate) is_primary: bool,
-    /// Whether it is valid, immediate, not partial, and without expressions.
-    pub(crate) is_plain: bool,
-    /// Whether it is deferrable, or an exclusion constraint.
-    pub(crate) is_unusual: bool,
+    pub(crate) is_valid: bool,
+    pub(crate) is_partial: bool,
+    pub(crate) has_expressions: bool,
+    /// Whether it is deferrable or an exclusion constraint. `on conflict` treats those differently.
+    pub(crate) is_deferrable_or_exclusion: bool,
+    /// Whether it has `nulls not distinct`. Only an adoption reads this.
+    pub(crate) has_equal_nulls: bool,
+    /// Whether its operator class or collation is not that of its columns. Only an adoption reads it.
+    pub(crate) has_other_equality: bool,
     /// The index of the parent that a partition's index belongs to, or else that index itself.
-    pub(crate) origin: OnTable,
+    pub(crate) origin: TableObject,
+}
+
+impl Index {
+    /// Whether it covers all rows by their columns alone, and so can serve as the key.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.is_valid
+            && !(self.is_partial || self.has_expressions || self.is_deferrable_or_exclusion)
+    }
 }
 
 /// A trigger, a rule, an index or a constraint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub(crate) struct OnTable {
+pub(crate) struct TableObject {
     pub(crate) table: QualifiedName,
     pub(crate) name: Identifier,
 }
@@ -123,7 +138,7 @@ impl Relation {
     }
 }
 
-impl OnTable {
+impl TableObject {
     pub(crate) fn new(table: &QualifiedName, name: &Identifier) -> Self {
         Self {
             table: table.clone(),

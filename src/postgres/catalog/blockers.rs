@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     format,
     inbox::QualifiedName,
-    inspect::Table,
+    inspect::Parent,
     postgres::{DbError, ErrorKind, Role, Session, Sql, sql, sql_file},
 };
 
@@ -24,7 +24,7 @@ const MAX_NAMED: usize = 3;
 
 /// The transactions that a statement has waited for.
 #[derive(Clone, Copy)]
-pub(crate) enum Awaited {
+pub(crate) enum WaitsFor {
     /// Any transaction that uses the inbox.
     Users,
     /// Those that change its rows or its definition.
@@ -50,8 +50,8 @@ pub(crate) struct Blocker {
 /// Adds the blocking transactions to the error of a statement that has `waited` and timed out.
 pub(crate) async fn explain(
     session: &mut Session,
-    inbox: &Table,
-    awaited: Awaited,
+    inbox: &Parent,
+    waits_for: WaitsFor,
     waited: Duration,
     error: DbError,
 ) -> DbError {
@@ -67,10 +67,10 @@ pub(crate) async fn explain(
          ) {refinement}) and (xact_start > now() - {half} * interval '1 ms') is not true",
         tables = Vec::from_iter(tables.map(QualifiedName::quoted)),
         inbox = inbox.name.quoted(),
-        refinement = sql!(match awaited {
-            Awaited::Users => "",
-            Awaited::Writers => "and mode <> 'AccessShareLock'",
-            Awaited::Snapshots => "or backend_xmin is not null and usename is not null",
+        refinement = sql!(match waits_for {
+            WaitsFor::Users => "",
+            WaitsFor::Writers => "and mode <> 'AccessShareLock'",
+            WaitsFor::Snapshots => "or backend_xmin is not null and usename is not null",
         }),
         half = waited / 2,
     );
@@ -90,7 +90,7 @@ pub(crate) async fn explain(
 /// The transactions that hold or await a lock behind which inserts queue, for a whole second.
 pub(crate) async fn of_inserts(
     session: &mut Session,
-    inboxes: &[&Table],
+    inboxes: &[&Parent],
 ) -> Result<Vec<Blocker>, DbError> {
     let matches = sql!(
         "locktype = 'relation'
@@ -125,7 +125,7 @@ async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>, DbEr
 
 impl Blocker {
     /// Whether its locks include the inbox, an attached day or a part of the guard.
-    pub(crate) fn locks(&self, inbox: &Table) -> bool {
+    pub(crate) fn locks(&self, inbox: &Parent) -> bool {
         let used = inbox.attached().chain(inbox.guard_relations());
         let mut oids = used.map(|relation| relation.oid).chain([inbox.oid]);
         oids.any(|oid| self.tables.contains(&oid))

@@ -5,10 +5,10 @@ use serde::Deserialize;
 
 use crate::{
     inbox::Identifier,
-    postgres::{DbError, Role, Session, sql},
+    postgres::{DbError, ErrorKind, Role, Session, sql},
 };
 
-#[derive(Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub(crate) struct ServerState {
     pub(crate) now: DateTime<Utc>,
     /// Our own clock when the answer came.
@@ -19,13 +19,9 @@ pub(crate) struct ServerState {
     pub(crate) lacks_standby: bool,
     /// The setting `track_counts`.
     pub(crate) counts_rows: bool,
-    #[serde(flatten)]
-    pub(crate) lock_table: LockTable,
-}
-
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
-pub(crate) struct LockTable {
+    /// The setting `max_locks_per_transaction`.
     pub(crate) locks_per_connection: u64,
+    /// The setting `max_connections`.
     pub(crate) connections: u64,
 }
 
@@ -56,10 +52,18 @@ pub(crate) async fn may_create_in(
     session.fetch_value(&Role::Login, query).await
 }
 
-pub(crate) async fn has_role(session: &mut Session, role: &Identifier) -> Result<bool, DbError> {
+/// Fails if one of the roles of the setting `consumer_roles` does not exist.
+pub(crate) async fn require_roles(
+    session: &mut Session,
+    roles: &[Identifier],
+) -> Result<(), DbError> {
     let query = sql!(
-        "select exists (select from pg_roles where rolname::text = {role})",
-        role = role.0
+        "select unnest(array[{names}]::text[]) except select rolname::text from pg_roles",
+        names = Vec::from_iter(roles.iter().map(|role| &role.0))
     );
-    session.fetch_value(&Role::Login, query).await
+    let missing: Option<Identifier> = session.fetch_value(&Role::Login, query).await?;
+    missing.map_or(Ok(()), |role| {
+        let message = format!("consumer_roles: there is no role {role}");
+        Err(DbError::new(ErrorKind::InvalidData, message))
+    })
 }

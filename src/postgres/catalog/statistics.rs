@@ -53,9 +53,9 @@ pub(crate) async fn update(
 ) -> Result<(), DbError> {
     let (mut tables, mut to_measure, mut rows) = (Vec::new(), Vec::new(), Vec::new());
     for inbox in inboxes {
-        if inbox.table.citus == Citus::Distributed {
+        if inbox.parent.citus == Citus::Distributed {
             if has_catalog_changed {
-                rows.extend(citus::statistics::<Statistics>(session, &inbox.table).await);
+                rows.extend(citus::statistics::<Statistics>(session, &inbox.parent).await);
             }
             continue;
         }
@@ -68,7 +68,7 @@ pub(crate) async fn update(
             tables.push((day.oid, last.map_or(READ_ALWAYS, Statistics::changes)));
             to_measure.extend(is_measured.then_some(day.oid));
         }
-        for filter in inbox.table.filters() {
+        for filter in inbox.parent.filters() {
             tables.push((filter.oid, READ_ALWAYS));
             to_measure.extend(has_catalog_changed.then_some(filter.oid));
         }

@@ -2,7 +2,7 @@
 
 use crate::{
     inbox::QualifiedName,
-    inspect::{Candidates, Publication, Table},
+    inspect::{Candidates, Parent, Publication},
     postgres::{
         DbError, ErrorKind, Role, Session, Sql, citus, script::STATEMENT_TIMEOUT, sql, sql_file,
     },
@@ -54,14 +54,14 @@ pub(crate) async fn version(
 pub(crate) async fn find_table(
     session: &mut Session,
     name: &QualifiedName,
-) -> Result<Option<Table>, DbError> {
+) -> Result<Option<Parent>, DbError> {
     Ok(read(session, std::slice::from_ref(name), false)
         .await?
         .tables
         .pop())
 }
 
-pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Table, DbError> {
+pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent, DbError> {
     let missing = || DbError::new(ErrorKind::Refused, format!("there is no table {name}"));
     find_table(session, name).await?.ok_or_else(missing)
 }

@@ -15,7 +15,7 @@ const HEAD_START: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(crate) struct Database {
     target: Arc<ConnectionString>,
-    heartbeat: Heartbeat,
+    pub(crate) heartbeat: Heartbeat,
 }
 
 impl Database {

@@ -15,6 +15,7 @@ use sqlx::{
 use super::{Heartbeat, deadline::Deadline, pooler};
 use crate::{
     inbox::Identifier,
+    inspect::Owner,
     postgres::{
         DbError, ErrorKind, Part, Role, Script, Sql, citus,
         error::may_be_due_to_tls,
@@ -113,6 +114,16 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Executes statements in one transaction, as the owner of the objects that they change.
+    pub(crate) async fn execute_as(
+        &mut self,
+        owner: &Owner,
+        statements: Vec<Sql>,
+    ) -> Result<(), DbError> {
+        self.execute(&Script::transaction(Role::owner(owner), statements))
+            .await
     }
 
     /// Returns the rows of a query, whose columns are the fields of `T`.

@@ -41,7 +41,7 @@ pub(crate) struct Host {
 }
 
 impl ConnectionString {
-    /// Reads a URL or `keyword=value` pairs. `variable` returns an environment variable.
+    /// Reads a URL. `variable` returns an environment variable.
     pub(crate) fn parse(
         text: &str,
         variable: impl Fn(&str) -> Option<String>,

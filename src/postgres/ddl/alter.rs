@@ -4,7 +4,7 @@
 use super::lock_limits;
 use crate::{
     inbox::{Identifier, QualifiedName},
-    inspect::{Relation, ReplicaIdentity, Table},
+    inspect::{Parent, Relation, ReplicaIdentity},
     postgres::{Sql, sql},
 };
 
@@ -26,7 +26,7 @@ pub(crate) fn copy_storage_parameters(partition: &QualifiedName, newest: &Relati
 }
 
 /// Gives one table the row-level security and the replica identity that it needs. No row is read.
-pub(crate) fn adjust(name: &QualifiedName, inbox: &Table) -> Vec<Sql> {
+pub(crate) fn adjust(name: &QualifiedName, inbox: &Parent) -> Vec<Sql> {
     let mut statements = vec![lock_limits::yield_to_dump(name, &inbox.name)];
     statements.extend(lock_limits::lock_briefly(name, "access exclusive"));
     for change in inbox.adjustments().iter().filter(|one| one.table == *name) {

@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
-    if !inbox.table.takes_triggers() {
+    if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
     let function = inbox.object_names().note_change();
@@ -21,7 +21,7 @@ pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
 
 pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
     let trigger = || trigger(&inbox.object_names(), day, "truncate");
-    inbox.table.takes_triggers().then(trigger)
+    inbox.parent.takes_triggers().then(trigger)
 }
 
 pub(crate) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {

@@ -2,8 +2,8 @@
 
 use super::{grants, keep_while};
 use crate::{
-    inbox::{Identifier, PartitionMarker, QualifiedName, StoredPolicy, marker},
-    inspect::{Inbox, Table},
+    inbox::{Identifier, Partition, PartitionMarker, QualifiedName, StoredPolicy, marker},
+    inspect::{Inbox, Parent},
     postgres::{Sql, sql, sql_file},
 };
 
@@ -13,7 +13,7 @@ pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
 
 /// Stores the policy with the table, and puts new consumer roles and a new condition into effect.
 pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
-    let (table, policy) = (&inbox.table, inbox.policy());
+    let (table, policy) = (&inbox.parent, inbox.policy());
     let mut statements = vec![replace_policy(table, &inbox.stored)];
     let granted = table.stored_consumer_roles();
     let new_roles = policy
@@ -25,18 +25,18 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     statements
 }
 
-pub(crate) fn replace_policy(table: &Table, stored: &StoredPolicy) -> Sql {
+pub(crate) fn replace_policy(table: &Parent, stored: &StoredPolicy) -> Sql {
     replace_policy_comment(table, &stored.to_comment(table.policy_comment.as_deref()))
 }
 
-pub(crate) fn remove_policy(table: &Table) -> Sql {
+pub(crate) fn remove_policy(table: &Parent) -> Sql {
     replace_policy_comment(
         table,
         &marker::users_lines(table.policy_comment.as_deref()).join("\n"),
     )
 }
 
-fn replace_policy_comment(table: &Table, new: &str) -> Sql {
+fn replace_policy_comment(table: &Parent, new: &str) -> Sql {
     replace_comment(
         &table.name,
         table.range_column.as_ref(),
@@ -45,12 +45,13 @@ fn replace_policy_comment(table: &Table, new: &str) -> Sql {
     )
 }
 
-pub(crate) fn replace_marker(
-    partition: &QualifiedName,
-    old: Option<&str>,
-    new: &PartitionMarker,
-) -> Sql {
-    replace_comment(partition, None, old, &new.to_comment())
+pub(crate) fn replace_marker(partition: &Partition, new: &PartitionMarker) -> Sql {
+    replace_comment(
+        &partition.name,
+        None,
+        partition.comment.as_deref(),
+        &new.to_comment(),
+    )
 }
 
 fn replace_comment(

@@ -8,7 +8,7 @@ use crate::{
 
 /// For an inbox that is new, or that the transaction has locked.
 pub(crate) fn create(inbox: &Inbox) -> Vec<Sql> {
-    if !inbox.table.takes_triggers() {
+    if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
     let function = inbox.object_names().check_ctid();

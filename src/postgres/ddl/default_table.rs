@@ -5,7 +5,7 @@ use uuid::Uuid;
 use super::{alter, change_trigger, comments, ctid_check, partitions};
 use crate::{
     inbox::{Day, Identifier, PartitionBy, QualifiedName, Settings, StoredPolicy},
-    inspect::{Column, Inbox, Key, Owner, ReplicaIdentity, Table},
+    inspect::{Column, Inbox, Key, Owner, Parent, ReplicaIdentity},
     postgres::{Role, Script, Sql, guard, sql},
 };
 
@@ -20,18 +20,18 @@ pub(crate) fn describe(stored: StoredPolicy, settings: Settings, owner: Identifi
         is_not_null: true,
         ..Column::default()
     };
-    let table = Table {
+    let table = Parent {
         name: stored.table.clone(),
         owner: Owner {
             name: owner,
             is_available: true,
         },
-        ..Table::default()
+        ..Parent::default()
     };
     let mut inbox = Inbox::planned(table, Key { columns: vec![id] }, stored, settings);
-    if inbox.table.is_guarded() {
+    if inbox.parent.is_guarded() {
         // A subscriber needs this from the first duplicate on, and the rows are small.
-        inbox.table.replica_identity = ReplicaIdentity::Full;
+        inbox.parent.replica_identity = ReplicaIdentity::Full;
     }
     inbox
 }
@@ -47,7 +47,7 @@ pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
   {last_line}
 ) partition by range ({column})",
             inbox = inbox.name(),
-            column = inbox.table.range_column,
+            column = inbox.parent.range_column,
             last_line,
         )
     };
@@ -57,7 +57,7 @@ pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
             guard::create(inbox, today),
             vec![
                 table(partitions::day_column(inbox)),
-                alter::replica_identity(inbox.name(), inbox.table.replica_identity),
+                alter::replica_identity(inbox.name(), inbox.parent.replica_identity),
                 guard::triggers(inbox),
             ],
         ]
@@ -70,7 +70,7 @@ pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
         partitions::create_day(inbox, today),
         comments::store_policy(inbox),
     ];
-    Script::transaction(Role::owner(&inbox.table.owner), statements.concat())
+    Script::transaction(Role::owner(&inbox.parent.owner), statements.concat())
 }
 
 /// An insert as consumers do it. Its id is a UUIDv7 of this day, so either kind of inbox takes it.

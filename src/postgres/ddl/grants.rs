@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::{
     inbox::{Identifier, QualifiedName},
-    inspect::Table,
+    inspect::Parent,
     postgres::{Sql, sql, sql_file},
 };
 
 /// Corrects the privileges on all our objects for an inbox.
-pub(crate) fn correct(inbox: &Table) -> Vec<Sql> {
+pub(crate) fn correct(inbox: &Parent) -> Vec<Sql> {
     let (wrong, owner) = (inbox.relations_with_wrong_privileges(), &inbox.owner.name);
     let revoked = wrong.iter().filter(|found| found.owner_lacks_rights);
     let grants =
@@ -28,7 +28,7 @@ pub(crate) fn correct(inbox: &Table) -> Vec<Sql> {
 }
 
 /// Leaves these relations of an inbox to its owner, and lets its readers read them.
-pub(crate) fn restrict(inbox: &Table, relations: Vec<&QualifiedName>) -> Vec<Sql> {
+pub(crate) fn restrict(inbox: &Parent, relations: Vec<&QualifiedName>) -> Vec<Sql> {
     let mut statements = vec![revoke_all_on_relations(&relations)];
     let readers = inbox.readers();
     if !readers.is_empty() && !relations.is_empty() {

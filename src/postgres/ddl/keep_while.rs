@@ -43,10 +43,7 @@ pub(crate) fn compile(inbox: &Inbox) -> Vec<Sql> {
 /// The function is compiled again if possible, because somebody may have dropped it.
 pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
     let mut statements = compile(inbox);
-    if inbox
-        .all_policies()
-        .any(|policy| policy.keep_while.is_some())
-    {
+    if inbox.policy().keep_while.is_some() {
         statements.push(sql!(
             "select {function}({day}::regclass)",
             function = function(&inbox.object_names(), &inbox.stored),

@@ -14,7 +14,7 @@ use crate::{
         Bound, Day, DetachedBy, PartitionBy, PartitionMarker, QualifiedName, Range, Stage,
         first_uuid, marker,
     },
-    inspect::{Inbox, Relation, ReplicaIdentity, Table},
+    inspect::{Inbox, Parent, Relation, ReplicaIdentity},
     plan::{Action, Target},
     postgres::{
         Part, Role, Script, Sql, ToSql,
@@ -27,11 +27,13 @@ use crate::{
 
 /// The script of an action. `None` if only a run can take it.
 pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
-    let table = &inbox.table;
+    let table = &inbox.parent;
     let statements = match action {
         Action::StorePolicy => comments::store_policy(inbox),
         Action::SetPrivileges => grants::correct(table),
-        Action::WatchDays => return Some(script_of(table, change_trigger::repair(inbox))),
+        Action::RepairChangeTrigger => {
+            return Some(script_of(table, change_trigger::repair(inbox)));
+        }
         Action::RepairCtidCheck => ctid_check::repair(inbox),
         Action::Adjust { table: name } => alter::adjust(name, table),
         Action::Create(target) => [create(target, inbox), attach(target, inbox)].concat(),
@@ -59,7 +61,7 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
         .concat(),
         Action::RepairGuard
         | Action::RestoreKey(_)
-        | Action::Open { .. }
+        | Action::Open(_)
         | Action::Reset { .. }
         | Action::Filter { .. } => return None,
     };
@@ -67,7 +69,7 @@ pub(crate) fn script(action: &Action, inbox: &Inbox) -> Option<Script> {
 }
 
 /// The timeout is long, because `keep_while` and the attach of a detached day read all its rows.
-fn script_of(table: &Table, parts: Vec<Part>) -> Script {
+fn script_of(table: &Parent, parts: Vec<Part>) -> Script {
     Script {
         lock_timeout: lock_timeout(table),
         statement_timeout: SCAN_TIMEOUT,
@@ -77,7 +79,7 @@ fn script_of(table: &Table, parts: Vec<Part>) -> Script {
 
 /// Other sessions queue behind the locks on related tables, on a default partition, and on an
 /// inbox with a plain detach. The waits for these add up.
-fn lock_timeout(table: &Table) -> Duration {
+fn lock_timeout(table: &Parent) -> Duration {
     let locks = table.related_tables.len()
         + usize::from(table.default_partition().is_some() || needs_plain_detach(table));
     match u32::try_from(locks) {
@@ -113,7 +115,7 @@ fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
         is_damaged: replaced.any(|day| day.stage == Stage::Gone),
         ..PartitionMarker::default()
     };
-    let table = &inbox.table;
+    let table = &inbox.parent;
     let tablespace = table
         .tablespace
         .iter()
@@ -175,7 +177,7 @@ fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) 
 
 /// A check constraint that matches the bounds spares the attach a scan under its locks.
 fn attach(target @ Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
-    let default = inbox.table.default_partition();
+    let default = inbox.parent.default_partition();
     let mut statements = Vec::from_iter(
         default.map(|default| lock_limits::yield_to_dump(&default.name, inbox.name())),
     );
@@ -196,7 +198,7 @@ fn attach(target @ Target { partition, range }: &Target, inbox: &Inbox) -> Vec<S
 
 /// The condition for the rows of a range.
 pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {
-    let column = &inbox.table.range_column;
+    let column = &inbox.parent.range_column;
     let [from, to] = [range.from, range.to].map(|bound| literal(bound, inbox.partition_by));
     let mut within = vec![sql!("{column} is not null", column)];
     if let Bound::At(_) = range.from {
@@ -237,7 +239,7 @@ fn detach(Target { partition, .. }: &Target, inbox: &Inbox) -> Vec<Part> {
         inbox = inbox.name(),
         partition
     );
-    if needs_plain_detach(&inbox.table) {
+    if needs_plain_detach(&inbox.parent) {
         vec![checks, Part::Transaction(vec![detach])]
     } else {
         vec![
@@ -278,7 +280,7 @@ where inhrelid = {partition}::regclass and datname = current_database()
 
 /// Citus refuses a concurrent detach. And that statement evaluates the partition's checks, but
 /// cannot be confined to the owner's rights.
-fn needs_plain_detach(table: &Table) -> bool {
+fn needs_plain_detach(table: &Parent) -> bool {
     citus::refuses_concurrent_detach(table)
         || table
             .partitions

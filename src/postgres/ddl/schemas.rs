@@ -69,7 +69,7 @@ pub(crate) async fn create_for(
     inbox: &Inbox,
 ) -> Result<Option<Script>, DbError> {
     let schema = Identifier(inbox.object_names().prefix.schema);
-    create(session, &schema, &inbox.table.owner.name).await
+    create(session, &schema, &inbox.parent.owner.name).await
 }
 
 /// Fails if another table uses the names that a new inbox needs.

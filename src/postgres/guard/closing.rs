@@ -15,10 +15,10 @@ pub(crate) async fn close_before(
 ) -> Result<(), DbError> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     guard
-        .change(session, |state| state.avoid_before(day))
+        .change(session, |state| state.move_default_to(day))
         .await?;
     guard.wait_for_writers(session).await?;
-    guard.change(session, GuardState::refuse_avoided).await?;
+    guard.change(session, GuardState::refuse_past_days).await?;
     guard.wait_for_writers(session).await?;
     guard.drop_old_filters(session).await?;
 

@@ -32,7 +32,7 @@ impl Guard {
         oldest: Bound,
     ) -> Result<(), DbError> {
         let base = self.filter_to_copy(session).await?;
-        let attached = self.table.attached();
+        let attached = self.parent.attached();
         let filter = Filter {
             attachments: attached.map(|day| day.attachment.clone()).collect(),
             number: self.free_filter_number(),
@@ -64,7 +64,7 @@ impl Guard {
             .as_ref()
             .map(|filter| self.names.filter(filter.number));
         for old in self
-            .table
+            .parent
             .filters()
             .map(|filter| &filter.name)
             .filter(|name| Some(*name) != current.as_ref())
@@ -108,7 +108,7 @@ impl Guard {
                 sql_file!("guard/filter"),
                 filter,
                 base = self.filter_source(base),
-                inbox = self.table.name,
+                inbox = self.parent.name,
                 hash = key_sql::hash(
                     &self.key,
                     &key_sql::fields(&self.key, "stored"),
@@ -128,7 +128,7 @@ impl Guard {
         let parent = self.names.filter_parent();
         let mut statements = Vec::new();
         if self
-            .table
+            .parent
             .guard_relations()
             .all(|found| found.name != parent)
         {
@@ -152,7 +152,7 @@ impl Guard {
             ("fingerprints", "bytea"),
             ("number", "integer"),
         ];
-        self.table.guard_relations().any(|found| {
+        self.parent.guard_relations().any(|found| {
             let columns = found.columns.iter().map(|(name, kind)| (&*name.0, &**kind));
             found.is_partitioned && found.is_marked() && columns.eq(wanted)
         })
@@ -171,15 +171,15 @@ impl Guard {
             ),
             sql!("comment on table {name} is {comment}", name, comment),
         ];
-        let is_protected = self.table.has_row_security;
+        let is_protected = self.parent.has_row_security;
         statements.extend(is_protected.then(|| alter::row_security(name, true)));
-        statements.extend(grants::restrict(&self.table, vec![name]));
+        statements.extend(grants::restrict(&self.parent, vec![name]));
         statements
     }
 
     fn free_filter_number(&self) -> u32 {
         let is_free = |number: &u32| {
-            self.table
+            self.parent
                 .guard_relations()
                 .all(|found| found.name != self.names.filter(*number))
         };
@@ -193,8 +193,8 @@ impl Guard {
             return Ok(None);
         };
         let filter = self.names.filter(last.number);
-        if self.table.partitions.iter().any(|day| last.misses(day))
-            || self.table.filters().all(|found| found.name != filter)
+        if self.parent.partitions.iter().any(|day| last.misses(day))
+            || self.parent.filters().all(|found| found.name != filter)
         {
             return Ok(None);
         }
@@ -232,7 +232,7 @@ impl Guard {
     fn count_messages(&self, base: Option<&Filter>) -> Sql {
         sql!(
             "select count(*) from {inbox} where inbox_day >= {from} and inbox_day < {until}",
-            inbox = self.table.name,
+            inbox = self.parent.name,
             from = first_day_after(base),
             until = self.state.closed_before,
         )
@@ -247,7 +247,7 @@ impl Guard {
         let query = sql!(
             "select to_json(coalesce(max(inbox_day) - date 'epoch', 0))
              from {inbox} where inbox_day >= {closed_before} + 1",
-            inbox = self.table.name,
+            inbox = self.parent.name,
             closed_before = self.state.closed_before,
         );
         session.fetch_json(&self.role(), query, SCAN_TIMEOUT).await

@@ -2,7 +2,7 @@
 
 use crate::{
     inbox::{BYPASSED, GuardState, ObjectNames, PartitionMarker, QualifiedName, marker},
-    inspect::{Damage, Inbox, Key, Table, body_checksum},
+    inspect::{GuardDefect, Inbox, Key, Parent, body_checksum},
     postgres::{
         DbError, Role, Script, Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog,
         key_sql, sql, sql_file,
@@ -21,7 +21,7 @@ pub(crate) fn report_bypass(names: &ObjectNames) -> Sql {
 }
 
 pub(super) struct Guard {
-    pub(super) table: Table,
+    pub(super) parent: Parent,
     pub(super) key: Key,
     pub(super) names: ObjectNames,
     pub(super) state: GuardState,
@@ -30,7 +30,7 @@ pub(super) struct Guard {
 impl Guard {
     pub(super) fn new(inbox: &Inbox, state: GuardState) -> Self {
         Self {
-            table: inbox.table.clone(),
+            parent: inbox.parent.clone(),
             key: inbox.key.clone(),
             names: inbox.object_names(),
             state,
@@ -46,24 +46,24 @@ impl Guard {
         match (&table.objects, Key::of(&table), table.guard_state()) {
             // Only a repair may change the hash, because it waits for the holders of older locks.
             (_, _, Some(state)) if state.is_outdated() => Err(DbError::refused(
-                Damage::Outdated.to_string(),
+                GuardDefect::Outdated.to_string(),
                 "Run `inboxd run`",
             )),
             (Some(objects), Some(key), Some(state)) => Ok(Self {
                 names: objects.names.clone(),
-                table,
+                parent: table,
                 key,
                 state,
             }),
             _ => Err(DbError::refused(
-                Damage::Triggers.to_string(),
+                GuardDefect::Triggers.to_string(),
                 "Run `inboxd run`",
             )),
         }
     }
 
     pub(super) fn role(&self) -> Role {
-        Role::owner(&self.table.owner)
+        Role::owner(&self.parent.owner)
     }
 
     /// Executes statements in one transaction, as the owner.
@@ -92,7 +92,7 @@ impl Guard {
 
     /// The statements that install a state. Open transactions may go on with the older functions.
     pub(super) fn save(&mut self, state: GuardState) -> Vec<Sql> {
-        let signature = GuardState::signature(&self.table, &self.key, &self.names.prefix.schema);
+        let signature = GuardState::signature(&self.parent, &self.key, &self.names.prefix.schema);
         self.state = GuardState {
             // With another type, the key has other hashes than those in the filter.
             filter: state.filter.filter(|_| state.signature == signature),
@@ -121,8 +121,8 @@ impl Guard {
             sql_file!("guard/guard"),
             guard = self.names.guard(),
             day_function = self.names.day_function(),
-            inbox = self.table.name,
-            name = self.table.name.quoted(),
+            inbox = self.parent.name,
+            name = self.parent.name.quoted(),
             hash = key_sql::hash(&self.key, &new, *seed),
             lock = key_sql::lock(&self.key, &new, sql!("hash")),
             bypassed = BYPASSED,
@@ -134,7 +134,7 @@ impl Guard {
             closed_before,
             days = known_days,
             last_known_day = known_days.last(),
-            has_keyless_day = self.table.partitions.iter().any(|day| day.is_partitioned),
+            has_keyless_day = self.parent.partitions.iter().any(|day| day.is_partitioned),
             latest = self.names.sequence().quoted(),
             sequence_locks = SEQUENCE_LOCKS,
             filter = self.filter_source(filter),
@@ -159,7 +159,7 @@ impl Guard {
     pub(super) fn raise_latest_day(&self) -> Sql {
         sql!(
             sql_file!("guard/raise_latest_day"),
-            inbox = self.table.name,
+            inbox = self.parent.name,
             closed_before = self.state.closed_before,
             latest = self.names.sequence().quoted(),
             sequence_locks = SEQUENCE_LOCKS,

@@ -3,7 +3,7 @@
 use super::functions::Guard;
 use crate::{
     inbox::{Day, GuardState, MARKER, marker},
-    inspect::{Damage, Inbox, KEEP_KEY},
+    inspect::{GuardDefect, Inbox, KEEP_KEY},
     postgres::{
         Script, Sql,
         ddl::{grants, lock_limits},
@@ -43,24 +43,24 @@ pub(crate) fn triggers(inbox: &Inbox) -> Sql {
 /// Replaces a damaged or older guard by one that searches everywhere, in one transaction. It locks
 /// the inbox only for the parts that need it.
 pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
-    let attached = inbox.table.attached_days();
+    let attached = inbox.parent.attached_days();
     let state = inbox.guard.clone().unwrap_or_else(|| {
         let day = attached.range(today..).next().or(attached.last());
         GuardState::new(fastrand::i64(0..), day.copied().unwrap_or(today))
     });
     let state = GuardState {
         version: marker::VERSION,
-        ..state.search_everywhere().know(&attached)
+        ..state.search_everywhere().accept_days(&attached)
     };
     let mut guard = Guard::new(inbox, state);
     let table = inbox.name();
-    let has = |damage| inbox.damage().any(|found| *found == damage);
+    let has = |damage| inbox.guard_defects().any(|found| *found == damage);
 
-    let stray = inbox.table.stray_triggers();
+    let stray = inbox.parent.stray_triggers();
     let mut locked = Vec::from_iter(
         stray.map(|stray| sql!("drop trigger {name} on {table}", name = stray.name, table)),
     );
-    if has(Damage::Default) {
+    if has(GuardDefect::Default) {
         locked.push(sql!(
             "alter table only {table} alter inbox_day set default {function}()",
             table,
@@ -68,11 +68,11 @@ pub(crate) fn repair(inbox: &Inbox, today: Day) -> Script {
         ));
     }
     let must_stop_readers = !locked.is_empty();
-    if has(Damage::Sequence) {
+    if has(GuardDefect::Sequence) {
         locked.push(guard.restore_sequence());
     }
     // An older guard has other locks for the same keys. With the table locked, nobody holds one.
-    if has(Damage::Triggers) || has(Damage::Outdated) {
+    if has(GuardDefect::Triggers) || has(GuardDefect::Outdated) {
         locked.push(triggers(inbox));
     }
 
@@ -97,7 +97,7 @@ impl Guard {
             sql!("grant execute on function {day}() to public", day),
         ]);
         let revoked = self
-            .table
+            .parent
             .functions()
             .filter(|found| !found.owner_may_execute);
         statements.extend(revoked.map(|found| {
@@ -114,7 +114,7 @@ impl Guard {
     fn restore_sequence(&self) -> Sql {
         let sequence = self.names.sequence();
         let facts = self
-            .table
+            .parent
             .guard_relations()
             .find(|found| found.name == sequence);
         // PostgreSQL 14 has no unlogged sequences, and no `set logged` for them.
@@ -138,7 +138,7 @@ impl Guard {
                 comment
             ),
         ];
-        [create, grants::restrict(&self.table, vec![&sequence])].concat()
+        [create, grants::restrict(&self.parent, vec![&sequence])].concat()
     }
 }
 
@@ -151,10 +151,10 @@ mod tests {
     fn a_repair_lets_inserts_wait_for_one_short_lock_or_for_none() {
         let today = "2027-03-01".parse().unwrap();
         for (damage, mode) in [
-            (Damage::Triggers, Some("share row exclusive")),
-            (Damage::Outdated, Some("share row exclusive")),
-            (Damage::Default, Some("access exclusive")),
-            (Damage::Filter, None),
+            (GuardDefect::Triggers, Some("share row exclusive")),
+            (GuardDefect::Outdated, Some("share row exclusive")),
+            (GuardDefect::Default, Some("access exclusive")),
+            (GuardDefect::Filter, None),
         ] {
             let mut inbox = Inbox::example("inbox", Policy::default(), [today]);
             inbox.defects.push(Defect::Guard(damage));

@@ -13,6 +13,6 @@ pub(crate) use self::{
     closing::close_before,
     functions::report_bypass,
     install::{create, create_day_function, repair, triggers},
-    opening::{open, open_by_hand},
+    opening::open,
     reset::{request_filter, reset},
 };

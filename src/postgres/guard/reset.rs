@@ -13,9 +13,11 @@ pub(crate) async fn reset(
     reopen: Option<Day>,
 ) -> Result<(), DbError> {
     let mut guard = Guard::load(session, inbox).await?;
-    let attached = guard.table.attached_days();
+    let attached = guard.parent.attached_days();
     guard
-        .change(session, |state| state.search_everywhere().know(&attached))
+        .change(session, |state| {
+            state.search_everywhere().accept_days(&attached)
+        })
         .await?;
     guard.wait_for_writers(session).await?;
 

@@ -76,7 +76,7 @@ impl Guard {
         session: &mut Session,
         matters: fn(&Lock) -> bool,
     ) -> Result<BTreeSet<String>, DbError> {
-        let query = sql!(sql_file!("catalog/writers"), inbox = self.table.oid);
+        let query = sql!(sql_file!("catalog/writers"), inbox = self.parent.oid);
         let mut locks: Vec<Lock> = session.fetch_all(&Role::Login, query).await?;
         locks.retain(matters);
         Ok(locks.into_iter().map(|lock| lock.id).collect())

@@ -6,7 +6,7 @@ use strum::Display;
 use utoipa::ToSchema;
 
 use crate::{
-    inbox::{Audit, QualifiedName},
+    inbox::QualifiedName,
     postgres::{DbError, Sql, Store, sql},
 };
 
@@ -49,13 +49,32 @@ pub(crate) enum EventKind {
 }
 
 /// The level of an event's line in the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Level {
+    #[default]
     Info,
     Warning,
     Error,
+}
+
+/// The author of a change and the reason for it, as the history records them.
+#[derive(Debug, Clone)]
+pub(crate) struct Audit {
+    /// A person, or the name of a token.
+    pub(crate) actor: String,
+    pub(crate) reason: String,
+}
+
+/// The author of the changes that the service makes by itself.
+impl Default for Audit {
+    fn default() -> Self {
+        Self {
+            actor: "inboxd".into(),
+            reason: String::new(),
+        }
+    }
 }
 
 /// An [`Event`] before it is stored.
@@ -71,27 +90,23 @@ pub(crate) struct NewEvent {
     pub(crate) run: Option<i64>,
 }
 
-/// A part of the history.
-#[derive(Debug, Default)]
-pub(crate) struct Selection {
-    /// Events about the whole database are included.
-    pub(crate) inbox: Option<QualifiedName>,
-    pub(crate) before: Option<i64>,
-    pub(crate) limit: u32,
-}
-
 impl Store<'_> {
-    /// The newest event comes first.
-    pub(crate) async fn events(&mut self, selection: &Selection) -> Result<Vec<Event>, DbError> {
+    /// The newest event comes first. Those of the whole database are among the events of any inbox.
+    pub(crate) async fn events(
+        &mut self,
+        inbox: Option<&QualifiedName>,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<Event>, DbError> {
         self.read(sql!(
             "select id, at, kind, level, inboxes, description, detail, actor, reason, run
              from inboxd.events
              where id < {before} and (cardinality(inboxes) = 0 or {inbox} = any (inboxes))
                is not false
              order by id desc limit {limit}",
-            before = selection.before.unwrap_or(i64::MAX),
-            inbox = selection.inbox.as_ref().map(ToString::to_string),
-            limit = selection.limit,
+            before = before.unwrap_or(i64::MAX),
+            inbox = inbox.map(ToString::to_string),
+            limit,
         ))
         .await
     }
@@ -114,7 +129,7 @@ impl NewEvent {
             kind,
             level: match kind {
                 EventKind::Exposure => Level::Error,
-                EventKind::Repair | EventKind::ProblemBegan => Level::Warning,
+                EventKind::Repair => Level::Warning,
                 _ => Level::Info,
             },
             inboxes: Vec::from_iter(inbox.cloned()),
@@ -122,6 +137,13 @@ impl NewEvent {
             detail: String::new(),
             audit: Audit::default(),
             run: None,
+        }
+    }
+
+    pub(crate) fn by(self, audit: &Audit) -> Self {
+        Self {
+            audit: audit.clone(),
+            ..self
         }
     }
 
@@ -143,16 +165,6 @@ impl NewEvent {
             run = self.run,
         )
     }
-}
-
-/// Records an operator's command. It belongs in the transaction of that command.
-pub(crate) fn command(audit: &Audit, inbox: Option<&QualifiedName>, description: &str) -> Sql {
-    let event = NewEvent::new(EventKind::Command, inbox, description.into());
-    NewEvent {
-        audit: audit.clone(),
-        ..event
-    }
-    .insert()
 }
 
 pub(crate) fn prune() -> Sql {

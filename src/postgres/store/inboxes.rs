@@ -14,21 +14,15 @@ struct Row {
     policy: StoredPolicy,
 }
 
-/// An inbox that a run has found to let duplicates through.
-#[derive(Debug, Deserialize)]
-pub(crate) struct Exposure {
-    pub(crate) id: Uuid,
-    /// When it was last seen to be exact.
-    pub(crate) exact_at: Option<DateTime<Utc>>,
-    pub(crate) exposed_by: String,
-}
-
 impl Store<'_> {
-    pub(crate) async fn exposures(&mut self) -> Result<Vec<Exposure>, DbError> {
-        self.read(sql!(
-            "select id, exact_at, exposed_by from inboxd.inboxes where exposed_by is not null"
-        ))
-        .await
+    /// When a run last saw each inbox refuse all duplicates.
+    pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>, DbError> {
+        let query = sql!(
+            "select json_agg(json_build_array(id, exact_at)) from inboxd.inboxes
+             where isfinite(exact_at)"
+        );
+        let times: Option<_> = self.session.fetch_value(&self.role, query).await?;
+        Ok(times.unwrap_or_default())
     }
 
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>, DbError> {
@@ -55,47 +49,19 @@ pub(crate) fn save(stored: &StoredPolicy) -> Sql {
     )
 }
 
-pub(crate) fn expose(id: Uuid, cause: &str) -> Sql {
-    sql!(
-        "update inboxd.inboxes set exposed_by = {cause} where id = {id}",
-        id,
-        cause
-    )
-}
-
-/// For a fault that the catalog does not show. Earlier checks of the catalog then prove nothing.
-pub(crate) fn expose_since_unknown(id: Uuid, cause: &str) -> Sql {
-    sql!(
-        "update inboxd.inboxes set exposed_by = {cause}, exact_at = null where id = {id}",
-        id,
-        cause
-    )
-}
-
 pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
     sql!(
-        "update inboxd.inboxes set exact_at = {at}, exposed_by = null
-         where id = any (array[{ids}]::uuid[])",
+        "update inboxd.inboxes set exact_at = {at} where id = any (array[{ids}]::uuid[])",
         ids,
         at
     )
 }
 
-/// Shortens an exposure. The observer has seen the inbox more recently than the last run.
-pub(crate) fn was_exact_at(id: Uuid, at: DateTime<Utc>) -> Sql {
-    sql!(
-        "update inboxd.inboxes set exact_at = greatest(exact_at, {at})
-         where id = {id} and (exact_at is not null or exposed_by is null)",
-        id,
-        at
-    )
-}
-
-/// Forgets an inbox, with its partitions and leases.
+/// Forgets an inbox, with its partitions and its exposure.
 pub(crate) fn delete(name: &QualifiedName) -> Sql {
     sql!(
         "with gone as (delete from inboxd.inboxes where policy ->> 'table' = {name} returning id),
-           leases as (delete from inboxd.leases where inbox in (table gone))
+           exposure as (delete from inboxd.problems using gone where key = 'exposure/' || id)
          delete from inboxd.partitions where inbox in (table gone)",
         name = name.to_string(),
     )

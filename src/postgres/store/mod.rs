@@ -4,7 +4,6 @@
 
 pub(crate) mod events;
 pub(crate) mod inboxes;
-pub(crate) mod leases;
 pub(crate) mod partitions;
 pub(crate) mod pause;
 pub(crate) mod problems;

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::{
-    inbox::{Partition, QualifiedName, SeenPartition, Stage},
+    inbox::{Partition, PartitionRow, QualifiedName, Stage},
     inspect::Inbox,
     plan::expiry,
     postgres::{DbError, Sql, Store, sql},
@@ -17,13 +17,11 @@ use crate::{
 struct Row {
     inbox: Uuid,
     #[serde(flatten)]
-    partition: SeenPartition,
+    partition: PartitionRow,
 }
 
 impl Store<'_> {
-    pub(crate) async fn partitions(
-        &mut self,
-    ) -> Result<HashMap<Uuid, Vec<SeenPartition>>, DbError> {
+    pub(crate) async fn partitions(&mut self) -> Result<HashMap<Uuid, Vec<PartitionRow>>, DbError> {
         let query = sql!(
             "select inbox, name, table_oid, range, expiry, is_removing from inboxd.partitions"
         );
@@ -37,7 +35,7 @@ impl Store<'_> {
 
 /// Saves what a run sees now. The row of a lost day stays as it is.
 pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
-    let seen = |partition: &Partition| SeenPartition {
+    let seen = |partition: &Partition| PartitionRow {
         name: partition.name.clone(),
         table_oid: partition.oid,
         range: partition.range,

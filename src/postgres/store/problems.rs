@@ -1,23 +1,64 @@
-//! `inboxd.problems`: the problems that have begun and not ended. However many replicas see a
-//! change, only the one that changes this table records the event.
+//! `inboxd.problems`: the problems and exposures that have begun and have not ended.
+//!
+//! An event is inserted only by the statement that changes a row here, so two replicas that see the
+//! same change record it once.
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::events::NewEvent;
+use super::events::{Level, NewEvent};
 use crate::{
     inbox::QualifiedName,
+    inspect::Inbox,
     postgres::{DbError, Sql, Store, sql},
 };
 
-/// A problem of one inbox, or of the database.
-#[derive(Debug, Clone, Deserialize, Serialize)]
+const EXPOSURE: &str = "exposure/";
+
+/// The beginning of an exposure if the inbox is not known to have been exact at any time.
+pub(crate) const UNKNOWN_TIME: DateTime<Utc> = DateTime::UNIX_EPOCH;
+
+/// A problem of one inbox or of the database, or an exposure.
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 pub(crate) struct OpenProblem {
     pub(crate) key: String,
     pub(crate) inbox: Option<QualifiedName>,
-    /// Without the name of the inbox.
+    /// The problem in one line without the name of the inbox, or the cause of the exposure.
     pub(crate) title: String,
     pub(crate) since: DateTime<Utc>,
+    /// The level of the event with which the problem begins.
+    #[serde(skip)]
+    pub(crate) level: Level,
+    /// The consequence and the remedy, for the same event.
+    #[serde(skip)]
+    pub(crate) detail: String,
+}
+
+impl OpenProblem {
+    pub(crate) fn exposure(inbox: &Inbox, cause: String, since: DateTime<Utc>) -> Self {
+        Self {
+            key: exposure_key(inbox),
+            inbox: Some(inbox.name().clone()),
+            title: cause,
+            since,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_exposure(&self) -> bool {
+        self.key.starts_with(EXPOSURE)
+    }
+
+    /// Whether two rows are one problem in two inboxes. Each exposure has an event of its own.
+    pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
+        (self.since, &self.title, &self.detail) == (other.since, &other.title, &other.detail)
+            && !self.is_exposure()
+    }
+}
+
+/// It has the id of the inbox, so that an exposure outlasts a rename.
+pub(crate) fn exposure_key(inbox: &Inbox) -> String {
+    format!("{EXPOSURE}{}", inbox.stored.id)
 }
 
 impl Store<'_> {
@@ -29,24 +70,32 @@ impl Store<'_> {
     }
 }
 
-pub(crate) fn begin(problems: &[OpenProblem], event: &NewEvent) -> Sql {
-    sql!(
-        "with new as (
-           insert into inboxd.problems (key, inbox, title, since)
-           select key, inbox, title, since
-           from json_populate_recordset(null::inboxd.problems, {rows})
-           on conflict do nothing returning 1
-         ) {event} from new limit 1",
+pub(crate) fn begin(problems: &[OpenProblem], event: Option<&NewEvent>) -> Sql {
+    let insert = sql!(
+        "insert into inboxd.problems (key, inbox, title, since)
+         select key, inbox, title, since from json_populate_recordset(null::inboxd.problems, {rows})
+         on conflict do nothing",
         rows = Sql::json(&problems),
-        event = event.insert(),
+    );
+    with_event(insert, event)
+}
+
+pub(crate) fn end(problems: &[OpenProblem], event: Option<&NewEvent>) -> Sql {
+    let keys = Vec::from_iter(problems.iter().map(|problem| &problem.key));
+    with_event(
+        sql!("delete from inboxd.problems where key in ({keys})", keys),
+        event,
     )
 }
 
-pub(crate) fn end(problems: &[OpenProblem], event: &NewEvent) -> Sql {
+/// Inserts the event too, if the statement changes a row.
+fn with_event(change: Sql, event: Option<&NewEvent>) -> Sql {
+    let Some(event) = event.map(NewEvent::insert) else {
+        return change;
+    };
     sql!(
-        "with ended as (delete from inboxd.problems where key in ({keys}) returning 1)
-         {event} from ended limit 1",
-        keys = Vec::from_iter(problems.iter().map(|problem| &problem.key)),
-        event = event.insert(),
+        "with changed as ({change} returning 1) {event} from changed limit 1",
+        change,
+        event
     )
 }

@@ -2,20 +2,32 @@
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::{
     plan::Step,
     postgres::{DbError, Sql, Store, sql},
 };
 
-#[derive(Debug, Clone, Deserialize, Serialize)]
+const COLUMNS: &str = "id, started_at, finished_at, steps, error, case
+    when error is not null then 'failed' when finished_at is null then 'running' else 'finished'
+  end as state";
+
+/// A run of the maintenance.
+#[derive(Debug, Clone, Default, Deserialize, Serialize, ToSchema)]
 pub(crate) struct RunRecord {
     pub(crate) id: i64,
+    /// `running`, `finished` or `failed`. A run that was killed stays `running`. A run has finished
+    /// even if some of its steps have failed.
+    pub(crate) state: String,
     pub(crate) started_at: DateTime<Utc>,
-    /// `None` while it works, and if its process was killed.
+    /// `None` until the run has ended.
     pub(crate) finished_at: Option<DateTime<Utc>>,
+    /// The steps, each with its outcome.
+    #[schema(value_type = Vec<Object>)]
     pub(crate) steps: Vec<StepRecord>,
-    /// The error that ended it early.
+    /// The error that ended the run early.
+    #[schema(value_type = Option<Object>)]
     pub(crate) error: Option<DbError>,
 }
 
@@ -69,7 +81,8 @@ impl Store<'_> {
         let update = sql!(
             "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps},
              error = {error}
-             where id = {id} returning id, started_at, finished_at, steps, error",
+             where id = {id} returning {columns}",
+            columns = sql!(COLUMNS),
             id,
             steps = Sql::json(&steps),
             error = error.map(Sql::json),
@@ -103,8 +116,8 @@ impl Store<'_> {
 
     async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>, DbError> {
         self.read(sql!(
-            "select id, started_at, finished_at, steps, error from inboxd.runs
-             where {condition} order by id desc limit {limit}",
+            "select {columns} from inboxd.runs where {condition} order by id desc limit {limit}",
+            columns = sql!(COLUMNS),
             condition,
             limit,
         ))

@@ -9,7 +9,7 @@ use sqlx::migrate::Migrator;
 
 use crate::{
     inbox::{Identifier, MARKER},
-    inspect::{Owner, Table},
+    inspect::{Owner, Parent},
     postgres::{
         DbError, ErrorKind, Role, Script, Session, Store,
         catalog::SET_ROLE_PRIVILEGE,
@@ -20,19 +20,15 @@ use crate::{
 
 static MIGRATIONS: Migrator = sqlx::migrate!();
 
-const TABLES: [&str; 8] = [
+const TABLES: [&str; 7] = [
     "events",
     "inboxes",
-    "leases",
     "partitions",
     "pause",
     "problems",
     "runs",
     "webhooks",
 ];
-
-/// Only the control schema of inboxd 0.2 has this table.
-const TABLE_OF_0_2: &str = "audit";
 
 #[derive(Deserialize)]
 struct ControlSchema {
@@ -46,7 +42,7 @@ impl ControlSchema {
     async fn read(session: &mut Session) -> Result<Option<Self>, DbError> {
         let query = sql!(
             sql_file!("catalog/control_schema"),
-            tables = [&TABLES[..], &[TABLE_OF_0_2]].concat(),
+            tables = TABLES.to_vec(),
             set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
         );
         let schema: Option<Self> = session.fetch_one(&Role::Login, query).await?;
@@ -70,10 +66,6 @@ impl ControlSchema {
             ));
         }
         Ok(schema)
-    }
-
-    fn is_of_0_2(&self) -> bool {
-        self.version.is_none() && self.has(TABLE_OF_0_2)
     }
 
     fn is_complete(&self) -> bool {
@@ -102,14 +94,6 @@ impl<'a> Store<'a> {
                     role: Role::owner_or_login(&schema.owner),
                 });
             }
-            Some(schema) if schema.is_of_0_2() => {
-                let error = DbError::new(
-                    ErrorKind::NotInitialized,
-                    "this database was set up by inboxd 0.2",
-                );
-                return Err(error
-                    .with_hint("Run `inboxd adopt` with --inbox and --retention for each inbox"));
-            }
             Some(_) => "the schema inboxd is incomplete, or that of an older version",
             None => "the schema inboxd does not exist",
         };
@@ -118,7 +102,7 @@ impl<'a> Store<'a> {
     }
 
     /// Creates what is missing for these inboxes. A new schema belongs to the owner of the first.
-    pub(crate) async fn install(session: &mut Session, inboxes: &[&Table]) -> Result<(), DbError> {
+    pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<(), DbError> {
         match (ControlSchema::read(session).await?, inboxes.first()) {
             (Some(schema), _) if !schema.is_complete() => migrate(session, &schema.owner).await?,
             (None, Some(first)) => migrate(session, &first.owner).await?,
@@ -136,7 +120,7 @@ impl<'a> Store<'a> {
     }
 
     /// Lets the owners of these inboxes use the control schema, and their backup roles read it.
-    pub(crate) async fn share_with(&mut self, inboxes: &[&Table]) -> Result<(), DbError> {
+    pub(crate) async fn share_with(&mut self, inboxes: &[&Parent]) -> Result<(), DbError> {
         let Some(owner) = self.owner() else {
             return Ok(());
         };

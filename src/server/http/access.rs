@@ -19,27 +19,14 @@ use secrecy::{ExposeSecret, SecretString};
 use subtle::ConstantTimeEq;
 
 use super::error::ApiError;
-use crate::{
-    config::{Http, InvalidConfig},
-    inbox::Audit,
-};
-
-/// The tokens that give access.
-#[derive(Default)]
-pub(crate) struct Access(Vec<Token>);
-
-struct Token {
-    name: String,
-    secret: SecretString,
-    may_change: bool,
-}
+use crate::{config::Token, postgres::store::events::Audit};
 
 /// The name of the token that a request came with, for the audit log.
 #[derive(Clone)]
 pub(super) struct Actor(pub(super) String);
 
 impl Actor {
-    pub(super) fn audit(self, reason: &str) -> Audit {
+    pub(super) fn audit(self, reason: impl Into<String>) -> Audit {
         Audit {
             actor: self.0,
             reason: reason.into(),
@@ -47,88 +34,66 @@ impl Actor {
     }
 }
 
-impl Access {
-    /// Reads the configured tokens.
-    pub(crate) fn read(config: &Http) -> Result<Self, InvalidConfig> {
-        let mut tokens = Vec::new();
-        for (key, sources, may_change) in [
-            ("read_tokens", &config.read_tokens, false),
-            ("admin_tokens", &config.admin_tokens, true),
-        ] {
-            for (index, source) in sources.iter().enumerate() {
-                let secret = source.read(&format!("http.{key}[{index}]"))?;
-                tokens.push(Token {
-                    name: source.name.clone(),
-                    secret,
-                    may_change,
-                });
-            }
-        }
-        Ok(Self(tokens))
-    }
+/// The most privileged token with this secret. Every token is compared, so that the time does
+/// not depend on which one matches.
+fn find<'a>(tokens: &'a [Token], secret: &SecretString) -> Option<&'a Token> {
+    let given = secret.expose_secret().as_bytes();
+    tokens
+        .iter()
+        .filter(|token| given.ct_eq(token.secret.expose_secret().as_bytes()).into())
+        .max_by_key(|token| token.may_change)
+}
 
-    /// The most privileged token with this secret. Every token is compared, so that the time does
-    /// not depend on which one matches.
-    fn find(&self, secret: &SecretString) -> Option<&Token> {
-        let given = secret.expose_secret().as_bytes();
-        self.0
-            .iter()
-            .filter(|token| given.ct_eq(token.secret.expose_secret().as_bytes()).into())
-            .max_by_key(|token| token.may_change)
+/// Decides whether a request is allowed, by these rules:
+///
+/// 1. Another web site may change nothing.
+/// 2. Without tokens, a direct request from this host may do everything, and others nothing.
+/// 3. With tokens, every request needs one, and a change needs an admin token.
+fn decide(
+    tokens: &[Token],
+    peer: IpAddr,
+    method: &Method,
+    headers: &HeaderMap,
+) -> Result<Actor, ApiError> {
+    let changes = !method.is_safe();
+    let forbidden = |kind, detail: &str| Err(ApiError::new(StatusCode::FORBIDDEN, kind, detail));
+    if changes && !is_same_origin(headers) {
+        return forbidden("other-origin", "Another web site sent this request");
     }
-
-    /// The rules:
-    ///
-    /// 1. Another web site may change nothing.
-    /// 2. Without tokens, a direct request from this host may do everything, and others nothing.
-    /// 3. With tokens, every request needs one, and a change needs an admin token.
-    fn decide(
-        &self,
-        peer: IpAddr,
-        method: &Method,
-        headers: &HeaderMap,
-    ) -> Result<Actor, ApiError> {
-        let changes = !method.is_safe();
-        let forbidden =
-            |kind, detail: &str| Err(ApiError::new(StatusCode::FORBIDDEN, kind, detail));
-        if changes && !is_same_origin(headers) {
-            return forbidden("other-origin", "Another web site sent this request");
+    if tokens.is_empty() {
+        return if peer.to_canonical().is_loopback()
+            && is_local_host(headers)
+            && !is_forwarded(headers)
+        {
+            Ok(Actor("local".into()))
+        } else {
+            forbidden(
+                "no-tokens",
+                "Set INBOXD_READ_TOKEN or INBOXD_ADMIN_TOKEN for access from elsewhere",
+            )
+        };
+    }
+    match find(tokens, &secret(headers).unwrap_or_default()) {
+        None => Err(ApiError::new(
+            StatusCode::UNAUTHORIZED,
+            "unauthorized",
+            "Send a token as `Authorization: Bearer …`",
+        )),
+        Some(token) if changes && !token.may_change => {
+            forbidden("read-only", "This token may only read")
         }
-        if self.0.is_empty() {
-            return if peer.to_canonical().is_loopback()
-                && is_local_host(headers)
-                && !is_forwarded(headers)
-            {
-                Ok(Actor("local".into()))
-            } else {
-                forbidden(
-                    "no-tokens",
-                    "Set INBOXD_READ_TOKEN or INBOXD_ADMIN_TOKEN for access from elsewhere",
-                )
-            };
-        }
-        match self.find(&secret(headers).unwrap_or_default()) {
-            None => Err(ApiError::new(
-                StatusCode::UNAUTHORIZED,
-                "unauthorized",
-                "Send a token as `Authorization: Bearer …`",
-            )),
-            Some(token) if changes && !token.may_change => {
-                forbidden("read-only", "This token may only read")
-            }
-            Some(token) => Ok(Actor(token.name.clone())),
-        }
+        Some(token) => Ok(Actor(token.name.clone())),
     }
 }
 
 /// Refuses requests without access, and adds the [`Actor`] to the others.
 pub(super) async fn check(
-    State(access): State<Arc<Access>>,
+    State(tokens): State<Arc<Vec<Token>>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    match access.decide(peer.ip(), request.method(), request.headers()) {
+    match decide(&tokens, peer.ip(), request.method(), request.headers()) {
         Ok(actor) => {
             request.extensions_mut().insert(actor);
             next.run(request).await

@@ -4,13 +4,10 @@ use axum::{Json, extract::State};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Api, error::ApiError, extract::Query};
+use super::{error::ApiError, extract::Query};
 use crate::{
-    inbox::QualifiedName,
-    postgres::{
-        Store,
-        store::events::{Event, Selection},
-    },
+    commands::history, inbox::QualifiedName, postgres::store::events::Event,
+    server::managed_database::ManagedDatabase,
 };
 
 const EVENTS_PER_PAGE: u8 = 100;
@@ -25,7 +22,7 @@ pub(super) struct Events {
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Filter {
+pub(super) struct EventQuery {
     /// Only the events of this inbox, and those of the whole database.
     #[param(value_type = Option<String>)]
     pub(super) inbox: Option<QualifiedName>,
@@ -34,24 +31,17 @@ pub(super) struct Filter {
 }
 
 /// The history of problems, repairs, runs, policies and commands, newest first.
-#[utoipa::path(get, path = "/v1/events", params(Filter), responses((status = 200, body = Events)))]
+#[utoipa::path(get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events)))]
 pub(super) async fn events(
-    State(api): State<Api>,
-    Query(Filter { inbox, before }): Query<Filter>,
+    State(database): State<ManagedDatabase>,
+    Query(EventQuery { inbox, before }): Query<EventQuery>,
 ) -> Result<Json<Events>, ApiError> {
-    let selection = Selection {
-        inbox,
-        before,
-        limit: EVENTS_PER_PAGE.into(),
-    };
-    let mut slot = api.connect().await?;
-    let items = Store::open(&mut slot.session)
-        .await?
-        .events(&selection)
+    let context = database.context.clone().limited_to(inbox);
+    let items = database
+        .request(history::events(&context, before, EVENTS_PER_PAGE.into()))
         .await?;
-    let last = items.get(usize::from(EVENTS_PER_PAGE) - 1);
-    Ok(Json(Events {
-        next_cursor: last.map(|event| event.id),
-        items,
-    }))
+    let next_cursor = items
+        .get(usize::from(EVENTS_PER_PAGE) - 1)
+        .map(|event| event.id);
+    Ok(Json(Events { items, next_cursor }))
 }

@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Api,
     access::Actor,
     error::ApiError,
     extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::{
-    commands::{self, acknowledge, hold, policy},
+    commands::{acknowledge, hold, policy, unmanage},
     health::{
         Snapshot,
         snapshot::{InboxView, PartitionView},
     },
     inbox::{Day, Identifier, Policy, QualifiedName, Settings},
+    server::managed_database::ManagedDatabase,
 };
 
 /// A list.
@@ -35,14 +35,18 @@ pub(super) struct Reason {
 
 /// The state of everything.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
-pub(super) async fn status(State(api): State<Api>) -> Result<Json<Arc<Snapshot>>, ApiError> {
-    Ok(Json(api.snapshot().await?))
+pub(super) async fn status(
+    State(database): State<ManagedDatabase>,
+) -> Result<Json<Arc<Snapshot>>, ApiError> {
+    Ok(Json(database.snapshot().await?))
 }
 
 /// All inboxes.
 #[utoipa::path(get, path = "/v1/inboxes", responses((status = 200, body = Items<InboxView>)))]
-pub(super) async fn list(State(api): State<Api>) -> Result<Json<Items<InboxView>>, ApiError> {
-    let items = api.snapshot().await?.inboxes.clone();
+pub(super) async fn list(
+    State(database): State<ManagedDatabase>,
+) -> Result<Json<Items<InboxView>>, ApiError> {
+    let items = database.snapshot().await?.inboxes.clone();
     Ok(Json(Items { items }))
 }
 
@@ -52,10 +56,10 @@ pub(super) async fn list(State(api): State<Api>) -> Result<Json<Items<InboxView>
     responses((status = 200, body = InboxView))
 )]
 pub(super) async fn read(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Path(name): Path<QualifiedName>,
 ) -> Result<Json<InboxView>, ApiError> {
-    let snapshot = api.snapshot().await?;
+    let snapshot = database.snapshot().await?;
     let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == name);
     inbox
         .cloned()
@@ -69,10 +73,10 @@ pub(super) async fn read(
     responses((status = 200, body = Items<PartitionView>))
 )]
 pub(super) async fn partitions(
-    api: State<Api>,
+    database: State<ManagedDatabase>,
     name: Path<QualifiedName>,
 ) -> Result<Json<Items<PartitionView>>, ApiError> {
-    let Json(inbox) = read(api, name).await?;
+    let Json(inbox) = read(database, name).await?;
     Ok(Json(Items {
         items: inbox.partitions,
     }))
@@ -85,14 +89,13 @@ pub(super) async fn partitions(
     request_body = Reason, responses((status = 200, body = Reason))
 )]
 pub(super) async fn hold_day(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Extension(actor): Extension<Actor>,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Body(body): Body<Reason>,
 ) -> Result<Json<Reason>, ApiError> {
-    let (mut slot, inbox) = api.inbox(&name).await?;
-    hold::hold(&mut slot.session, &inbox, day, &actor.audit(&body.reason)).await?;
-    api.snapshots.refresh().await;
+    let context = database.context(Some(name), actor.audit(&body.reason));
+    database.change(hold::hold(&context, day)).await?;
     Ok(Json(body))
 }
 
@@ -102,14 +105,13 @@ pub(super) async fn hold_day(
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery), responses((status = 204))
 )]
 pub(super) async fn release_day(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Extension(actor): Extension<Actor>,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Query(query): Query<ReasonQuery>,
 ) -> Result<StatusCode, ApiError> {
-    let (mut slot, inbox) = api.inbox(&name).await?;
-    hold::release(&mut slot.session, &inbox, day, &actor.audit(&query.reason)).await?;
-    api.snapshots.refresh().await;
+    let context = database.context(Some(name), actor.audit(query.reason));
+    database.change(hold::release(&context, day)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -120,15 +122,15 @@ pub(super) async fn release_day(
     request_body = Reason, responses((status = 204))
 )]
 pub(super) async fn acknowledge_day(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Extension(actor): Extension<Actor>,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Body(body): Body<Reason>,
 ) -> Result<StatusCode, ApiError> {
-    let (mut slot, inbox) = api.inbox(&name).await?;
-    let audit = actor.audit(&body.reason);
-    acknowledge::acknowledge(&mut slot.session, &inbox, &[day], &audit).await?;
-    api.snapshots.refresh().await;
+    let context = database.context(Some(name), actor.audit(body.reason));
+    database
+        .change(acknowledge::lost_days(&context, &[day]))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -139,15 +141,15 @@ pub(super) async fn acknowledge_day(
     request_body = Reason, responses((status = 204))
 )]
 pub(super) async fn acknowledge_publication(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Extension(actor): Extension<Actor>,
-    Path((name, publication)): Path<(QualifiedName, String)>,
+    Path((name, publication)): Path<(QualifiedName, Identifier)>,
     Body(body): Body<Reason>,
 ) -> Result<StatusCode, ApiError> {
-    let (mut slot, inbox) = api.inbox(&name).await?;
-    let (publication, audit) = (Identifier(publication), actor.audit(&body.reason));
-    acknowledge::acknowledge_publication(&mut slot.session, inbox, &publication, &audit).await?;
-    api.snapshots.refresh().await;
+    let context = database.context(Some(name), actor.audit(body.reason));
+    database
+        .change(acknowledge::publication(&context, &publication))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -157,7 +159,7 @@ pub(super) async fn acknowledge_publication(
     request_body = Object, responses((status = 200, body = Object))
 )]
 pub(super) async fn change_policy(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Extension(actor): Extension<Actor>,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
@@ -173,15 +175,18 @@ pub(super) async fn change_policy(
             "keep_while is SQL: set it with `inboxd run --keep-while`",
         ));
     }
-    if settings.partition_by.is_some() || settings.partition_schema.is_some() {
+    if settings.table.is_some()
+        || settings.partition_by.is_some()
+        || settings.partition_schema.is_some()
+    {
         return Err(ApiError::invalid(
-            "partition_by and partition_schema are for new inboxes",
+            "table, partition_by and partition_schema cannot be changed",
         ));
     }
-    let (mut slot, audit) = (api.connect().await?, actor.audit(&query.reason));
-    let policy = policy::change(&mut slot.session, &name, settings, &audit).await?;
-    api.snapshots.refresh().await;
-    Ok(Json(policy))
+    let context = database.context(Some(name), actor.audit(query.reason));
+    Ok(Json(
+        database.change(policy::change(&context, settings)).await?,
+    ))
 }
 
 /// Stops managing an inbox. Its table, its messages and its guard stay.
@@ -189,16 +194,13 @@ pub(super) async fn change_policy(
     delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), ReasonQuery),
     responses((status = 204))
 )]
-pub(super) async fn unmanage(
-    State(api): State<Api>,
+pub(super) async fn unmanage_inbox(
+    State(database): State<ManagedDatabase>,
     Extension(actor): Extension<Actor>,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
 ) -> Result<StatusCode, ApiError> {
-    let (mut slot, audit) = (api.connect().await?, actor.audit(&query.reason));
-    commands::unmanage::unmanage(&mut slot.session, &api.replica, Some(&name), &audit).await?;
-    // The session holds the run lock, and the refresh may need a run.
-    drop(slot);
-    api.snapshots.refresh().await;
+    let context = database.context(Some(name), actor.audit(query.reason));
+    database.change(unmanage::unmanage(&context)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

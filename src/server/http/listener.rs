@@ -37,7 +37,11 @@ const MIN_LIFETIME: Duration = Duration::from_millis(500);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers requests until the shutdown. No error ends it.
-pub(crate) async fn listen(listener: TcpListener, router: Router, shutdown: CancellationToken) {
+pub(crate) async fn listen(
+    listener: TcpListener,
+    router: Router,
+    shutdown: CancellationToken,
+) -> anyhow::Result<()> {
     let limit = connection_limit();
     let mut open: VecDeque<(Instant, JoinHandle<()>)> = VecDeque::new();
     while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
@@ -65,6 +69,7 @@ pub(crate) async fn listen(listener: TcpListener, router: Router, shutdown: Canc
     for (_, task) in open {
         let _ended = task.await;
     }
+    Ok(())
 }
 
 fn connection_limit() -> usize {

@@ -2,11 +2,10 @@
 
 use axum::{Extension, Json, extract::State, http::StatusCode};
 
-use super::{Api, access::Actor, error::ApiError, extract::Query, inboxes::Items};
+use super::{access::Actor, error::ApiError, extract::Query, inboxes::Items};
 use crate::{
-    commands::message::{self, Search},
-    inbox::QualifiedName,
-    postgres::messages::Message,
+    commands::message, inbox::QualifiedName, postgres::messages::Message,
+    server::managed_database::ManagedDatabase,
 };
 
 /// A query in which a name may be repeated.
@@ -19,14 +18,14 @@ pub(super) type Pairs = Vec<(String, String)>;
     responses((status = 200, body = Items<Message>))
 )]
 pub(super) async fn find_message(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Query(query): Query<Pairs>,
 ) -> Result<Json<Items<Message>>, ApiError> {
-    let search = search(&query)?;
-    let (mut slot, observation) = api.observe().await?;
-    Ok(Json(Items {
-        items: message::find(&mut slot.session, observation, &search).await?,
-    }))
+    let context = database.context.clone().limited_to(inbox(&query)?);
+    let items = database
+        .request(message::find(&context, &values(&query, "key")))
+        .await?;
+    Ok(Json(Items { items }))
 }
 
 /// Forgets a message, so that its next delivery is processed again.
@@ -38,34 +37,28 @@ pub(super) async fn find_message(
     responses((status = 204))
 )]
 pub(super) async fn forget_message(
-    State(api): State<Api>,
+    State(database): State<ManagedDatabase>,
     Extension(actor): Extension<Actor>,
     Query(query): Query<Pairs>,
 ) -> Result<StatusCode, ApiError> {
-    let search = search(&query)?;
-    let reason = values(&query, "reason")
-        .pop()
-        .ok_or_else(|| ApiError::invalid("Add a reason"))?;
-    let (mut slot, observation) = api.observe().await?;
-    let audit = actor.audit(&reason);
-    message::forget(&mut slot.session, observation, &search, &audit).await?;
-    api.snapshots.refresh().await;
+    let reason = values(&query, "reason").pop();
+    let reason = reason.ok_or_else(|| ApiError::invalid("Add a reason"))?;
+    let context = database.context(inbox(&query)?, actor.audit(reason));
+    database
+        .change(message::forget(&context, &values(&query, "key")))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) fn search(query: &Pairs) -> Result<Search, ApiError> {
-    let inbox = values(query, "inbox")
+pub(super) fn inbox(query: &Pairs) -> Result<Option<QualifiedName>, ApiError> {
+    let name = values(query, "inbox")
         .pop()
-        .map(|name| name.parse::<QualifiedName>())
-        .transpose()
-        .map_err(|error| ApiError::invalid(error.to_string()))?;
-    Ok(Search {
-        key: values(query, "key"),
-        inbox,
-    })
+        .map(|name| name.parse::<QualifiedName>());
+    name.transpose()
+        .map_err(|error| ApiError::invalid(error.to_string()))
 }
 
-fn values(query: &Pairs, name: &str) -> Vec<String> {
+pub(super) fn values(query: &Pairs, name: &str) -> Vec<String> {
     query
         .iter()
         .filter(|(key, _)| key == name)

@@ -8,10 +8,10 @@ use axum::{
 };
 use serde::Serialize;
 
-use super::{Api, error::ApiError};
+use super::error::ApiError;
 use crate::{
     health::Status,
-    server::{metrics, watchdog::Watchdog},
+    server::{managed_database::ManagedDatabase, metrics, watchdog::Watchdog},
 };
 
 #[derive(Serialize)]
@@ -31,8 +31,10 @@ pub(super) async fn alive(State(watchdog): State<Watchdog>) -> Result<&'static s
 }
 
 /// The verdict: 200 if messages are processed once, else 503.
-pub(super) async fn health(State(api): State<Api>) -> Result<impl IntoResponse, ApiError> {
-    let snapshot = api.snapshot().await?;
+pub(super) async fn health(
+    State(database): State<ManagedDatabase>,
+) -> Result<impl IntoResponse, ApiError> {
+    let snapshot = database.snapshot().await?;
     let code = if snapshot.status == Status::Failing {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
@@ -50,12 +52,14 @@ pub(super) async fn health(State(api): State<Api>) -> Result<impl IntoResponse, 
 }
 
 /// The snapshot in Prometheus' text format.
-pub(super) async fn metrics(State(api): State<Api>) -> Result<impl IntoResponse, ApiError> {
+pub(super) async fn metrics(
+    State(database): State<ManagedDatabase>,
+) -> Result<impl IntoResponse, ApiError> {
     let content_type = [(
         header::CONTENT_TYPE,
         "text/plain; version=0.0.4; charset=utf-8",
     )];
-    Ok((content_type, metrics::render(&*api.snapshot().await?)))
+    Ok((content_type, metrics::render(&*database.snapshot().await?)))
 }
 
 #[cfg(test)]
@@ -66,8 +70,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        inbox::{Replica, ReplicaKind},
+        inbox::Scope,
         postgres::{ConnectionString, Database},
+        run::Context,
         server::scheduler::Scheduler,
     };
 
@@ -75,9 +80,9 @@ mod tests {
     async fn liveness_fails_for_a_stuck_scheduler_and_not_for_an_absent_database() {
         let watchdog = Watchdog::new();
         let database = Database::new(ConnectionString::parse("host=/nowhere", |_| None).unwrap());
-        let replica = Replica::new(ReplicaKind::Service, Vec::new());
-        let (scheduler, _worker) = Scheduler::new(&database, replica, watchdog.scheduler.clone());
-        let task = tokio::spawn(scheduler.run(Default::default(), CancellationToken::new()));
+        let database = database.with_heartbeat(&watchdog.scheduler);
+        let context = Context::new(database, Scope::default(), CancellationToken::new());
+        let task = tokio::spawn(Scheduler::new(context).0.run(Default::default()));
         for expected in [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE] {
             tokio::time::sleep(Duration::from_secs(300)).await;
             watchdog.observer.beat();

@@ -15,13 +15,15 @@ use self::{
     tiles::{Tile, tiles},
 };
 use crate::{
-    commands::message::Search,
     health::{
-        Problem, RunView, Snapshot, Status,
+        Problem, Snapshot, Status,
         snapshot::{InboxView, PartitionState, PartitionView},
     },
     inbox::{Day, QualifiedName},
-    postgres::{messages::Message, store::events::Event},
+    postgres::{
+        messages::Message,
+        store::{events::Event, runs::RunRecord},
+    },
 };
 
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -54,7 +56,8 @@ pub(super) struct InboxPage<'a> {
 #[template(path = "message.html", config = "src/server/page/askama.toml")]
 pub(super) struct MessagePage<'a> {
     pub(super) frame: &'a Frame,
-    pub(super) search: Search,
+    pub(super) inbox: Option<QualifiedName>,
+    pub(super) key: Vec<String>,
     pub(super) result: Result<Vec<Message>, String>,
 }
 
@@ -71,7 +74,7 @@ pub(super) struct HistoryPage<'a> {
 #[template(path = "run.html", config = "src/server/page/askama.toml")]
 pub(super) struct RunPage<'a> {
     pub(super) frame: &'a Frame,
-    pub(super) run: RunView,
+    pub(super) run: RunRecord,
 }
 
 #[derive(Template)]
@@ -224,14 +227,12 @@ impl InboxPage<'_> {
 
 impl MessagePage<'_> {
     fn search_form(&self) -> SearchForm {
-        self.frame
-            .search_form(self.search.inbox.as_ref(), &self.search.key)
+        self.frame.search_form(self.inbox.as_ref(), &self.key)
     }
 
     /// The query by which the API finds this message.
     fn query(&self, message: &Message) -> String {
         let key = self
-            .search
             .key
             .iter()
             .map(|part| format!("&key={}", url_encode(part)));

@@ -3,7 +3,6 @@
 mod dry_run;
 mod under_load;
 mod undo;
-mod upgrade;
 
 use crate::support::scenario::{Scenario, attempt, insert};
 

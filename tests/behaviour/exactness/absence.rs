@@ -69,25 +69,3 @@ async fn the_last_day_is_lowered_if_a_dropped_day_cannot_be_created() {
     scenario.skip_days(3);
     deliver(&scenario, 2).await;
 }
-
-#[tokio::test]
-async fn a_printed_script_opens_its_days_unless_the_guard_has_changed() {
-    let scenario = Scenario::inbox().await;
-    for is_stale in [false, true] {
-        scenario.skip_days(1);
-        let script = scenario.ok(&["plan", "--sql", "--ahead=20"]).await.stdout;
-        if is_stale {
-            scenario.run().await;
-        }
-        assert_eq!(scenario.admin.psql(&script).await.is_err(), is_stale);
-    }
-    scenario.skip_days(30);
-    assert_eq!(
-        scenario
-            .app
-            .value::<String>("select inbox_day()::text")
-            .await,
-        "2027-03-22"
-    );
-    deliver(&scenario, 2).await;
-}

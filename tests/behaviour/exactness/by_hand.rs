@@ -247,13 +247,5 @@ async fn a_policy_that_cannot_be_stored_stops_no_repair() {
     let damage = format!("drop trigger inboxd_change on {FIRST_PARTITION}");
     scenario.app.execute(&damage).await;
     let run = scenario.inboxd(&["run", "--json", "--consumer-roles=typo"]);
-    assert_eq!(run.run().await.done("watch_days"), ["inbox"]);
-}
-
-#[tokio::test]
-async fn a_restored_audit_log_of_version_0_2_stops_no_run() {
-    let scenario = Scenario::inbox().await;
-    scenario.app.execute("create table inboxd.audit ()").await;
-    scenario.live_days(1).await;
-    assert!(scenario.is_attached("inbox_2027_03_09").await);
+    assert_eq!(run.run().await.done("repair_change_trigger"), ["inbox"]);
 }

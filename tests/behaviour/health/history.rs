@@ -71,7 +71,7 @@ async fn two_replicas_record_a_problem_once_and_each_logs_every_event_once() {
         service.wait_for_verdict("failing").await;
     }
     scenario
-        .wait_for("select from inboxd.inboxes where exposed_by is not null")
+        .wait_for("select from inboxd.problems where key ~ '^exposure'")
         .await;
     let acknowledge = scenario.inboxd(&["acknowledge", "2027-03-01", "--reason=only\ntests"]);
     acknowledge.env("SUDO_USER", "ada").run().await.success();

@@ -5,7 +5,7 @@ mod plan;
 use uuid::Uuid;
 
 use crate::support::{
-    Database, Output, database, eventually, inboxd,
+    Database, Output, database, inboxd,
     scenario::{FIRST_PARTITION, Scenario},
 };
 

@@ -27,7 +27,7 @@ const ARGUMENTS: [&str; 22] = [
     "plan --on-expiry _",
     "plan --maintenance _",
     "plan --partition-by _",
-    "plan --sql --consumer-roles _",
+    "plan --consumer-roles _",
     "adopt --dry-run --lock-timeout _",
     "acknowledge _",
     "hold 2027-03-01 --reason _",
@@ -105,8 +105,8 @@ async fn a_duration_that_overflows_is_refused_everywhere() {
     for (command, flag, code) in [
         ("pause", "--for", 2),
         ("adopt", "--lock-timeout", 2),
-        ("plan", "--retention", 1),
-        ("plan", "--removal-delay", 1),
+        ("plan", "--retention", 2),
+        ("plan", "--removal-delay", 2),
     ] {
         let output = inboxd(&database, &[command, flag, value]).run().await;
         output.fails(code, "expected a duration");

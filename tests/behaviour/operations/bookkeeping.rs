@@ -54,6 +54,7 @@ async fn a_policy_that_cannot_be_read_is_left_alone_and_removes_nothing() {
         (r#""on_expiry":"drop""#, r#""on_expiry":"archive""#),
         (r#""ahead":7"#, r#""ahead":7,"keep_unless":"done""#),
         (r#""ahead":7"#, r#""ahead":0"#),
+        (r#""ahead":7"#, r#""ahead":7,"maintenance":"report""#),
         ("}", ""),
     ] {
         let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;

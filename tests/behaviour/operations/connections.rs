@@ -152,14 +152,14 @@ async fn the_password_file_is_read_for_each_connection() {
 }
 
 #[tokio::test]
-async fn sockets_keywords_and_silent_hosts_work_as_in_psql() {
+async fn sockets_and_silent_hosts_work_as_in_psql() {
     let scenario = Scenario::inbox().await;
     let (port, socket) = (scenario.server.port, scenario.server.folder.display());
     let silent = Proxy::start(port).await;
     silent.mute();
     for url in [
         format!("postgres://app@/postgres?host={socket}&port={port}"),
-        format!("host={socket} port={port} user=app dbname='postgres' sslmode=require"),
+        format!("postgres:///postgres?host={socket}&port={port}&user=app&sslmode=require"),
         format!(
             "postgresql://app@127.0.0.1:1,127.0.0.1:{port}/postgres?options=-c%20work_mem%3D1MB"
         ),

@@ -1,4 +1,4 @@
-//! What an inbox costs its server, and what `inboxd adopt --dry-run` expects it to save.
+//! What an inbox costs its server, and whether `inboxd adopt --dry-run` finds it needed.
 
 use crate::support::{
     Server,
@@ -7,7 +7,7 @@ use crate::support::{
 
 #[tokio::test]
 async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed() {
-    let settings = [("autovacuum", "off"), ("checkpoint_timeout", "15min")];
+    let settings = [("autovacuum", "off")];
     let scenario = Scenario::on(Server::start(&settings)).await;
     let table = "
         create table inbox (id text primary key, never timestamptz, seen_at timestamp);
@@ -20,19 +20,10 @@ async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed()
         assert!(small.contains(text), "{small}");
     }
 
-    let grow = "update pg_class set reltuples = 75e6 where relname = 'inbox';
-                delete from inbox where length(id) = 1";
-    scenario.admin.psql(grow).await.unwrap();
-    scenario
-        .wait_for("select from pg_stat_user_tables where n_dead_tup > 0")
-        .await;
+    let grow = "update pg_class set reltuples = 75e6 where relname = 'inbox'";
+    scenario.admin.execute(grow).await;
     let large = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
-    for text in [
-        "it? Yes",
-        "2.5 million a day",
-        "9 dead rows",
-        "every 15 minutes",
-    ] {
+    for text in ["it? Yes", "2.5 million a day"] {
         assert!(large.contains(text), "{large}");
     }
 }

@@ -46,35 +46,23 @@ async fn a_hold_or_a_pause_during_the_detach_keeps_the_day_attached() {
 }
 
 #[tokio::test]
-async fn a_printed_script_stops_at_what_has_changed_since() {
-    for (command, error) in [
-        (HOLD, "is on hold"),
-        (PAUSE, "is paused"),
-        (&["run", "--retention", "30d"], "has changed"),
-    ] {
-        let scenario = Scenario::first_day_due().await;
-        let script = scenario.ok(&["plan", "--sql", "--ahead", "1"]).await.stdout;
-        scenario.ok(command).await;
-        assert!(
-            scenario
-                .admin
-                .psql(&script)
-                .await
-                .unwrap_err()
-                .contains(error)
-        );
-        assert!(scenario.is_attached(FIRST_PARTITION).await);
-
-        scenario
-            .admin
-            .psql(&script.replace("ON_ERROR_STOP on", "ON_ERROR_STOP off"))
-            .await
-            .unwrap();
-        assert!(
-            scenario.exists(FIRST_PARTITION).await,
-            "even if psql goes on after errors"
-        );
-    }
+async fn a_retention_that_is_raised_during_the_detach_keeps_the_day() {
+    let scenario = Scenario::first_day_due().await;
+    let reader = scenario.open_transaction("table inbox").await;
+    let mut run = scenario.inboxd(&["run"]).start();
+    scenario
+        .wait_for("select from pg_inherits where inhdetachpending")
+        .await;
+    run.signal("STOP");
+    let raise = r#"do $$ begin execute format('comment on column inbox.inbox_day is %L',
+        regexp_replace(col_description('inbox'::regclass, 4), '"retention":"[^"]+"',
+            '"retention":"30days"')); end $$"#;
+    scenario.app.execute(raise).await;
+    commit(reader).await;
+    run.signal("CONT");
+    run.ended().await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await, "{}", run.log());
+    assert_eq!(scenario.deliver(1).await, Ok(0));
 }
 
 #[tokio::test]

@@ -1,9 +1,8 @@
 //! The database knows its inboxes and their policies. No default replaces a missing setting.
 
-use crate::support::{
-    eventually,
-    scenario::{FIRST_PARTITION, Scenario, attempt},
-};
+use chrono::TimeDelta;
+
+use crate::support::scenario::{FIRST_PARTITION, Scenario, attempt};
 
 /// An inbox that keeps 30 days, 20 days after its first message.
 async fn twenty_days_of_thirty() -> Scenario {
@@ -134,43 +133,38 @@ async fn commands_that_only_read_store_no_setting() {
 }
 
 #[tokio::test]
-async fn no_replica_removes_a_day_that_a_running_one_would_keep() {
-    let scenario = twenty_days_of_thirty().await;
-    let mut careful = scenario.inboxd(&["serve", "--retention", "30d"]).start();
-    careful.wait_for_verdict("healthy").await;
-    scenario.wait_for("select from inboxd.leases").await;
-    let hasty = ["run", "--retention", "2d", "--removal-delay", "0s"];
-    for _ in 0..3 {
-        scenario.skip_days(2);
-        let output = scenario.ok(&hasty).await.stdout;
-        assert!(
-            output.contains("a running replica has another retention"),
-            "{output}"
-        );
-    }
-    assert!(scenario.is_attached(FIRST_PARTITION).await);
-
-    careful.signal("TERM");
-    careful.ended().await;
-    scenario.skip_days(2);
-    let is_removed = async || {
-        scenario.run().await;
-        (!scenario.exists(FIRST_PARTITION).await).then_some(())
+async fn a_service_stores_its_settings_once_for_each_inbox() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.inboxd(&["serve", "--retention=30d"]).start();
+    let has_retention = async |table: &str, days: &str| {
+        let query = format!("select where col_description('{table}'::regclass, 4) ~ '{days}days'");
+        scenario.wait_for(&query).await;
     };
-    eventually("the end of the lease", is_removed).await;
+    has_retention("inbox", "30").await;
+    let now = scenario.server.clock.now();
+    service
+        .status_after("/last_run/finished_at", now - TimeDelta::minutes(1))
+        .await;
+
+    // A later change holds, so two replicas do not change the policy back and forth.
+    scenario.ok(&["run", "--retention=40d"]).await;
+    scenario.ok(&["init", "--inbox=mail"]).await;
+    has_retention("mail", "30").await;
+    has_retention("inbox", "40").await;
 }
 
 #[tokio::test]
-async fn no_cron_job_removes_a_day_that_another_would_keep() {
-    let scenario = twenty_days_of_thirty().await;
-    for _ in 0..3 {
-        scenario.skip_days(1);
-        scenario.ok(&["run", "--retention", "30d"]).await;
-        scenario
-            .ok(&["run", "--retention", "2d", "--removal-delay", "0s"])
-            .await;
+async fn an_empty_variable_is_no_setting_and_a_flag_outranks_a_variable() {
+    let scenario = Scenario::inbox_with(&["--retention=30d"]).await;
+    for (arguments, variable, days) in [
+        (&["run", "--json"][..], "", 30),
+        (&["run", "--json"], "40d", 40),
+        (&["run", "--json", "--retention=50d"], "40d", 50),
+    ] {
+        let run = scenario.inboxd(arguments).env("INBOXD_RETENTION", variable);
+        let output = run.config("[[inbox]]").run().await.success().json();
+        assert_eq!(output["status"]["inboxes"][0]["retention_days"], days);
     }
-    assert!(scenario.is_attached(FIRST_PARTITION).await);
 }
 
 #[tokio::test]
@@ -274,11 +268,6 @@ async fn keywords_and_odd_characters_in_names_change_nothing() {
     }
     scenario.live_days(2).await;
     scenario.skip_days(1);
-    scenario
-        .admin
-        .psql(&scenario.ok(&["plan", "--sql"]).await.stdout)
-        .await
-        .unwrap();
     scenario.run().await;
     scenario.skip_days(1);
     let run = scenario

@@ -188,23 +188,17 @@ async fn an_inbox_that_citus_distributes_is_never_detached_concurrently() {
         scenario.run().await;
         scenario.skip_days(days);
     }
-    let script = async || scenario.ok(&["plan", "--sql"]).await.stdout;
-    let ordinary = script().await;
-    assert!(ordinary.contains("concurrently") && ordinary.contains("lock_timeout = 2000"));
     let citus = "create function citus_truncate_trigger() returns trigger
                      language plpgsql as 'begin return null; end';
                  create trigger truncate_trigger after truncate on inbox
                      execute function citus_truncate_trigger()";
     scenario.app.execute(citus).await;
-    let distributed = script().await;
-    assert!(
-        !distributed.contains("concurrently")
-            && !distributed
-                .split_once("-- detach")
-                .unwrap()
-                .1
-                .contains("lock_timeout = 2000")
-    );
+    // A concurrent detach that times out would stay pending.
+    let reader = scenario.open_transaction("table inbox").await;
+    assert_eq!(scenario.run().await.failures().len(), 1);
+    let pending = "select count(*) from pg_inherits where inhdetachpending";
+    assert_eq!(scenario.app.value::<i64>(pending).await, 0);
+    commit(reader).await;
     assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
 }
 

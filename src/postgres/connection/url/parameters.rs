@@ -1,11 +1,10 @@
-//! The syntax of a connection string, and the parameters that are supported.
+//! The syntax of a URL, and the parameters that are supported.
 //!
-//! `tokio_postgres::Config` parses one part at a time, because that parser lacks some parameters.
+//! The crate `url` cannot read several hosts, so the URL is split here, as libpq splits it.
 
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
-use tokio_postgres::{Config, config::Host};
 
 /// The variables that are read here. sqlx reads those of the other parameters.
 const VARIABLES: [(&str, &str); 15] = [
@@ -44,36 +43,29 @@ const LIMITED: [(&str, &str); 7] = [
     ("ssl_min_protocol_version", "TLSv1 TLSv1.1 TLSv1.2"),
 ];
 
-const UNSUPPORTED: &str = "passfile service replication require_auth requirepeer requiressl \
-    sslpassword sslcertmode sslcrl sslcrldir ssl_max_protocol_version krbsrvname gsslib \
-    gssdelegation";
-
-const SYNTAX: &str = "write it as postgres://user:password@host:5432/database, and \
+const SYNTAX: &str = "write it as a URL, postgres://user:password@host:5432/database, and \
     percent-encode special characters in the password, such as %2F for / and %40 for @";
 
 pub(super) type Parameters = BTreeMap<String, String>;
 
-/// The parameters of a URL or of `keyword=value` pairs. They outrank the environment variables.
+/// The parameters of a URL. They outrank the environment variables.
 pub(super) fn read(
-    text: &str,
+    url: &str,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Parameters, String> {
-    let text = text.trim();
-    let is_url = text.starts_with("postgres://") || text.starts_with("postgresql://");
-    let parse = if is_url { parse_url } else { parse_pairs };
-    let written = parse(text).ok_or(SYNTAX)?;
     let inherited = VARIABLES
         .iter()
-        .filter_map(|(key, name)| Some(((*key).to_owned(), variable(name)?)));
-    let mut parameters = Parameters::new();
+        .filter_map(|(key, name)| Some(((*key).into(), variable(name)?)));
+    let written = parse_url(url.trim()).ok_or(SYNTAX)?;
+    let mut parameters = Parameters::from_iter(inherited);
     let mut follows_password = false;
-    for (key, value) in inherited.chain(written) {
-        // An unknown name behind `password=` may be the rest of that password.
-        if follows_password && !is_known(&key) || value.contains('\0') {
+    for (key, value) in written {
+        // An unknown name behind `password=` may be the rest of that password, and is not shown.
+        if follows_password && check_support(&key, &value).is_err() || value.contains('\0') {
             return Err(SYNTAX.into());
         }
         follows_password |=
-            (key.ends_with("password") || value.contains("password")) && text.contains("password");
+            (key.ends_with("password") || value.contains("password")) && url.contains("password");
         parameters.extend((!value.is_empty()).then_some((key, value)));
     }
     parameters
@@ -95,95 +87,57 @@ pub(super) fn is_passed_to_sqlx(key: &str) -> bool {
     lists(PASSED_TO_SQLX, key)
 }
 
-/// The parameters of a URL. Later ones outrank earlier ones.
+/// `postgres://user:password@host:port,host:port/database?key=value`. Every part is optional.
 fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
-    let (_, rest) = url.split_once("://")?;
-    let after_credentials = rest
+    let rest = url
+        .strip_prefix("postgres://")
+        .or(url.strip_prefix("postgresql://"))?;
+    let credentials = rest
         .split_once('@')
-        .filter(|(before, _)| !before.contains('/'))
-        .map_or(rest, |(_, after)| after);
-    let (hosts_and_path, query) = after_credentials
-        .split_once('?')
-        .unwrap_or((after_credentials, ""));
-    if hosts_and_path.contains('@') {
-        return None;
-    }
-    let base = &url[..url.len() - after_credentials.len() + hosts_and_path.len()];
-    let config: Config = base.parse().ok()?;
-    let hosts = config.get_hosts().iter().map(|host| match host {
-        Host::Tcp(name) => name.clone(),
-        Host::Unix(folder) => folder.display().to_string(),
-    });
-    // The parser fills in the default port, which must not outrank PGPORT.
-    let ports = config
-        .get_ports()
-        .iter()
-        .filter(|_| hosts_and_path.contains(':'))
-        .map(u16::to_string);
-    let password = String::from_utf8(config.get_password().unwrap_or_default().to_vec()).ok()?;
-    let authority = [
-        ("host", hosts.collect::<Vec<_>>().join(",")),
-        ("port", ports.collect::<Vec<_>>().join(",")),
-        ("user", config.get_user().unwrap_or_default().to_owned()),
-        ("dbname", config.get_dbname().unwrap_or_default().to_owned()),
+        .filter(|(before, _)| !before.contains('/'));
+    let (credentials, rest) = credentials.unwrap_or(("", rest));
+    let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (hosts, database) = location.split_once('/').unwrap_or((location, ""));
+    let (names, ports): (Vec<_>, Vec<_>) = hosts.split(',').map(split_port).unzip();
+    let (names, ports) = (names.join(","), ports.join(","));
+    // Without any port in the URL, PGPORT applies.
+    let ports = if ports.contains(|one| one != ',') {
+        &ports
+    } else {
+        ""
+    };
+    let mut pairs = vec![
+        ("user", user),
+        ("host", &names),
+        ("port", ports),
+        ("dbname", database),
         ("password", password),
     ];
-    let authority = authority
-        .into_iter()
-        .map(|(key, value)| Some((key.to_owned(), value)));
-    authority
-        .chain(query.split_terminator('&').map(parse_query_pair))
-        .collect()
-}
-
-fn parse_query_pair(pair: &str) -> Option<(String, String)> {
-    let pair = if pair == "ssl=true" {
-        "sslmode=require"
-    } else {
-        pair
-    };
-    let (key, value) = pair.split_once('=')?;
-    // Elsewhere, an `@` is the end of a password that has `/` and `?` in it.
-    let is_sound = !pair.contains('@') || lists("user password sslpassword application_name", key);
-    let value = percent_decode_str(value).decode_utf8().ok()?;
-    is_sound.then(|| (key.to_owned(), value.into_owned()))
-}
-
-fn parse_pairs(mut text: &str) -> Option<Vec<(String, String)>> {
-    let mut parameters = Vec::new();
-    while !text.is_empty() {
-        let (key, rest) = text.split_once('=')?;
-        // The value ends at the first space after which the parser accepts it.
-        let spaces = rest.match_indices(char::is_whitespace).map(|(end, _)| end);
-        let mut ends = spaces
-            .filter(|end| !rest[..*end].ends_with('\\'))
-            .chain([rest.len()]);
-        let (config, end) = ends.find_map(|end| {
-            Some((
-                format!("user={}", &rest[..end]).parse::<Config>().ok()?,
-                end,
-            ))
-        })?;
-        parameters.push((key.trim().to_owned(), config.get_user()?.to_owned()));
-        text = rest[end..].trim_start();
+    for pair in query.split_terminator('&') {
+        pairs.push(match pair.split_once('=')? {
+            ("ssl", "true") => ("sslmode", "require"),
+            pair => pair,
+        });
     }
-    // Anything with an `=` gets here, such as a URL with a mistyped scheme, or a token.
-    let (first, _) = parameters.first()?;
-    is_known(first).then_some(parameters)
+    let decode = |(key, value): (&str, &str)| {
+        // Elsewhere, an `@` is the end of a password that has `/` or `?` in it.
+        let may_have_at = lists("user password sslpassword application_name", key);
+        let decoded = percent_decode_str(value).decode_utf8().ok()?;
+        (may_have_at || !value.contains('@')).then(|| (key.into(), decoded.into()))
+    };
+    pairs.into_iter().map(decode).collect()
+}
+
+/// `db:5432` or `[::1]:5432`
+fn split_port(host: &str) -> (&str, &str) {
+    let with_port = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
+    let (name, port) = with_port.unwrap_or((host, ""));
+    (name.trim_matches(['[', ']']), port)
 }
 
 fn lists(words: &str, word: &str) -> bool {
     words.split(' ').any(|listed| listed == word)
-}
-
-fn is_supported(key: &str) -> bool {
-    [PASSED_TO_SQLX, READ_HERE, WITHOUT_EFFECT]
-        .iter()
-        .any(|words| lists(words, key))
-}
-
-fn is_known(key: &str) -> bool {
-    is_supported(key) || lists(UNSUPPORTED, key) || LIMITED.iter().any(|(name, _)| *name == key)
 }
 
 fn check_support(key: &str, value: &str) -> Result<(), String> {
@@ -193,7 +147,12 @@ fn check_support(key: &str, value: &str) -> Result<(), String> {
             "this {key} is not supported: use {}",
             values.replace(' ', " or ")
         )),
-        None if is_supported(key) => Ok(()),
+        None if [PASSED_TO_SQLX, READ_HERE, WITHOUT_EFFECT]
+            .iter()
+            .any(|all| lists(all, key)) =>
+        {
+            Ok(())
+        }
         None if key == "passfile" => Err("passfile is not supported: set PGPASSFILE".into()),
         None if key
             .chars()

@@ -26,10 +26,6 @@ fn hosts_and_database_are_read_as_libpq_reads_them() {
             "postgres://h:1/db?host=a,b&port=2&dbname=c+d",
             "c+d at a:2, b:2",
         ),
-        (
-            r"host = a,b port=1,2 dbname='it\'s mine' keepalives=1",
-            "it's mine at a:1, b:2",
-        ),
     ] {
         assert_eq!(
             parse(text).unwrap().to_string(),

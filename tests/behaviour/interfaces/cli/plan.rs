@@ -1,74 +1,23 @@
-//! Plans and printed SQL: they match what a run does.
+//! `inboxd plan`, the dry run of `init`, and the settings that they have replaced.
 
 use super::*;
 
 #[tokio::test]
-async fn plan_as_sql_leaves_the_same_catalog_as_a_run() {
-    let catalog = "
-        select string_agg(concat_ws(' ',
-            relname, pg_get_expr(relpartbound, child.oid), reloptions, relacl,
-            obj_description(child.oid), pg_get_userbyid(relowner),
-            array(select pg_get_constraintdef(oid) from pg_constraint where conrelid = child.oid),
-            array(select tgname from pg_trigger where tgrelid = child.oid),
-            query_to_xml('select count(*) from ' || relname, false, true, '')
-        ), ';' order by relname)
-        from pg_class child where relname like 'inbox_2%' and relkind = 'r'";
-    let mut catalogs = Vec::new();
-    for by_hand in [true, false] {
-        let scenario = Scenario::first_day_due().await;
-        if by_hand {
-            let sql = scenario.ok(&["plan", "--sql"]).await.stdout;
-            scenario.admin.psql(&sql).await.unwrap();
-        } else {
-            scenario.run().await;
-        }
-        catalogs.push(scenario.app.value::<String>(catalog).await);
+async fn a_removed_setting_is_refused_with_its_replacement() {
+    let database = inbox().await;
+    let plan = || inboxd(&database, &["plan"]);
+    for program in [
+        plan().config("[[inbox]]\nmaintenance = 'report'"),
+        plan().env("INBOXD_MAINTENANCE", "report"),
+        inboxd(&database, &["serve", "--maintenance=report"]),
+    ] {
+        program.run().await.fails(1, "`inboxd pause`");
     }
-    assert_eq!(catalogs[0].split(';').count(), 17, "{}", catalogs[0]);
-    assert_eq!(catalogs[0], catalogs[1]);
-}
-
-#[tokio::test]
-async fn a_service_that_only_reports_needs_no_rights_on_the_inbox_and_has_the_sql_for_its_owner() {
-    let scenario = Scenario::inbox().await;
-    scenario.skip_days(8);
-    scenario.run().await;
-    scenario.skip_days(41);
-    scenario.live_days(1).await;
-    drop_day(&scenario.app, 3).await;
-    let role = "create role reporter login;
-                grant insert on inbox to reporter;
-                grant usage on schema inboxd to reporter;
-                grant all on all tables in schema inboxd to reporter";
-    scenario.admin.execute(role).await;
-    let config = "[[inbox]]\ntable = 'inbox'\nmaintenance = 'report'\nremoval_delay = '0s'";
-    let service = scenario
-        .inboxd_as("reporter", &["serve"])
-        .config(config)
-        .start();
-    let status = eventually("the status", async || service.status().await);
-    let problems = status.await["problems"].as_array().unwrap().clone();
-    let titles: Vec<_> = problems.iter().map(|problem| &problem["title"]).collect();
-    assert_eq!(
-        titles,
-        [
-            "inbox: no partition for Fri 23 Apr",
-            "inbox: 8 expired days can be removed"
-        ]
-    );
-    for problem in &problems {
-        scenario
-            .admin
-            .psql(problem["sql"].as_str().unwrap())
-            .await
-            .unwrap();
-    }
-    scenario
-        .inboxd(&["status"])
-        .config(config)
-        .run()
+    run(&database, &["plan", "--sql"])
         .await
-        .success();
+        .fails(1, "`inboxd run`");
+    let keywords = plan().env("DATABASE_URL", "host=db user=app");
+    keywords.run().await.fails(1, "write it as a URL");
 }
 
 #[tokio::test]

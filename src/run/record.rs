@@ -3,19 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use chrono::{DateTime, Utc};
-
-use super::Observation;
+use super::{Context, Observation};
 use crate::{
     format,
-    inbox::Audit,
+    history::Findings,
     inspect::Inbox,
     plan::{Action, Step},
     postgres::{
-        Sql,
+        DbError, Session, Store,
         store::{
-            events::{EventKind, NewEvent},
-            inboxes::{self, Exposure},
+            events::{self, Audit, EventKind, NewEvent},
+            inboxes, partitions,
             runs::StepRecord,
         },
     },
@@ -26,7 +24,7 @@ pub(crate) fn of_step(step: &Step, inbox: &Inbox, audit: &Audit) -> Option<NewEv
     let name = inbox.name();
     let (kind, text) = match step.action {
         Action::StorePolicy => {
-            let old = inbox.table.stored_policy();
+            let old = inbox.parent.stored_policy();
             if old.is_some_and(|old| (&old.policy, &old.table) == (inbox.policy(), name)) {
                 return None;
             }
@@ -42,7 +40,7 @@ pub(crate) fn of_step(step: &Step, inbox: &Inbox, audit: &Audit) -> Option<NewEv
             return None;
         }
         Action::RepairGuard
-        | Action::WatchDays
+        | Action::RepairChangeTrigger
         | Action::RepairCtidCheck
         | Action::RestoreKey(_)
         | Action::Attach(_) => {
@@ -94,40 +92,51 @@ pub(crate) fn of_run(id: i64, steps: &[StepRecord], audit: &Audit) -> Option<New
     })
 }
 
-/// Notes which inboxes let duplicates through, and records each such time when it has ended. It
-/// counts from the last moment at which the inbox was seen to be exact.
-pub(crate) fn track_exposures(observation: &Observation) -> Vec<Sql> {
-    let (mut statements, mut exact) = (Vec::new(), Vec::new());
+/// Stores what a run has observed: the inboxes, their partitions and their exposures.
+pub(crate) async fn observation(
+    session: &mut Session,
+    context: &Context,
+    observation: &Observation,
+) -> Result<(), DbError> {
+    let (now, conditions) = (observation.now, observation.conditions());
+    let mut statements = Vec::new();
     for inbox in &observation.inboxes {
-        match (
-            inbox.exposure(observation.now),
-            observation.stored_exposure(inbox),
-        ) {
-            (Some(cause), None) => statements.push(inboxes::expose(inbox.stored.id, &cause)),
-            (Some(_), Some(_)) => {}
-            (None, ended) => {
-                exact.push(inbox.stored.id);
-                statements
-                    .extend(ended.map(|ended| exposure(inbox, ended, observation.now).insert()));
-            }
+        if !inbox.parent.has_unreadable_policy() {
+            statements.push(inboxes::save(&inbox.stored));
+        }
+        // Time with a wrong clock, or during a pause, must not use up the removal delay.
+        if conditions.clocks_agree && !conditions.is_paused {
+            statements.push(partitions::save(inbox, now));
+        }
+        if inbox.is_policy_stored() {
+            context.memory().configured.insert(inbox.stored.id);
         }
     }
-    statements.push(inboxes::confirm_exact(exact, observation.now));
-    statements
-}
+    let exact = observation
+        .inboxes
+        .iter()
+        .filter(|inbox| inbox.exposure(now).is_none());
+    statements.push(inboxes::confirm_exact(
+        exact.map(|inbox| inbox.stored.id).collect(),
+        now,
+    ));
+    statements.extend(conditions.clocks_agree.then(events::prune));
+    let mut store = Store::open(session).await?;
+    store.write(statements).await?;
+    store
+        .share_with(&Vec::from_iter(
+            observation.inboxes.iter().map(|inbox| &inbox.parent),
+        ))
+        .await?;
 
-fn exposure(inbox: &Inbox, ended: &Exposure, now: DateTime<Utc>) -> NewEvent {
-    let text = format!(
-        "{}: messages that were delivered again between {} and {} may have been processed twice",
-        inbox.name().short(),
-        ended
-            .exact_at
-            .map_or("an unknown time".into(), format::timestamp),
-        // The text has whole seconds, and must not end too early.
-        format::timestamp(now + chrono::TimeDelta::seconds(1)),
-    );
-    NewEvent {
-        detail: format!("The cause: {}.", ended.exposed_by),
-        ..NewEvent::new(EventKind::Exposure, Some(inbox.name()), text)
+    let mut exact_at = context.memory().exact_at.clone();
+    for (id, stored) in store.exact_times().await? {
+        exact_at.insert(
+            id,
+            exact_at.get(&id).map_or(stored, |seen| stored.max(*seen)),
+        );
     }
+    Findings::of_exposures(&observation.inboxes, &exact_at, now)
+        .record(session)
+        .await
 }

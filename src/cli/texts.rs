@@ -162,9 +162,7 @@ fn problem(problem: &Problem) -> String {
         .lines()
         .chain(problem.remedy.iter().flat_map(|remedy| remedy.lines()));
     let details: String = details.map(|line| format!("  {line}\n")).collect();
-    // Not indented, so that it can be copied with its line breaks.
-    let sql = problem.sql.as_deref().unwrap_or_default();
-    format!("{severity} {}\n{details}{sql}\n", problem.title)
+    format!("{severity} {}\n{details}\n", problem.title)
 }
 
 /// `public.inbox is healthy. It has partitions for the next 3 days, until Fri 25 Dec.`
@@ -205,19 +203,6 @@ pub(super) fn plan(steps: &[PlannedStep]) -> String {
     } else {
         text
     }
-}
-
-pub(super) fn sql(steps: &[PlannedStep]) -> String {
-    let mut text = String::from("\\set ON_ERROR_STOP on\n");
-    for PlannedStep { step, sql, .. } in steps {
-        text += "\n";
-        text += &comment(&format!("{step}: {}", step.reason));
-        if sql.is_empty() {
-            text += &comment("The guard changes with this: only `inboxd run` can do it.");
-        }
-        text.extend(sql.iter().map(|statement| format!("{statement};\n")));
-    }
-    text
 }
 
 pub(super) fn message(message: &Message) -> String {

@@ -1,52 +1,40 @@
 //! `inboxd adopt` on the command line: it explains, asks, and shows its progress.
 
-use std::{fmt::Write, process::ExitCode, time::Duration};
+use std::{fmt::Write, time::Duration};
 
 use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{arguments::Adopt, commands::Context, print_note};
+use super::{
+    arguments::Adopt,
+    print::{Output, print_note},
+};
 use crate::{
     adopt::{Adoption, AdoptionPlan, index_progress},
     format,
     inbox::QualifiedName,
     postgres::{Session, catalog},
+    run::Context,
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<ExitCode> {
-    let name = choose_table(&context).await?;
-    context.replica.only = Some(name.clone());
-    let adoption = Adoption {
-        settings: context.replica.settings(&name),
-        name,
-        key: options.key.clone(),
-        lock_timeout: options.lock_timeout,
-        are_subscribers_ready: options.subscribers_ready,
-        audit: context.replica.audit.clone(),
-    };
-    if options.undo {
-        adoption.undo(context.database.connect().await?).await?;
-        let text = format!(
-            "{} is as it was before the adoption. Start your cleanup job again. If the database \
-             has no other inbox, stop `inboxd serve`: see docs/adopting.md.",
-            adoption.name
-        );
-        context.print(&json!({ "inbox": adoption.name }), text)?;
-        return Ok(ExitCode::SUCCESS);
-    }
-
+pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output> {
+    let adoption = adoption(context, options).await?;
     let plan = adoption
         .plan(&mut context.database.connect().await?)
         .await?;
-    let explanation = explain(&adoption, &plan, options.sql);
-    if options.dry_run {
-        context.print(&plan, explanation)?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    print_note(explanation);
+    Output::new(&plan, explain(&adoption, &plan, options.sql))
+}
+
+/// Returns the context for the run that must follow, which is limited to the new inbox.
+pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Context> {
+    let adoption = adoption(context, options).await?;
+    let plan = adoption
+        .plan(&mut context.database.connect().await?)
+        .await?;
+    print_note(explain(&adoption, &plan, false));
     if !options.yes && !plan.steps.is_empty() {
         confirm(&adoption.name).await?;
     }
@@ -57,14 +45,24 @@ pub(super) async fn adopt(mut context: Context<'_>, options: &Adopt) -> Result<E
         .await;
     progress.abort();
     result?;
-    let exit_code = context.run().await?;
-    print_note("\nKeep the inbox ready with `inboxd serve`.");
-    Ok(exit_code)
+    Ok(context.clone().limited_to(Some(adoption.name)))
 }
 
-async fn choose_table(context: &Context<'_>) -> Result<QualifiedName> {
-    match &context.replica.named_tables()[..] {
-        [name] => Ok(name.clone()),
+pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
+    let adoption = adoption(context, options).await?;
+    adoption.undo(context.database.connect().await?).await?;
+    let text = format!(
+        "{} is as it was before the adoption. Start your cleanup job again. If the database has no \
+         other inbox, stop `inboxd serve`: see docs/adopting.md.",
+        adoption.name
+    );
+    Output::new(&json!({ "inbox": adoption.name }), text)
+}
+
+/// The adoption of the one table that the settings name, or else of `public.inbox`.
+async fn adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
+    let name = match &context.scope.named_tables()[..] {
+        [name] => name.clone(),
         [] => {
             let name = QualifiedName::default_inbox();
             let table = catalog::find_table(&mut context.database.connect().await?, &name).await?;
@@ -72,10 +70,18 @@ async fn choose_table(context: &Context<'_>) -> Result<QualifiedName> {
                 table.is_some(),
                 "there is no table {name}: name yours with --inbox"
             );
-            Ok(name)
+            name
         }
         _ => bail!("the settings name several tables: add --inbox"),
-    }
+    };
+    Ok(Adoption {
+        settings: context.scope.settings_for(&name),
+        name,
+        key: options.key.clone(),
+        lock_timeout: options.lock_timeout,
+        are_subscribers_ready: options.subscribers_ready,
+        audit: context.audit.clone(),
+    })
 }
 
 fn explain(adoption: &Adoption, plan: &AdoptionPlan, with_sql: bool) -> String {

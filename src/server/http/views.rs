@@ -10,16 +10,18 @@ use axum::{
 use serde::Deserialize;
 
 use super::{
-    Api,
     error::ApiError,
     events,
     extract::{Path, Query},
-    inboxes, maintenance, messages,
+    inboxes, messages, runs,
 };
 use crate::{
     inbox::QualifiedName,
-    server::page::{
-        self, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage, OverviewPage, RunPage,
+    server::{
+        managed_database::ManagedDatabase,
+        page::{
+            self, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage, OverviewPage, RunPage,
+        },
     },
 };
 
@@ -42,30 +44,34 @@ pub(super) struct ById {
     id: i64,
 }
 
-pub(super) async fn overview(api: State<Api>) -> View {
-    let frame = &frame(&api).await?;
+pub(super) async fn overview(database: State<ManagedDatabase>) -> View {
+    let frame = &frame(&database).await?;
     show(frame, Ok(OverviewPage { frame }))
 }
 
-pub(super) async fn inbox(api: State<Api>, input: Input<ByName>) -> View {
-    let frame = &frame(&api).await?;
+pub(super) async fn inbox(database: State<ManagedDatabase>, input: Input<ByName>) -> View {
+    let frame = &frame(&database).await?;
     let page = async {
-        let Json(inbox) = inboxes::read(api, Path(input?.0.name)).await?;
+        let Json(inbox) = inboxes::read(database, Path(input?.0.name)).await?;
         Ok(InboxPage { frame, inbox })
     };
     show(frame, page.await)
 }
 
 /// A search that fails keeps its form.
-pub(super) async fn message(api: State<Api>, Query(mut query): Query<messages::Pairs>) -> View {
+pub(super) async fn message(
+    database: State<ManagedDatabase>,
+    Query(mut query): Query<messages::Pairs>,
+) -> View {
     // The form has as many fields as the longest key, so a shorter key leaves some empty.
     while query.pop_if(|(_, value)| value.is_empty()).is_some() {}
-    let frame = &frame(&api).await?;
-    let search = match messages::search(&query) {
-        Ok(search) => search,
+    let frame = &frame(&database).await?;
+    let key = messages::values(&query, "key");
+    let inbox = match messages::inbox(&query) {
+        Ok(inbox) => inbox,
         Err(error) => return show_error(frame, &error),
     };
-    let (status, result) = match messages::find_message(api, Query(query)).await {
+    let (status, result) = match messages::find_message(database, Query(query)).await {
         Ok(Json(found)) => (StatusCode::OK, Ok(found.items)),
         Err(error) => (error.status(), Err(error.sentence())),
     };
@@ -73,18 +79,22 @@ pub(super) async fn message(api: State<Api>, Query(mut query): Query<messages::P
         status,
         &MessagePage {
             frame,
-            search,
+            inbox,
+            key,
             result,
         },
     )
 }
 
-pub(super) async fn history(api: State<Api>, input: Input<events::Filter>) -> View {
-    let frame = &frame(&api).await?;
+pub(super) async fn history(
+    database: State<ManagedDatabase>,
+    input: Input<events::EventQuery>,
+) -> View {
+    let frame = &frame(&database).await?;
     let page = async {
         let filter = input?;
         let inbox = filter.0.inbox.clone();
-        let Json(found) = events::events(api, filter).await?;
+        let Json(found) = events::events(database, filter).await?;
         Ok(HistoryPage {
             frame,
             inbox,
@@ -95,19 +105,19 @@ pub(super) async fn history(api: State<Api>, input: Input<events::Filter>) -> Vi
     show(frame, page.await)
 }
 
-pub(super) async fn run(api: State<Api>, input: Input<ById>) -> View {
-    let frame = &frame(&api).await?;
+pub(super) async fn run(database: State<ManagedDatabase>, input: Input<ById>) -> View {
+    let frame = &frame(&database).await?;
     let page = async {
-        let Json(run) = maintenance::read_run(api, Path(input?.0.id)).await?;
+        let Json(run) = runs::read_run(database, Path(input?.0.id)).await?;
         Ok(RunPage { frame, run })
     };
     show(frame, page.await)
 }
 
-async fn frame(api: &Api) -> Result<Frame, ApiError> {
+async fn frame(database: &ManagedDatabase) -> Result<Frame, ApiError> {
     Ok(Frame {
-        snapshot: api.snapshot().await?,
-        database: api.database.to_string(),
+        snapshot: database.snapshot().await?,
+        database: database.context.database.to_string(),
     })
 }
 

@@ -1,0 +1,47 @@
+//! `inboxd history`: reads the events, and the runs with their steps. The newest comes first.
+
+use crate::{
+    postgres::{
+        DbError, Store,
+        store::{events::Event, runs::RunRecord},
+    },
+    run::{CommandError, Context},
+};
+
+/// Up to `limit` events whose ids are below `before`. Those of the whole database are in any scope.
+pub(crate) async fn events(
+    context: &Context,
+    before: Option<i64>,
+    limit: u32,
+) -> Result<Vec<Event>, DbError> {
+    let mut session = context.database.connect().await?;
+    let mut store = Store::open(&mut session).await?;
+    store
+        .events(context.scope.only.as_ref(), before, limit)
+        .await
+}
+
+/// Up to `limit` runs whose ids are below `before`, without those that had nothing to do.
+pub(crate) async fn runs(
+    context: &Context,
+    before: Option<i64>,
+    limit: u32,
+) -> Result<Vec<RunRecord>, DbError> {
+    let mut session = context.database.connect().await?;
+    Store::open(&mut session).await?.runs(before, limit).await
+}
+
+pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord, CommandError> {
+    let mut session = context.database.connect().await?;
+    let run = Store::open(&mut session).await?.run(id).await?;
+    run.ok_or_else(|| CommandError::NotFound(format!("There is no run {id}")))
+}
+
+/// Records a command that changes nothing in the database itself.
+pub(crate) async fn record(context: &Context, description: String) -> Result<(), DbError> {
+    let mut session = context.database.connect().await?;
+    Store::open(&mut session)
+        .await?
+        .write(vec![context.event(None, description)])
+        .await
+}

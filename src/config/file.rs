@@ -1,0 +1,124 @@
+//! The configuration file. A variable such as `INBOXD_SCHEDULE__CRON` replaces the setting
+//! `schedule.cron`. The variables of a policy are read by clap, together with its flags.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use anyhow::{Context as _, Result, anyhow};
+use secrecy::SecretString;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+
+use super::{Cron, tokens::Http};
+
+/// The environment variables that are not empty.
+pub(crate) type Variables = BTreeMap<String, String>;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct File {
+    pub(super) database: UrlSection,
+    pub(super) inbox: Vec<Map<String, Value>>,
+    pub(super) schedule: Schedule,
+    pub(super) observer: Observer,
+    pub(super) log: Log,
+    pub(super) http: Http,
+    pub(super) webhook: UrlSection,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a section with `url = …`")]
+pub(super) struct UrlSection {
+    pub(super) url: Option<SecretString>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a section with `cron = …`")]
+pub(super) struct Schedule {
+    pub(super) cron: Cron,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "the section [observer]")]
+pub(super) struct Observer {
+    #[serde(with = "crate::duration")]
+    pub(super) interval: Option<Duration>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "the section [log]")]
+pub(super) struct Log {
+    pub(super) format: LogFormat,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
+
+impl File {
+    pub(super) fn read(path: Option<&Path>, variables: &Variables) -> Result<Self> {
+        let mut tree = match path {
+            Some(path) => read_toml(path).context(redact(&path.to_string_lossy()).to_owned())?,
+            None => Map::new(),
+        };
+        for (name, value) in variables {
+            let key = name
+                .strip_prefix("INBOXD_")
+                .unwrap_or_default()
+                .to_lowercase();
+            if let Some((section, key)) = key.split_once("__") {
+                let section = tree
+                    .entry(section)
+                    .or_insert(Map::new().into())
+                    .as_object_mut();
+                let misplaced = || format!("{name} belongs to no section of the file");
+                section
+                    .with_context(misplaced)?
+                    .insert(key.into(), value.clone().into());
+            }
+        }
+        let is_list = tree.get("inbox").is_none_or(Value::is_array);
+        anyhow::ensure!(
+            is_list,
+            "inbox: begin each inbox with [[inbox]], in double brackets"
+        );
+        deserialize(tree).map_err(anyhow::Error::msg)
+    }
+}
+
+fn read_toml(path: &Path) -> Result<Map<String, Value>> {
+    let text = std::fs::read_to_string(path)?;
+    // The parser's own message would quote the line.
+    toml::from_str(&text).map_err(|error| {
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = before.filter(|byte| *byte == b'\n').count() + 1;
+        anyhow!("line {line}: {}", error.message())
+    })
+}
+
+/// The error has the key, and leaves out the value that serde quotes before ", expected".
+pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Result<T, String> {
+    serde_path_to_error::deserialize(Value::Object(tree)).map_err(|error| {
+        let (key, message) = (error.path().to_string(), error.inner().to_string());
+        let problem = match message.rsplit_once(", expected ") {
+            Some((_, "u16")) => "expected a number of days".into(),
+            Some((_, "a sequence")) => "expected a list in brackets".into(),
+            Some((_, expected)) => format!("expected {expected}"),
+            None if key == "http.listen" => "expected an address such as 127.0.0.1:8087".into(),
+            None => message,
+        };
+        format!("{}: {problem}", redact(&key))
+    })
+}
+
+/// The input for an error message, or `…` if it may be a connection string in the wrong place.
+pub(crate) fn redact(input: &str) -> &str {
+    if input.contains([':', '@', '=']) {
+        "…"
+    } else {
+        input
+    }
+}

@@ -1,0 +1,108 @@
+//! The section `[http]`: the address to listen on, and the files or variables that hold the tokens.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use secrecy::SecretString;
+use serde::Deserialize;
+
+const MIN_TOKEN_CHARACTERS: usize = 16;
+
+/// The variables with the two tokens that need no configuration file.
+const READ_TOKEN: &str = "INBOXD_READ_TOKEN";
+const ADMIN_TOKEN: &str = "INBOXD_ADMIN_TOKEN";
+
+#[derive(Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "the section [http]")]
+pub(crate) struct Http {
+    pub(crate) listen: SocketAddr,
+    read_tokens: Vec<TokenSource>,
+    admin_tokens: Vec<TokenSource>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "the place of the token, as in { name = \"ops\", variable = \"OPS_TOKEN\" }"
+)]
+struct TokenSource {
+    name: String,
+    file: Option<PathBuf>,
+    variable: Option<String>,
+}
+
+/// A token that gives access to the page and the API.
+pub(crate) struct Token {
+    /// The history records it as the author of a command.
+    pub(crate) name: String,
+    pub(crate) secret: SecretString,
+    pub(crate) may_change: bool,
+}
+
+impl Default for Http {
+    fn default() -> Self {
+        Self {
+            listen: SocketAddr::from(([127, 0, 0, 1], 8087)),
+            read_tokens: Vec::new(),
+            admin_tokens: Vec::new(),
+        }
+    }
+}
+
+impl Http {
+    /// Only `inboxd serve` calls this, so that other commands need no access to the secrets.
+    pub(crate) fn read_tokens(&self) -> Result<Vec<Token>> {
+        let mut tokens = Vec::new();
+        for (kind, variable, sources, may_change) in [
+            ("read", READ_TOKEN, &self.read_tokens, false),
+            ("admin", ADMIN_TOKEN, &self.admin_tokens, true),
+        ] {
+            let mut add = |name: &str, secret| {
+                tokens.push(Token {
+                    name: name.into(),
+                    secret,
+                    may_change,
+                })
+            };
+            if let Some(text) = std::env::var(variable).ok().filter(|text| !text.is_empty()) {
+                add(kind, secret(&text).context(variable)?);
+            }
+            for (index, source) in sources.iter().enumerate() {
+                // The error has the index, because any field may hold the token by mistake.
+                add(
+                    &source.name,
+                    source
+                        .read()
+                        .context(format!("http.{kind}_tokens[{index}]"))?,
+                );
+            }
+        }
+        Ok(tokens)
+    }
+
+    /// The environment variables that can hold a token.
+    pub(crate) fn token_variables(&self) -> impl Iterator<Item = &str> {
+        let sources = self.read_tokens.iter().chain(&self.admin_tokens);
+        sources
+            .filter_map(|source| source.variable.as_deref())
+            .chain([READ_TOKEN, ADMIN_TOKEN])
+    }
+}
+
+impl TokenSource {
+    fn read(&self) -> Result<SecretString> {
+        secret(&match (&self.file, &self.variable) {
+            (Some(file), None) => std::fs::read_to_string(file).context("cannot read its file")?,
+            (None, Some(name)) => std::env::var(name)
+                .ok()
+                .context("its variable is not set")?,
+            _ => bail!("set either file or variable"),
+        })
+    }
+}
+
+fn secret(text: &str) -> Result<SecretString> {
+    let is_long = text.trim().chars().count() >= MIN_TOKEN_CHARACTERS;
+    ensure!(is_long, "use at least {MIN_TOKEN_CHARACTERS} characters");
+    Ok(text.trim().into())
+}

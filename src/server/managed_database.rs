@@ -1,0 +1,107 @@
+//! One database that the service maintains, with its scheduler, its observer and their state.
+//!
+//! The tasks of a database share nothing with other tasks, except through this value.
+
+use std::sync::Arc;
+
+use tokio::{sync::Semaphore, task::JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    observer::{Observer, Snapshots},
+    scheduler::{Runs, Scheduler},
+    watchdog::Watchdog,
+    webhook,
+};
+use crate::{
+    config::Config,
+    health::Snapshot,
+    inbox::QualifiedName,
+    postgres::{DbError, ErrorKind, store::events::Audit},
+    run::Context,
+};
+
+/// The HTTP requests that may use the database at the same time. Each opens a session of its own.
+const MAX_REQUESTS: usize = 4;
+
+pub(super) type Tasks = JoinSet<anyhow::Result<()>>;
+
+#[derive(Clone)]
+pub(super) struct ManagedDatabase {
+    pub(super) context: Context,
+    pub(super) runs: Runs,
+    pub(super) watchdog: Watchdog,
+    snapshots: Snapshots,
+    requests: Arc<Semaphore>,
+}
+
+impl ManagedDatabase {
+    /// Adds the scheduler, the observer and the webhook to `tasks`. They end with the context.
+    pub(super) fn start(context: Context, config: &Config, tasks: &mut Tasks) -> Self {
+        let watchdog = Watchdog::new();
+        let watched = |heartbeat| {
+            let mut context = context.clone();
+            context.database = context.database.with_heartbeat(heartbeat);
+            context
+        };
+        let (scheduler, runs) = Scheduler::new(watched(&watchdog.scheduler));
+        tasks.spawn(scheduler.run(config.cron.clone()));
+        let (observer, snapshots) = Observer::new(
+            watched(&watchdog.observer),
+            config.cron.clone(),
+            runs.clone(),
+        );
+        tasks.spawn(until(
+            context.stop.clone(),
+            observer.run(config.observer_interval),
+        ));
+        if let Some(url) = config.webhook_url.clone() {
+            let webhook = webhook::run(url, context.database.clone(), snapshots.clone());
+            tasks.spawn(until(context.stop.clone(), webhook));
+        }
+        Self {
+            context,
+            runs,
+            watchdog,
+            snapshots,
+            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+        }
+    }
+
+    /// The result of the latest health check.
+    pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>, DbError> {
+        let snapshot = self.snapshots.clone().current().await;
+        snapshot.ok_or_else(|| DbError::new(ErrorKind::Unreachable, "The service is shutting down"))
+    }
+
+    /// The context for a command that an HTTP request gives.
+    pub(super) fn context(&self, inbox: Option<QualifiedName>, audit: Audit) -> Context {
+        let mut context = self.context.clone().limited_to(inbox);
+        context.audit = audit;
+        context
+    }
+
+    /// Runs a command once there is room among the [`MAX_REQUESTS`].
+    pub(super) async fn request<T>(&self, command: impl Future<Output = T>) -> T {
+        let _permit = self.requests.acquire().await;
+        command.await
+    }
+
+    /// Runs a command, and then waits for a snapshot that shows its effect.
+    pub(super) async fn change<T, E>(
+        &self,
+        command: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let result = self.request(command).await?;
+        self.snapshots.refresh().await;
+        Ok(result)
+    }
+}
+
+/// Runs a task that is safe to cancel at any moment.
+async fn until(
+    stop: CancellationToken,
+    task: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    stop.run_until_cancelled(task).await.unwrap_or(Ok(()))
+}
