@@ -15,20 +15,17 @@ use super::{
     worth::{self, Worth},
 };
 use crate::{
-    inbox::{
-        Bound, Day, Identifier, MARKER, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy,
-    },
+    inbox::{Bound, Identifier, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy},
     inspect::{Inbox, Key, Parent, Relation, fit},
     postgres::{
         DbError, ErrorKind, Part, Role, Session, Store, advisory_locks, catalog,
         ddl::{comments, keep_while, schemas},
-        sql,
+        retries, sql,
         store::{
             events::{Audit, EventKind, NewEvent},
             inboxes,
         },
     },
-    run::apply::execute_with_retries,
 };
 
 /// Inserts wait together with an exclusive lock, so each wait is short and repeated.
@@ -75,7 +72,7 @@ impl Adoption {
         schemas::require_free_names(session, &inbox).await?;
         let mut steps = prepare(session, &inbox).await?;
         let definitions = Definitions::read(session, &table).await?;
-        let today = Day::containing(catalog::server_state(session).await?.now);
+        let today = catalog::today(session).await?;
         let switch = Switch {
             table: &table,
             inbox: &inbox,
@@ -251,7 +248,7 @@ impl Adoption {
         stored.other_keys = key.count_other_keys(&table);
         if partition_by == PartitionBy::MessageId {
             // A past day without a partition may have been removed.
-            let today = Day::containing(catalog::server_state(session).await?.now);
+            let today = catalog::today(session).await?;
             stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
         }
         let settings = Settings {
@@ -260,18 +257,12 @@ impl Adoption {
         };
         let inbox = Inbox::planned(table, key, stored, settings);
         let mut statements = comments::store_policy(&inbox);
-        for day in inbox
+        let days = inbox
             .parent
             .partitions
             .iter()
-            .filter(|day| day.range().is_some())
-        {
-            statements.push(sql!(
-                "comment on table {day} is {MARKER}",
-                day = day.name,
-                MARKER
-            ));
-        }
+            .filter(|day| day.range().is_some());
+        statements.extend(days.map(|day| comments::mark(&day.name)));
         statements.extend([inboxes::delete(&self.name), inboxes::save(&inbox.stored)]);
         plan.warnings = vec![
             warnings::expiry(&inbox, "Each partition"),
@@ -317,8 +308,8 @@ async fn apply_step(
     table: &Parent,
     step: &AdoptionStep,
 ) -> Result<(), DbError> {
-    let retries = if step.is_exclusive { LOCK_RETRIES } else { 0 };
-    let result = execute_with_retries(session, &step.script, table, retries).await;
+    let count = if step.is_exclusive { LOCK_RETRIES } else { 0 };
+    let result = retries::execute(session, &step.script, table, count).await;
     result.map_err(|error| match error.kind {
         ErrorKind::Busy => error
             .context(&step.title)

@@ -3,9 +3,9 @@
 use super::facts::{Dependent, Source};
 use crate::{
     format,
-    inbox::{Identifier, Settings},
+    inbox::Settings,
     inspect::{Defect, Key, Parent},
-    postgres::sql,
+    postgres::remedy_sql,
 };
 
 /// The attach reads a table of UUIDv7 ids while inserts wait.
@@ -26,11 +26,7 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<String> {
             "it belongs to {owner}. Run inboxd as that role, or as a member of it"
         ));
     } else if !table.owner_may_create {
-        let grant = sql!(
-            "grant create on schema {schema} to {owner}",
-            schema = Identifier(table.name.schema.clone()),
-            owner
-        );
+        let grant = remedy_sql::grant_create(&table.name.schema, owner);
         reasons.push(format!(
             "its owner may not create a table in its place. Run `{grant}`"
         ));

@@ -11,7 +11,7 @@ use super::{
     step::AdoptionStep,
 };
 use crate::{
-    inbox::{Bound, Day, Identifier, MARKER, PartitionBy, QualifiedName, Range},
+    inbox::{Bound, Day, Identifier, PartitionBy, QualifiedName, Range},
     inspect::{Inbox, Parent, ReplicaIdentity},
     plan::Target,
     postgres::{
@@ -181,7 +181,7 @@ impl Switch<'_> {
         };
         vec![
             partitions::attach_partition(&target, self.inbox),
-            sql!("comment on table {old} is {MARKER}", old, MARKER),
+            comments::mark(old),
         ]
     }
 

@@ -8,7 +8,7 @@ use uuid::{Builder, Uuid};
 use crate::{
     clock,
     inbox::QualifiedName,
-    postgres::{Database, DbError, Role, Script, sql},
+    postgres::{Database, DbError, Role, Script, ddl::default_table},
 };
 
 const TOPICS: [&str; 3] = ["orders", "payments", "shipments"];
@@ -36,13 +36,7 @@ async fn send_until_error(
         let messages: [_; MESSAGES_PER_DUPLICATE] =
             std::array::from_fn(|number| (new_id(), TOPICS[number % TOPICS.len()]));
         for (id, topic) in messages.iter().chain(fastrand::choice(&messages)) {
-            let insert = sql!(
-                "insert into {inbox} (message_id, topic) values ({id}, {topic})
-                 on conflict do nothing",
-                inbox,
-                id,
-                topic
-            );
+            let insert = default_table::insert(&inbox.quoted(), *id, topic);
             session
                 .execute(&Script::transaction(Role::Login, vec![insert]))
                 .await?;

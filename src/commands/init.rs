@@ -11,10 +11,10 @@ use crate::{
     postgres::{
         DbError, ErrorKind, Role, Script, Session, Store, advisory_locks, catalog, citus,
         ddl::{default_table, grants, schemas},
-        guard,
+        retries, steps,
         store::inboxes,
     },
-    run::{Context, apply::execute_with_retries, control_schema},
+    run::{Context, control_schema},
 };
 
 const LOCK_RETRIES: usize = 4;
@@ -41,7 +41,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>, DbErro
     for setup in setups.iter().take_while(|_| !stop.is_cancelled()) {
         let inbox = &setup.inbox;
         for script in &setup.scripts {
-            let result = execute_with_retries(session, script, &inbox.parent, LOCK_RETRIES).await;
+            let result = retries::execute(session, script, &inbox.parent, LOCK_RETRIES).await;
             result.map_err(|error| error.context(format!("set up {}", inbox.name())))?;
         }
         if setup.is_new {
@@ -59,7 +59,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>, DbErro
 
 /// Plans for the inboxes that exist and those that the settings name, or else for `public.inbox`.
 pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>, DbError> {
-    let today = Day::containing(catalog::server_state(session).await?.now);
+    let today = catalog::today(session).await?;
     let mut context = context.clone();
     let own_inboxes = control_schema::own_inboxes(session).await?;
     if context.scope.named_tables().is_empty() && own_inboxes.is_empty() {
@@ -143,7 +143,7 @@ async fn find_inboxes(
 async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup, DbError> {
     let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
     if inbox.guard_defects().eq([&GuardDefect::Renamed]) {
-        scripts.push(guard::repair(&inbox, today));
+        scripts.push(steps::guard_repair_script(&inbox, today));
     }
     for role in &inbox.policy().consumer_roles {
         let grant = grants::grant_to_consumer(inbox.name(), role);

@@ -3,7 +3,7 @@
 use crate::{
     inbox::{Policy, QualifiedName, Scope, Settings},
     plan,
-    postgres::{catalog, ddl::comments},
+    postgres::{catalog, ddl::comments, steps},
     run::{CommandError, Context, record},
 };
 
@@ -25,9 +25,9 @@ pub(crate) async fn change(context: &Context, settings: Settings) -> Result<Poli
         return Err(unreadable(inbox.name()));
     }
     if let Some(step) = plan::store_policy(&inbox) {
+        let event = record::of_step(&step, steps::kind(&step.action, &inbox).history);
         let mut statements = comments::store_policy(&inbox);
-        statements
-            .extend(record::of_step(&step, &inbox, &context.audit).map(|event| event.insert()));
+        statements.extend(event.map(|event| event.by(&context.audit).insert()));
         session.execute_as(&inbox.parent.owner, statements).await?;
     }
     Ok(inbox.stored.policy)

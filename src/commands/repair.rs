@@ -4,9 +4,9 @@
 //! and is never switched off.
 
 use crate::{
-    plan::{Action, Phase, Step},
-    postgres::{Store, advisory_locks, guard},
-    run::{CommandError, Context, apply, control_schema, record},
+    plan::Action,
+    postgres::{Store, advisory_locks, steps},
+    run::{CommandError, Context, control_schema, record},
 };
 
 /// Repairs the inboxes in the scope. A run must follow, which builds the filters.
@@ -23,10 +23,9 @@ pub(crate) async fn repair(context: &Context) -> Result<(), CommandError> {
     for inbox in &observation.inboxes {
         let name = inbox.name();
         if inbox.parent.is_guarded() {
-            let step = Step::new(inbox, Phase::RepairGuard, Action::RepairGuard, "");
-            let result = apply::apply(session, &step, inbox).await;
-            result.map_err(|error| error.context(step))?;
-            guard::request_filter(session, name).await?;
+            let result = steps::apply(session, &Action::RepairGuard, inbox).await;
+            result.map_err(|error| error.context(format!("repair the guard of {name}")))?;
+            steps::request_filter(session, name).await?;
         }
         let event = context.event(Some(name), format!("repair {name}"));
         Store::open(session).await?.write(vec![event]).await?;

@@ -5,11 +5,11 @@ use chrono::TimeDelta;
 use super::{Problem, ProblemKind, remedies};
 use crate::{
     format::{date, rounded, time},
-    inbox::{Day, Identifier, Partition, Stage},
+    inbox::{Day, Partition, Stage},
     inspect::Inbox,
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
-        DbError, ErrorKind, sql,
+        DbError, ErrorKind, remedy_sql,
         store::runs::{RunRecord, StepRecord},
     },
     run::Observation,
@@ -206,24 +206,16 @@ impl<'a> DueSteps<'a> {
         let Some(error) = self.failures(phase).first().copied().or(run_error) else {
             return problem.remedy("Run `inboxd run`.");
         };
-        let table = &self.inbox.parent;
-        let (owner, schema) = (
-            &table.owner.name,
-            Identifier(self.inbox.object_names().prefix.schema),
-        );
-        problem
-            .caused_by(error)
-            .remedy(if !table.owner.is_available {
-                format!("Run inboxd as {owner}, or as a member of that role.")
-            } else if !table.owner_may_create {
-                remedies::run_sql([sql!(
-                    "grant create on schema {schema} to {owner}",
-                    schema,
-                    owner
-                )])
-            } else {
-                REMOVE_CAUSE.into()
-            })
+        let (parent, schema) = (&self.inbox.parent, self.inbox.object_names().prefix.schema);
+        let owner = &parent.owner.name;
+        let remedy = if !parent.owner.is_available {
+            format!("Run inboxd as {owner}, or as a member of that role.")
+        } else if !parent.owner_may_create {
+            remedies::run_sql([remedy_sql::grant_create(&schema, owner)])
+        } else {
+            REMOVE_CAUSE.into()
+        };
+        problem.caused_by(error).remedy(remedy)
     }
 
     pub(super) fn has_failed(&self, phase: Phase) -> bool {

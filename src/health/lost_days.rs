@@ -5,9 +5,9 @@ use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::{
     format,
     inbox::{Day, Partition, PartitionBy, Stage},
-    inspect::{Column, Inbox},
+    inspect::Inbox,
     plan::Phase,
-    postgres::{Sql, sql},
+    postgres::{ddl::comments, remedy_sql},
     run::Observation,
 };
 
@@ -54,8 +54,12 @@ fn of_detached(
     let problem = due.with_cause(Phase::Provide, problem);
     let acknowledge = acknowledge_command(inbox, detached);
     let unmarked = detached.iter().filter(|day| day.marker.is_none());
-    let markers = Vec::from_iter(unmarked.map(|day| remedies::mark(&day.name)));
-    let columns = Vec::from_iter(detached.iter().flat_map(|day| align_columns(inbox, day)));
+    let markers = Vec::from_iter(unmarked.map(|day| comments::mark(&day.name)));
+    let columns = Vec::from_iter(
+        detached
+            .iter()
+            .flat_map(|day| remedy_sql::add_missing_columns(inbox, day)),
+    );
     Some(if !markers.is_empty() {
         problem.remedy(format!(
             "{} The next run then attaches the table, and it expires like any day. If you have \
@@ -109,38 +113,4 @@ fn acknowledge_command(inbox: &Inbox, lost: &[&Partition]) -> String {
     let days = Vec::from_iter(days(lost).iter().map(Day::to_string)).join(" ");
     let flag = format::inbox_flag(inbox.name());
     format!("`inboxd acknowledge {days} {flag}`")
-}
-
-/// Adds the columns that were added to the inbox while a day was detached.
-fn align_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
-    let is_missing = |column: &&Column| {
-        matches!(day.stage, Stage::Detached(_))
-            && !column.is_generated
-            && !day.columns.contains(&column.name)
-    };
-    let add = |column: &Column| {
-        sql!(
-            "alter table {day} add {name} {declared} default {default}{not_null}",
-            day = day.name,
-            name = column.name,
-            declared = Sql::from_catalog(&column.declared_type),
-            default = column.default.as_deref().map(Sql::from_catalog),
-            not_null = sql!(if column.is_not_null { " not null" } else { "" }),
-        )
-    };
-    // If the day has a column that the inbox lacks, one may have been renamed.
-    if day
-        .columns
-        .iter()
-        .any(|name| inbox.parent.column(name).is_none())
-    {
-        return Vec::new();
-    }
-    inbox
-        .parent
-        .columns
-        .iter()
-        .filter(is_missing)
-        .map(add)
-        .collect()
 }

@@ -109,7 +109,9 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     found.extend(lost_days::problems(inbox, observation, &due));
     let stall = || evidence.stalls.get(&inbox.parent.oid).map(Stall::problem);
     found.extend(waiting_inserts(inbox, evidence).or_else(stall));
-    found.extend(remedies::of_publications(inbox));
+    for (name, risk) in inbox.risky_publications() {
+        found.push(remedies::of_publication(inbox, name, risk));
+    }
     let has_setting = found
         .iter()
         .any(|problem| problem.kind == ProblemKind::Setting);

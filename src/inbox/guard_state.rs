@@ -50,7 +50,7 @@ pub(crate) struct OpenDays {
     pub(crate) last_day: Day,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Filter {
     /// The end of the name of its table.
     pub(crate) number: u32,

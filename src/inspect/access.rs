@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Defect, Parent, RoleFacts, SessionSetting};
+use super::{Parent, RoleFacts, SessionSetting};
 use crate::{
     duration,
     inbox::{Identifier, QualifiedName, StoredPolicy},
@@ -48,16 +48,14 @@ pub(super) fn logins(table: &Parent, stored: &StoredPolicy) -> BTreeMap<Identifi
         .collect()
 }
 
-pub(super) fn defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
-    let mut groups = table.stored_consumer_roles();
-    groups.retain(|group| stored.policy.consumer_roles.contains(group));
-
-    let mut lacks = Vec::new();
+/// What the owner and the consumer roles lack for inserts.
+pub(super) fn missing(table: &Parent, stored: &StoredPolicy) -> Vec<(Identifier, MissingAccess)> {
+    let mut missing = Vec::new();
     let mut add = |role: &Identifier, found: Vec<MissingAccess>| {
-        lacks.extend(found.into_iter().map(|lack| (role.clone(), lack)));
+        missing.extend(found.into_iter().map(|access| (role.clone(), access)));
     };
     add(&table.owner.name, lacks_of_owner(table));
-    for group in &groups {
+    for group in &granted_roles(table, stored) {
         let Some(facts) = find_role(table, group) else {
             add(group, vec![MissingAccess::Existence]);
             continue;
@@ -67,27 +65,36 @@ pub(super) fn defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
             add(login, lacks_of_login(table, login, group));
         }
     }
-    let mut defects = Vec::from_iter((!lacks.is_empty()).then_some(Defect::NoAccess(lacks)));
-    if table.database.is_closed {
-        defects.push(Defect::ClosedDatabase(table.database.name.clone()));
-    }
+    missing
+}
+
+/// The settings of roles that switch the guard off, or that make the inserts of consumers fail.
+pub(super) fn harmful_settings<'a>(
+    table: &'a Parent,
+    stored: &StoredPolicy,
+) -> Vec<&'a SessionSetting> {
+    let (groups, mut harmful) = (granted_roles(table, stored), Vec::new());
     for role in table
         .roles
         .iter()
         .filter(|role| role.can_log_in && role.may_insert)
     {
-        // inboxd overrides the settings of its own sessions, and those are the owner's.
+        // The owner is left out, because inboxd overrides the settings of its own sessions.
         let is_consumer = groups.is_empty() && role.name != table.owner.name
             || groups.iter().any(|group| role.is_in(group));
-        for setting in &role.settings {
-            if setting.disables_triggers() && table.is_guarded() {
-                defects.push(Defect::TriggersOff(setting.clone()));
-            } else if is_consumer && setting.fails_inserts(role, table) {
-                defects.push(Defect::HarmfulSetting(setting.clone()));
-            }
-        }
+        harmful.extend(role.settings.iter().filter(|setting| {
+            setting.disables_triggers() && table.is_guarded()
+                || is_consumer && setting.fails_inserts(role, table)
+        }));
     }
-    defects
+    harmful
+}
+
+/// The consumer roles of the policy, without new ones that have not got their privileges yet.
+fn granted_roles(table: &Parent, stored: &StoredPolicy) -> Vec<Identifier> {
+    let mut groups = table.stored_consumer_roles();
+    groups.retain(|group| stored.policy.consumer_roles.contains(group));
+    groups
 }
 
 /// The group and its members, without the owner, who may be a member only to administer it.
@@ -163,7 +170,7 @@ impl RoleFacts {
 }
 
 impl SessionSetting {
-    fn disables_triggers(&self) -> bool {
+    pub(super) fn disables_triggers(&self) -> bool {
         self.name.0 == "session_replication_role" && self.value.eq_ignore_ascii_case("replica")
     }
 

@@ -167,7 +167,20 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
     let mut defects = Vec::from_iter(found.into_iter().flatten());
     // A change of owner also takes privileges away. That is not reported twice.
     if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
-        defects.extend(access::defects(table, stored));
+        defects.extend(non_empty(access::missing(table, stored)).map(Defect::NoAccess));
+        let database = &table.database;
+        defects.extend(
+            database
+                .is_closed
+                .then(|| Defect::ClosedDatabase(database.name.clone())),
+        );
+        for setting in access::harmful_settings(table, stored) {
+            defects.push(if setting.disables_triggers() {
+                Defect::TriggersOff(setting.clone())
+            } else {
+                Defect::HarmfulSetting(setting.clone())
+            });
+        }
     }
     if is_guarded {
         defects.extend(

@@ -25,4 +25,5 @@ pub(crate) use self::{
     inbox::Inbox,
     key::Key,
     properties::Adjustment,
+    subscribers::SubscriberRisk,
 };

@@ -4,7 +4,6 @@ mod create;
 mod expire;
 mod forecast;
 mod guard;
-mod repair;
 mod rules;
 mod step;
 #[cfg(test)]
@@ -13,7 +12,6 @@ mod tests;
 pub(crate) use self::{
     expire::{expiry, removal_at, removed_until},
     forecast::{MAX_FORECAST_DAYS, forecast},
-    repair::store_policy,
-    rules::plan,
+    rules::{plan, store_policy},
     step::{Action, Conditions, Phase, Step, Target},
 };

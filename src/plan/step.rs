@@ -1,12 +1,14 @@
 //! The steps of a plan. Logs, HTTP and the CLI show the same values.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use std::fmt;
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    inbox::{Day, OpenDays, Partition, QualifiedName, Range},
+    inbox::{Bound, Day, DetachedBy, Filter, OpenDays, Partition, QualifiedName, Range, Stage},
     inspect::Inbox,
 };
 
@@ -42,26 +44,13 @@ pub(crate) struct Step {
 #[serde(tag = "action", rename_all = "snake_case")]
 pub(crate) enum Action {
     StorePolicy,
-    /// Install the guard again. It searches everywhere until it has a new filter.
-    RepairGuard,
-    /// Repair the change trigger, which records a truncated day.
-    RepairChangeTrigger,
-    /// Repair the triggers that refuse an update or a delete by `ctid` alone.
-    RepairCtidCheck,
-    /// Give a day the row-level security and the replica identity of the inbox.
-    Adjust {
-        table: QualifiedName,
-    },
-    /// Build the unique index of a day again.
-    RestoreKey(Target),
-    SetPrivileges,
     Create(Target),
     Attach(Target),
     /// Let the default of `inbox_day` choose these days.
     Open(OpenDays),
-    /// Let the guard search everywhere, and accept rows from a day on again.
-    Reset {
-        reopen: Option<Day>,
+    /// Close the days before `until`, and add their messages to the filter.
+    Filter {
+        until: Day,
     },
     Detach(Target),
     /// Complete a concurrent detach that was interrupted.
@@ -69,10 +58,23 @@ pub(crate) enum Action {
     Drop(Target),
     /// Leave the detached table to its owner.
     Keep(Target),
-    /// Refuse rows of past days, and add those days to the filter.
-    Filter {
-        until: Day,
+    SetPrivileges,
+    /// Give a table the row-level security and the replica identity that the inbox calls for.
+    Adjust {
+        table: QualifiedName,
     },
+    /// Install the guard again. It searches all days until it has a new filter.
+    RepairGuard,
+    /// Make the guard search all days. With `reopen`, it also accepts rows from that day on again.
+    Reset {
+        reopen: Option<Day>,
+    },
+    /// Restore the triggers that notice when a day is truncated.
+    RepairChangeTrigger,
+    /// Restore the triggers that refuse an update or a delete by `ctid` alone.
+    RepairCtidCheck,
+    /// Build the unique index of a day again.
+    RestoreKey(Target),
 }
 
 /// The partition that an action changes.
@@ -97,11 +99,85 @@ pub(crate) enum Phase {
 }
 
 impl Action {
-    /// Whether it attaches a day that the filter would hide, so that a reset must come first.
-    pub(crate) fn needs_reset(&self, inbox: &Inbox) -> bool {
-        let filter = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
-        matches!(self, Self::Create(day) | Self::Attach(day)
-            if filter.is_some_and(|filter| filter.covers(day.range)))
+    fn verb_and_target(&self) -> (&'static str, Option<&Target>) {
+        match self {
+            Self::StorePolicy => ("store the policy of", None),
+            Self::Create(day) => ("create", Some(day)),
+            Self::Attach(day) => ("attach", Some(day)),
+            Self::Open(_) => ("open the next days of", None),
+            Self::Filter { .. } => ("build the filter of", None),
+            Self::Detach(day) => ("detach", Some(day)),
+            Self::Finalize(day) => ("finalize the detach of", Some(day)),
+            Self::Drop(day) => ("drop", Some(day)),
+            Self::Keep(day) => ("keep", Some(day)),
+            Self::SetPrivileges => ("set privileges for", None),
+            Self::Adjust { .. } => ("adjust", None),
+            Self::RepairGuard => ("repair the guard of", None),
+            Self::Reset { .. } => ("reset the guard of", None),
+            Self::RepairChangeTrigger => ("repair the change trigger of", None),
+            Self::RepairCtidCheck => ("repair the ctid check of", None),
+            Self::RestoreKey(day) => ("restore the key of", Some(day)),
+        }
+    }
+
+    /// Changes an inbox in memory as the action would change it in the database, for the forecast.
+    pub(super) fn simulate(&self, inbox: &mut Inbox, now: DateTime<Utc>) {
+        let mut set_stage = |target: &Target, stage| {
+            let same = inbox
+                .partitions
+                .iter_mut()
+                .filter(|day| day.name == target.partition);
+            same.for_each(|day| day.stage = stage);
+        };
+        match self {
+            Self::Create(day) => {
+                inbox
+                    .partitions
+                    .push(Partition::new(day.partition.clone(), day.range));
+                inbox.partitions.sort_by_key(|day| day.range);
+            }
+            Self::Attach(day) => set_stage(day, Stage::Attached),
+            // If a run has begun the detach, a later step of the same plan removes the day.
+            Self::Detach(day) | Self::Finalize(day) => {
+                set_stage(day, Stage::Detached(DetachedBy::Person))
+            }
+            Self::Drop(gone) | Self::Keep(gone) => {
+                inbox.partitions.retain(|day| day.name != gone.partition)
+            }
+            Self::Open(days) => {
+                let attached = inbox.attached().flat_map(|day| day.range.days()).collect();
+                inbox.guard = inbox
+                    .guard
+                    .take()
+                    .map(|guard| guard.accept_days(&attached).with_open(*days));
+            }
+            Self::Filter { until } => {
+                // A service closes a day right after midnight. The forecast has only hourly runs.
+                let is_on_time = now - until.start() < TimeDelta::hours(2);
+                let at = if is_on_time { until.start() } else { now };
+                inbox.guard = inbox.guard.take().map(|guard| {
+                    let closed = guard.move_default_to(*until).refuse_past_days();
+                    closed.use_filter(
+                        Filter {
+                            until: *until,
+                            ..Filter::default()
+                        },
+                        at,
+                        Bound::Min,
+                    )
+                });
+                inbox.apply_closings();
+            }
+            // After the first run, the forecast assumes that all repairs have succeeded.
+            Self::StorePolicy
+            | Self::SetPrivileges
+            | Self::Adjust { .. }
+            | Self::RepairGuard
+            | Self::Reset { .. }
+            | Self::RepairChangeTrigger
+            | Self::RepairCtidCheck
+            | Self::RestoreKey(_) => {}
+        }
     }
 }
 
@@ -120,18 +196,17 @@ impl Step {
         }
     }
 
-    /// `None` if the step is about the whole inbox.
+    /// The partition that the step changes. `None` if it is about the whole inbox.
     pub(crate) fn target(&self) -> Option<&Target> {
-        match &self.action {
-            Action::Create(target)
-            | Action::Attach(target)
-            | Action::Detach(target)
-            | Action::Finalize(target)
-            | Action::Drop(target)
-            | Action::RestoreKey(target)
-            | Action::Keep(target) => Some(target),
-            _ => None,
+        self.action.verb_and_target().1
+    }
+
+    /// The table that people are told about: the one that is changed, or else the inbox.
+    pub(crate) fn table(&self) -> &QualifiedName {
+        if let Action::Adjust { table } = &self.action {
+            return table;
         }
+        self.target().map_or(&self.inbox, |day| &day.partition)
     }
 
     /// Whether both steps are part of one change, such as the detach and the drop of a partition.
@@ -145,26 +220,7 @@ impl Step {
 /// `drop public.inbox_2026_12_21`
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = match self.action {
-            Action::StorePolicy => "store the policy of",
-            Action::RepairGuard => "repair the guard of",
-            Action::RepairChangeTrigger => "repair the change trigger of",
-            Action::RepairCtidCheck => "repair the ctid check of",
-            Action::Adjust { ref table } => return write!(f, "adjust {table}"),
-            Action::RestoreKey(_) => "restore the key of",
-            Action::SetPrivileges => "set privileges for",
-            Action::Create(_) => "create",
-            Action::Attach(_) => "attach",
-            Action::Open(_) => "open the next days of",
-            Action::Reset { .. } => "reset the guard of",
-            Action::Detach(_) => "detach",
-            Action::Finalize(_) => "finalize the detach of",
-            Action::Drop(_) => "drop",
-            Action::Keep(_) => "keep",
-            Action::Filter { .. } => "build the filter of",
-        };
-        let table = self.target().map_or(&self.inbox, |day| &day.partition);
-        write!(f, "{verb} {table}")
+        write!(f, "{} {}", self.action.verb_and_target().0, self.table())
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::de::DeserializeOwned;
 
-use super::{DbError, Role, Session, Sql, sql, sql_file};
+use super::{DbError, Role, Session, sql, sql_file};
 use crate::{
     inbox::first_uuid,
     inspect::{Citus, Parent},
@@ -38,18 +38,6 @@ pub(crate) fn of_new_table(session: &Session) -> Citus {
     } else {
         Citus::Absent
     }
-}
-
-/// Gives a statement a text of its own, although a transaction is sent as one message.
-pub(super) fn isolate(statement: &Sql) -> Sql {
-    sql!(
-        "do $body$ begin execute {text}; end $body$",
-        text = statement.to_string()
-    )
-}
-
-pub(super) fn refuses_concurrent_detach(table: &Parent) -> bool {
-    table.citus == Citus::Distributed
 }
 
 pub(crate) fn refuses_row_locks(table: &Parent) -> bool {

@@ -42,22 +42,24 @@ impl Script {
         Self::new(role, vec![Part::Transaction(statements)])
     }
 
+    pub(crate) fn with_timeouts(self, lock_timeout: Duration, statement_timeout: Duration) -> Self {
+        Self {
+            lock_timeout,
+            statement_timeout,
+            ..self
+        }
+    }
+
     /// The statements that set the timeouts and the role. `scope` is `local` or `session`.
     pub(super) fn settings(&self, scope: &'static str) -> Vec<Sql> {
-        let scope = sql!(scope);
-        vec![
-            sql!(
-                "set {scope} lock_timeout = {ms}",
-                scope,
-                ms = self.lock_timeout
-            ),
-            sql!(
-                "set {scope} statement_timeout = {ms}",
-                scope,
-                ms = self.statement_timeout
-            ),
-            sql!("set {scope} role to {role}", scope, role = self.role),
-        ]
+        vec![sql!(
+            "set {scope} lock_timeout = {lock};\nset {scope} statement_timeout = {statement};
+set {scope} role to {role}",
+            scope = sql!(scope),
+            lock = self.lock_timeout,
+            statement = self.statement_timeout,
+            role = self.role,
+        )]
     }
 
     /// The statements as a person runs them in `psql`.

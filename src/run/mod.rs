@@ -1,13 +1,12 @@
 //! A run: it observes the database, applies the steps that are due, and records them.
 
-pub(crate) mod apply;
+pub(crate) mod backoff;
 mod context;
 pub(crate) mod control_schema;
 mod error;
 mod observe;
 mod passes;
 pub(crate) mod record;
-pub(crate) mod retry;
 
 pub(crate) use self::{
     context::Context,

@@ -5,12 +5,13 @@ use std::time::Instant;
 
 use chrono::{DateTime, Utc};
 
-use super::{Context, apply::apply, control_schema, record, retry};
+use super::{Context, backoff, control_schema, record};
 use crate::{
     inspect::Inbox,
     plan::{self, Phase, Step},
     postgres::{
         DbError, ErrorKind, Session, Store, advisory_locks, catalog,
+        steps::{self, History},
         store::{
             events::NewEvent,
             runs::{RunRecord, StepOutcome, StepRecord},
@@ -30,6 +31,7 @@ pub(crate) struct Run {
     context: Context,
     session: Session,
     steps: Vec<StepRecord>,
+    done: Vec<(Step, History)>,
     steps_of_last_run: Vec<StepRecord>,
 }
 
@@ -48,6 +50,7 @@ impl Run {
             context: context.clone(),
             session,
             steps: Vec::new(),
+            done: Vec::new(),
             steps_of_last_run: Vec::new(),
         })
     }
@@ -59,8 +62,7 @@ impl Run {
             if error.is_some() {
                 self.session = self.context.database.connect().await?;
             }
-            self.record(record::of_run(self.id, &self.steps, &self.context.audit))
-                .await?;
+            self.record(record::of_run(self.id, &self.done)).await?;
             Store::open(&mut self.session)
                 .await?
                 .finish_run(self.id, &self.steps, error.as_ref())
@@ -125,16 +127,16 @@ impl Run {
         inbox: &Inbox,
         now: DateTime<Utc>,
     ) -> Result<StepRecord, DbError> {
-        let postponed = retry::postponed(&step, &self.steps_of_last_run, now);
+        let postponed = backoff::postponed(&step, &self.steps_of_last_run, now);
         if let Some(record) = postponed.filter(|_| self.is_automatic) {
             return Ok(record.clone());
         }
-        let start = Instant::now();
-        let (outcome, retry) = match apply(&mut self.session, &step, inbox).await {
+        let (start, kind) = (Instant::now(), steps::kind(&step.action, inbox));
+        let (outcome, retry) = match steps::apply(&mut self.session, &step.action, inbox).await {
             Ok(()) => {
                 tracing::debug!(reason = step.reason, "{step}");
-                self.record(record::of_step(&step, inbox, &self.context.audit))
-                    .await?;
+                self.record(record::of_step(&step, kind.history)).await?;
+                self.done.push((step.clone(), kind.history));
                 (StepOutcome::Done, None)
             }
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error.context(step)),
@@ -142,7 +144,8 @@ impl Run {
                 tracing::debug!(%error, "could not {step}");
                 let now = catalog::server_state(&mut self.session).await?.now;
                 let last_run = &self.steps_of_last_run;
-                let retry = retry::after_failure(&step, &error, start.elapsed(), last_run, now);
+                let retry =
+                    backoff::after_failure(&step, &kind, &error, start.elapsed(), last_run, now);
                 (StepOutcome::Failed(error), retry)
             }
         };
@@ -157,7 +160,7 @@ impl Run {
         let Some(event) = event else { return Ok(()) };
         let event = NewEvent {
             run: Some(self.id),
-            ..event
+            ..event.by(&self.context.audit)
         };
         Store::open(&mut self.session)
             .await?

@@ -1,5 +1,4 @@
-//! What a run writes into the history: repairs, changes of policy, a summary, and the times in
-//! which messages may have been processed twice.
+//! What a run stores: the state that it has observed, and the events of its steps.
 
 use std::collections::BTreeSet;
 
@@ -7,89 +6,50 @@ use super::{Context, Observation};
 use crate::{
     format,
     history::Findings,
-    inspect::Inbox,
-    plan::{Action, Step},
+    plan::Step,
     postgres::{
         DbError, Session, Store,
+        steps::History,
         store::{
-            events::{self, Audit, EventKind, NewEvent},
+            events::{self, EventKind, NewEvent},
             inboxes, partitions,
-            runs::StepRecord,
         },
     },
 };
 
-/// The event of a step that was done. `None` if it is routine.
-pub(crate) fn of_step(step: &Step, inbox: &Inbox, audit: &Audit) -> Option<NewEvent> {
-    let name = inbox.name();
-    let (kind, text) = match step.action {
-        Action::StorePolicy => {
-            let old = inbox.parent.stored_policy();
-            if old.is_some_and(|old| (&old.policy, &old.table) == (inbox.policy(), name)) {
-                return None;
-            }
-            (EventKind::Policy, format!("Policy of {}", name.short()))
-        }
-        // A removal that a hold or a pause has stopped is not a repair.
-        Action::Attach(ref target)
-            if inbox
-                .partitions
-                .iter()
-                .any(|day| day.name == target.partition && day.is_removing()) =>
-        {
-            return None;
-        }
-        Action::RepairGuard
-        | Action::RepairChangeTrigger
-        | Action::RepairCtidCheck
-        | Action::RestoreKey(_)
-        | Action::Attach(_) => {
-            let table = step.target().map_or(name, |day| &day.partition);
-            (EventKind::Repair, format!("Repaired {}", table.short()))
-        }
-        _ => return None,
+/// The event of a step that was done. `None` if it has no event of its own.
+pub(crate) fn of_step(step: &Step, history: History) -> Option<NewEvent> {
+    let (kind, text) = match history {
+        History::Routine | History::Summary(_) => return None,
+        History::Repair => (EventKind::Repair, "Repaired"),
+        History::Policy => (EventKind::Policy, "Policy of"),
     };
-    let event = NewEvent::new(kind, Some(name), format!("{text}: {}", step.reason));
-    Some(NewEvent {
-        audit: audit.clone(),
-        ..event
-    })
+    let text = format!("{text} {}: {}", step.table().short(), step.reason);
+    Some(NewEvent::new(kind, Some(&step.inbox), text))
 }
 
-/// `Run 7: created inbox_2027_03_09; dropped inbox_2027_03_01`. `None` if nothing was changed.
-pub(crate) fn of_run(id: i64, steps: &[StepRecord], audit: &Audit) -> Option<NewEvent> {
-    let done = steps.iter().filter(|record| record.error().is_none());
-    let done = Vec::from_iter(done.map(|record| &record.step));
-    let first = done.first()?;
-    let part = |verb: &str, is_match: fn(&Action) -> bool| {
-        let steps = done.iter().filter(|step| is_match(&step.action));
-        let tables =
-            steps.map(|step| &step.target().map_or(&step.inbox, |day| &day.partition).name);
-        let tables = Vec::from_iter(BTreeSet::from_iter(tables));
-        (!tables.is_empty()).then(|| format!("{verb} {}", format::list(&tables)))
-    };
-    let parts = [
-        part("created", |action| matches!(action, Action::Create(_))),
-        part("dropped", |action| matches!(action, Action::Drop(_))),
-        part("detached and kept", |action| {
-            matches!(action, Action::Keep(_))
-        }),
-        part("built the filter of", |action| {
-            matches!(action, Action::Filter { .. })
-        }),
-    ];
+/// `Run 7: created inbox_2027_03_09; dropped inbox_2027_03_01`. `None` if no step was done.
+pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<NewEvent> {
+    let mut by_verb = Vec::<(&str, Vec<&String>)>::new();
+    for (step, history) in done {
+        if let History::Summary(verb) = history {
+            match by_verb.iter_mut().find(|(known, _)| known == verb) {
+                Some((_, tables)) => tables.push(&step.table().name),
+                None => by_verb.push((verb, vec![&step.table().name])),
+            }
+        }
+    }
+    let parts = by_verb
+        .iter()
+        .map(|(verb, tables)| format!("{verb} {}", format::list(tables)));
     let text = parts
-        .into_iter()
-        .flatten()
-        .reduce(|all, part| format!("{all}; {part}"));
-    let text = format!("Run {id}: {}", text.unwrap_or_else(|| first.to_string()));
-    let inboxes = BTreeSet::from_iter(done.iter().map(|step| step.inbox.clone()));
-    Some(NewEvent {
-        inboxes: Vec::from_iter(inboxes),
-        audit: audit.clone(),
-        run: Some(id),
-        ..NewEvent::new(EventKind::Run, None, text)
-    })
+        .reduce(|all, part| format!("{all}; {part}"))
+        .unwrap_or(done.first()?.0.to_string());
+    let mut event = NewEvent::new(EventKind::Run, None, format!("Run {id}: {text}"));
+    event.inboxes = Vec::from_iter(BTreeSet::from_iter(
+        done.iter().map(|(step, _)| step.inbox.clone()),
+    ));
+    Some(event)
 }
 
 /// Stores what a run has observed: the inboxes, their partitions and their exposures.

@@ -9,7 +9,7 @@ use crate::{
     history::{Change, Findings},
     plan::{Phase, Step, plan},
     postgres::DbError,
-    run::retry,
+    run::backoff,
 };
 
 /// The time between runs for a reason that the first run did not remove.
@@ -40,7 +40,7 @@ pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
         open_problems,
     } = checked;
     let last_run = snapshot.last_run.as_ref().map_or(&[][..], |run| &run.steps);
-    let is_postponed = |step: &Step| retry::postponed(step, last_run, observation.now).is_some();
+    let is_postponed = |step: &Step| backoff::postponed(step, last_run, observation.now).is_some();
     let mut reasons = Vec::new();
     for inbox in &observation.inboxes {
         let urgent = plan(inbox, observation.conditions())

@@ -7,6 +7,6 @@ pub(crate) mod statistics;
 mod tables;
 
 pub(crate) use self::{
-    server::{ServerState, may_create_in, require_roles, server_state},
+    server::{ServerState, may_create_in, require_roles, server_state, today},
     tables::{SET_ROLE_PRIVILEGE, find_table, table, tables, version},
 };

@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
 use crate::{
-    inbox::Identifier,
+    inbox::{Day, Identifier},
     postgres::{DbError, ErrorKind, Role, Session, sql},
 };
 
@@ -66,4 +66,9 @@ pub(crate) async fn require_roles(
         let message = format!("consumer_roles: there is no role {role}");
         Err(DbError::new(ErrorKind::InvalidData, message))
     })
+}
+
+/// The present day by the database's clock.
+pub(crate) async fn today(session: &mut Session) -> Result<Day, DbError> {
+    Ok(Day::containing(server_state(session).await?.now))
 }

@@ -17,7 +17,7 @@ use crate::{
     inbox::Identifier,
     inspect::Owner,
     postgres::{
-        DbError, ErrorKind, Part, Role, Script, Sql, citus,
+        DbError, ErrorKind, Part, Role, Script, Sql,
         error::may_be_due_to_tls,
         role::Login,
         script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
@@ -190,7 +190,8 @@ impl Session {
     ) -> Result<Option<String>, DbError> {
         let mut message = script.settings("local");
         for statement in statements {
-            let isolated = (self.backend.has_citus && !is_query).then(|| citus::isolate(statement));
+            let isolated =
+                (self.backend.has_citus && !is_query).then(|| isolate_for_citus(statement));
             let statement = isolated.as_ref().unwrap_or(statement);
             message.push(
                 self.backend
@@ -222,4 +223,13 @@ impl Session {
         self.connection = Some(connection);
         Ok(rows?.last().and_then(|row| row.try_get_unchecked(0).ok()))
     }
+}
+
+/// Citus sends the whole message that has an `alter table` to its workers, where the other statements
+/// fail. Within `execute`, it sees only the one statement.
+fn isolate_for_citus(statement: &Sql) -> Sql {
+    sql!(
+        "do $body$ begin execute {text}; end $body$",
+        text = statement.to_string()
+    )
 }

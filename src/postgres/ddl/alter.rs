@@ -1,10 +1,9 @@
 //! The statements that set what a partition does not inherit: row-level security, the replica
 //! identity, and storage parameters. `inbox/descendants.rs` decides which are needed.
 
-use super::lock_limits;
 use crate::{
     inbox::{Identifier, QualifiedName},
-    inspect::{Parent, Relation, ReplicaIdentity},
+    inspect::{Relation, ReplicaIdentity},
     postgres::{Sql, sql},
 };
 
@@ -23,17 +22,6 @@ pub(crate) fn copy_storage_parameters(partition: &QualifiedName, newest: &Relati
             parameters
         )
     })
-}
-
-/// Gives one table the row-level security and the replica identity that it needs. No row is read.
-pub(crate) fn adjust(name: &QualifiedName, inbox: &Parent) -> Vec<Sql> {
-    let mut statements = vec![lock_limits::yield_to_dump(name, &inbox.name)];
-    statements.extend(lock_limits::lock_briefly(name, "access exclusive"));
-    for change in inbox.adjustments().iter().filter(|one| one.table == *name) {
-        statements.extend(change.row_security.map(|is_on| row_security(name, is_on)));
-        statements.extend(change.replica_identity.map(|to| replica_identity(name, to)));
-    }
-    statements
 }
 
 pub(crate) fn row_security(table: &QualifiedName, is_enabled: bool) -> Sql {

@@ -1,11 +1,11 @@
 //! The change trigger, `inboxd_change`. Its function `…_note_change` marks a day as damaged when it
 //! is truncated, and a filter when it is changed by hand.
 
-use super::{grants, lock_limits};
+use super::grants;
 use crate::{
     inbox::{ObjectNames, QualifiedName},
     inspect::{Inbox, NOTE_CHANGE},
-    postgres::{Part, Sql, sql},
+    postgres::{Sql, sql},
 };
 
 pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
@@ -30,17 +30,6 @@ pub(crate) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> S
 
 pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
     sql!("drop trigger if exists inboxd_change on {day}", day)
-}
-
-/// Creates the function and the missing triggers again. Each day is locked on its own.
-pub(crate) fn repair(inbox: &Inbox) -> Vec<Part> {
-    let mut parts = vec![Part::Transaction(create_function(inbox))];
-    for day in inbox.days_without_change_trigger().unwrap_or_default() {
-        let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
-        statements.extend(create_on_day(inbox, day));
-        parts.push(Part::Transaction(statements));
-    }
-    parts
 }
 
 /// It fires always, because scripts that empty all tables often set `session_replication_role`.

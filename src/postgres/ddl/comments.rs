@@ -2,10 +2,18 @@
 
 use super::{grants, keep_while};
 use crate::{
-    inbox::{Identifier, Partition, PartitionMarker, QualifiedName, StoredPolicy, marker},
+    inbox::{Identifier, MARKER, Partition, PartitionMarker, QualifiedName, StoredPolicy, marker},
     inspect::{Inbox, Parent},
     postgres::{Sql, sql, sql_file},
 };
+
+pub(crate) fn mark(partition: &QualifiedName) -> Sql {
+    sql!(
+        "comment on table {partition} is {MARKER}",
+        partition,
+        MARKER
+    )
+}
 
 pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
     sql!("comment on table {partition} is null", partition)

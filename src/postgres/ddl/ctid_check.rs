@@ -1,6 +1,6 @@
 //! The triggers that refuse an update or a delete by `ctid` alone, which would hit every day.
 
-use super::{grants, lock_limits};
+use super::grants;
 use crate::{
     inspect::{CHECK_CTID, Inbox},
     postgres::{Sql, sql, sql_file},
@@ -21,12 +21,4 @@ pub(crate) fn create(inbox: &Inbox) -> Vec<Sql> {
             function
         ),
     ]
-}
-
-pub(crate) fn repair(inbox: &Inbox) -> Vec<Sql> {
-    [
-        lock_limits::lock_briefly(inbox.name(), "share row exclusive"),
-        create(inbox),
-    ]
-    .concat()
 }

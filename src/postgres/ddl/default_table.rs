@@ -82,7 +82,15 @@ pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
     } else {
         inbox.quoted()
     };
-    format!(
-        "insert into {table} (message_id, topic) values ('{id}', 'orders') on conflict do nothing;"
+    format!("{};", insert(&table, id, "orders"))
+}
+
+/// `table` is a name as SQL has it, with any quotes that it needs.
+pub(crate) fn insert(table: &str, id: Uuid, topic: &str) -> Sql {
+    sql!(
+        "insert into {table} (message_id, topic) values ({id}, {topic}) on conflict do nothing",
+        table = Sql::from_catalog(table),
+        id,
+        topic
     )
 }

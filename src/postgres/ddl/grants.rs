@@ -8,25 +8,6 @@ use crate::{
     postgres::{Sql, sql, sql_file},
 };
 
-/// Corrects the privileges on all our objects for an inbox.
-pub(crate) fn correct(inbox: &Parent) -> Vec<Sql> {
-    let (wrong, owner) = (inbox.relations_with_wrong_privileges(), &inbox.owner.name);
-    let revoked = wrong.iter().filter(|found| found.owner_lacks_rights);
-    let grants =
-        revoked.map(|found| sql!("grant all on {name} to {owner}", name = found.name, owner));
-    let mut statements = Vec::from_iter(grants);
-    statements.extend(
-        inbox
-            .functions_with_wrong_privileges()
-            .map(|found| revoke_all_on_function(&found.name, "")),
-    );
-    statements.extend(restrict(
-        inbox,
-        wrong.iter().map(|found| &found.name).collect(),
-    ));
-    statements
-}
-
 /// Leaves these relations of an inbox to its owner, and lets its readers read them.
 pub(crate) fn restrict(inbox: &Parent, relations: Vec<&QualifiedName>) -> Vec<Sql> {
     let mut statements = vec![revoke_all_on_relations(&relations)];

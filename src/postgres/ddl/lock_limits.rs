@@ -7,7 +7,12 @@ use std::time::Duration;
 
 use crate::{
     inbox::QualifiedName,
-    postgres::{Sql, script::LOCK_TIMEOUT, sql, sql_file},
+    inspect::{Citus, Parent},
+    postgres::{
+        DbError, Part, Role, Script, Session, Sql,
+        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
+        sql, sql_file,
+    },
 };
 
 /// For a lock that other sessions queue behind. With the work itself, they wait up to 100 ms.
@@ -56,4 +61,36 @@ pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql
         table = table.quoted(),
         inbox = inbox.quoted()
     )
+}
+
+/// Executes statements that change the partitions of an inbox, as its owner. They may take long,
+/// because `keep_while` and the attach of a detached day read all rows of that day.
+pub(crate) async fn execute(
+    session: &mut Session,
+    table: &Parent,
+    part: Part,
+) -> Result<(), DbError> {
+    // Attaching or detaching a day locks the tables at the other end of foreign keys, a default
+    // partition, and with a plain detach the inbox. Other sessions queue behind each of these locks
+    // until the last one is granted, so the waits share the limit.
+    let locks_inbox = table.default_partition().is_some() || needs_plain_detach(table);
+    let lock_timeout = match u32::try_from(table.related_tables.len() + usize::from(locks_inbox)) {
+        Ok(0) | Err(_) => LOCK_TIMEOUT,
+        Ok(locks) => (SHORT_LOCK_TIMEOUT / locks).max(Duration::from_millis(1)),
+    };
+    let script = Script::new(Role::owner(&table.owner), vec![part]);
+    session
+        .execute(&script.with_timeouts(lock_timeout, SCAN_TIMEOUT))
+        .await
+}
+
+/// Whether a detach cannot be concurrent, and so locks the whole inbox. Citus refuses a concurrent
+/// one. It also evaluates the partition's checks, and cannot be confined to the owner's rights, so it
+/// is not used if a check calls another role's code.
+pub(crate) fn needs_plain_detach(table: &Parent) -> bool {
+    table.citus == Citus::Distributed
+        || table
+            .partitions
+            .iter()
+            .any(|day| day.has_check_with_foreign_code)
 }

@@ -93,3 +93,14 @@ pub(crate) async fn require_free_names(
         format!("{other} already uses the names that {name} needs in the schema {schema}");
     Err(DbError::refused(message, CHOOSE_ANOTHER))
 }
+
+/// Makes room for an inbox's objects again, if somebody has dropped all of them and maybe their schema.
+pub(crate) async fn restore(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+    if inbox.parent.objects.is_none() {
+        require_free_names(session, inbox).await?;
+        if let Some(create) = create_for(session, inbox).await? {
+            session.execute(&create).await?;
+        }
+    }
+    Ok(())
+}

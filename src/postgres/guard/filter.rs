@@ -2,7 +2,7 @@
 //!
 //! A filter never changes. Its successor is usually a copy with the days that were closed since.
 
-use super::functions::Guard;
+use super::Guard;
 use crate::{
     clock,
     inbox::{Bound, Filter, MARKER, QualifiedName},
@@ -26,7 +26,7 @@ const MIN_BUCKETS: i64 = 1_024;
 
 impl Guard {
     /// Builds and installs the filter for the closed days. No transaction may still add to them.
-    pub(super) async fn build_filter(
+    pub(crate) async fn build_filter(
         mut self,
         session: &mut Session,
         oldest: Bound,
@@ -57,7 +57,7 @@ impl Guard {
     }
 
     /// Drops the filters before the current one. One that a dump uses stays until the next time.
-    pub(super) async fn drop_old_filters(&self, session: &mut Session) -> Result<(), DbError> {
+    pub(crate) async fn drop_old_filters(&self, session: &mut Session) -> Result<(), DbError> {
         let current = self
             .state
             .filter
@@ -86,7 +86,7 @@ impl Guard {
     }
 
     /// The table of a filter, or a query without rows.
-    pub(super) fn filter_source(&self, filter: Option<&Filter>) -> Sql {
+    pub(crate) fn filter_source(&self, filter: Option<&Filter>) -> Sql {
         match filter {
             Some(filter) => self.names.filter(filter.number).to_sql(),
             None => sql!("(select 0 as bucket, null::pg_catalog.bytea as fingerprints limit 0)"),

@@ -20,15 +20,15 @@ pub(crate) fn report_bypass(names: &ObjectNames) -> Sql {
     )
 }
 
-pub(super) struct Guard {
-    pub(super) parent: Parent,
-    pub(super) key: Key,
-    pub(super) names: ObjectNames,
-    pub(super) state: GuardState,
+pub(crate) struct Guard {
+    pub(crate) parent: Parent,
+    pub(crate) key: Key,
+    pub(crate) names: ObjectNames,
+    pub(crate) state: GuardState,
 }
 
 impl Guard {
-    pub(super) fn new(inbox: &Inbox, state: GuardState) -> Self {
+    pub(crate) fn new(inbox: &Inbox, state: GuardState) -> Self {
         Self {
             parent: inbox.parent.clone(),
             key: inbox.key.clone(),
@@ -38,7 +38,7 @@ impl Guard {
     }
 
     /// Reads the guard as it is now. Earlier steps of a run may have changed it.
-    pub(super) async fn load(
+    pub(crate) async fn load(
         session: &mut Session,
         inbox: &QualifiedName,
     ) -> Result<Self, DbError> {
@@ -62,12 +62,12 @@ impl Guard {
         }
     }
 
-    pub(super) fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> Role {
         Role::owner(&self.parent.owner)
     }
 
     /// Executes statements in one transaction, as the owner.
-    pub(super) async fn execute(
+    pub(crate) async fn execute(
         &self,
         session: &mut Session,
         statements: Vec<Sql>,
@@ -77,7 +77,7 @@ impl Guard {
     }
 
     /// Applies a transition, unless it changes nothing.
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &mut self,
         session: &mut Session,
         transition: impl FnOnce(GuardState) -> GuardState,
@@ -91,7 +91,7 @@ impl Guard {
     }
 
     /// The statements that install a state. Open transactions may go on with the older functions.
-    pub(super) fn save(&mut self, state: GuardState) -> Vec<Sql> {
+    pub(crate) fn save(&mut self, state: GuardState) -> Vec<Sql> {
         let signature = GuardState::signature(&self.parent, &self.key, &self.names.prefix.schema);
         self.state = GuardState {
             // With another type, the key has other hashes than those in the filter.
@@ -105,7 +105,7 @@ impl Guard {
         vec![functions, self.comment()]
     }
 
-    pub(super) fn functions(&self) -> Sql {
+    pub(crate) fn functions(&self) -> Sql {
         let GuardState {
             seed,
             open,
@@ -148,7 +148,7 @@ impl Guard {
         )
     }
 
-    pub(super) fn comment(&self) -> Sql {
+    pub(crate) fn comment(&self) -> Sql {
         sql!(
             "comment on function {guard}() is {state}",
             guard = self.names.guard(),
@@ -156,7 +156,7 @@ impl Guard {
         )
     }
 
-    pub(super) fn raise_latest_day(&self) -> Sql {
+    pub(crate) fn raise_latest_day(&self) -> Sql {
         sql!(
             sql_file!("guard/raise_latest_day"),
             inbox = self.parent.name,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::functions::Guard;
+use super::Guard;
 use crate::postgres::{DbError, ErrorKind, Role, Session, sql, sql_file};
 
 /// The next run goes on waiting for the same transactions, and not for newer ones.
@@ -23,7 +23,7 @@ struct Lock {
 }
 
 impl Guard {
-    pub(super) async fn wait_for_writers(&mut self, session: &mut Session) -> Result<(), DbError> {
+    pub(crate) async fn wait_for_writers(&mut self, session: &mut Session) -> Result<(), DbError> {
         let old = self.old_transactions(session).await?;
         self.wait_for(session, old, |lock| lock.is_writer).await?;
         // `prepare transaction` changes the id of a transaction.
@@ -32,7 +32,7 @@ impl Guard {
             .await
     }
 
-    pub(super) async fn wait_for_active_sessions(
+    pub(crate) async fn wait_for_active_sessions(
         &mut self,
         session: &mut Session,
     ) -> Result<(), DbError> {

@@ -65,7 +65,7 @@ pub(super) fn read(
             return Err(SYNTAX.into());
         }
         follows_password |=
-            (key.ends_with("password") || value.contains("password")) && url.contains("password");
+            key.ends_with("password") && url.contains("password=") || value.contains("password");
         parameters.extend((!value.is_empty()).then_some((key, value)));
     }
     parameters

@@ -8,9 +8,10 @@ use std::time::Duration;
 use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
-    plan::{Action, Step},
+    plan::Step,
     postgres::{
         DbError, ErrorKind,
+        steps::Kind,
         store::runs::{Retry, StepRecord},
     },
 };
@@ -27,13 +28,13 @@ const LONG_ATTEMPT: Duration = Duration::from_secs(60);
 /// When to try again after a failure. `None` if the attempt has cost little.
 pub(crate) fn after_failure(
     step: &Step,
+    kind: &Kind,
     error: &DbError,
     took: Duration,
     last_run: &[StepRecord],
     now: DateTime<Utc>,
 ) -> Option<Retry> {
-    let reads_days = matches!(step.action, Action::Filter { .. } | Action::RestoreKey(_));
-    let longest = if reads_days {
+    let longest = if kind.reads_whole_days {
         LONGEST_PAUSE
     } else {
         LONGEST_URGENT_PAUSE
@@ -41,7 +42,7 @@ pub(crate) fn after_failure(
     let is_costly = match error.kind {
         ErrorKind::Busy => took >= LONG_ATTEMPT,
         ErrorKind::InvalidData => true,
-        _ => reads_days,
+        _ => kind.reads_whole_days,
     };
     let earlier = find(step, last_run).map_or(0, |(_, retry)| retry.failures);
     let pause = (FIRST_PAUSE * 2_i32.pow(earlier.min(10))).min(longest);

@@ -1,18 +1,33 @@
-//! The reset of the guard: it searches everywhere, until the next closing builds a new filter.
+//! Step: makes the guard search all days, until the next closing has built a new filter.
+//!
+//! It waits for the writers that may still trust the old filter, and blocks no insert.
 
-use super::functions::Guard;
 use crate::{
     inbox::{Day, GuardState, OpenDays, QualifiedName},
-    postgres::{DbError, Session, sql},
+    inspect::Inbox,
+    postgres::{
+        DbError, Session,
+        catalog::blockers::WaitsFor,
+        guard::Guard,
+        sql,
+        steps::{History, Kind},
+    },
 };
 
-/// `reopen` is today, if a clock that was ahead has closed it.
-pub(crate) async fn reset(
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+/// `reopen` is today, if a clock that was ahead has closed today. The guard then accepts it again.
+pub(crate) async fn apply(
     session: &mut Session,
-    inbox: &QualifiedName,
+    inbox: &Inbox,
     reopen: Option<Day>,
 ) -> Result<(), DbError> {
-    let mut guard = Guard::load(session, inbox).await?;
+    let mut guard = Guard::load(session, inbox.name()).await?;
     let attached = guard.parent.attached_days();
     guard
         .change(session, |state| {

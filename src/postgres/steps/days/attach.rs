@@ -1,0 +1,79 @@
+//! Step: attaches a day again that was detached although it must stay, because it is within its
+//! retention or on hold, or because maintenance was paused during its removal.
+//!
+//! It locks the detached table, which no insert uses, and fails at once if that is in use.
+
+use crate::{
+    inbox::Partition,
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        DbError, Part, Session, Sql,
+        catalog::blockers::WaitsFor,
+        ddl::{lock_limits, partitions},
+        sql,
+        steps::{History, Kind, repairs::reset_guard},
+    },
+};
+
+pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
+    // If a run has detached the day itself, nobody has damaged the inbox.
+    let is_ours = |day: &Partition| day.name == target.partition && day.is_removing();
+    let is_routine = inbox.partitions.iter().any(is_ours);
+    Kind {
+        retries: 4,
+        waits_for: WaitsFor::Users,
+        reads_whole_days: false,
+        history: if is_routine {
+            History::Routine
+        } else {
+            History::Repair
+        },
+    }
+}
+
+pub(crate) async fn apply(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+) -> Result<(), DbError> {
+    after(
+        session,
+        inbox,
+        day,
+        lock_limits::lock_if_unused(&day.partition),
+    )
+    .await
+}
+
+/// Executes the statements, and attaches the day in the same transaction.
+pub(super) async fn after(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+    mut statements: Vec<Sql>,
+) -> Result<(), DbError> {
+    // The guard would trust its filter for this day, and the filter may lack the day's messages.
+    let filter = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
+    if filter.is_some_and(|filter| filter.covers(day.range)) {
+        reset_guard::apply(session, inbox, None).await?;
+    }
+    if let Some(default) = inbox.parent.default_partition() {
+        statements.push(lock_limits::yield_to_dump(&default.name, inbox.name()));
+    }
+    // With a check that matches the bounds, the attach does not read the rows under its own locks.
+    let (partition, within) = (&day.partition, partitions::within(day.range, inbox));
+    statements.extend([
+        sql!(
+            "alter table {partition} add constraint inboxd_bounds check ({within})",
+            partition,
+            within
+        ),
+        partitions::attach_partition(day, inbox),
+        sql!(
+            "alter table {partition} drop constraint inboxd_bounds",
+            partition
+        ),
+    ]);
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}

@@ -1,0 +1,42 @@
+//! Step: closes the past days, and builds the filter that has their messages.
+//!
+//! First the default of `inbox_day` stops choosing those days, and then the guard refuses them. After
+//! each change, the step waits for the writers that may still use the older guard. Only then can no
+//! further row arrive, so that the filter is complete. It takes no lock that blocks an insert.
+
+use crate::{
+    inbox::{Bound, Day, GuardState},
+    inspect::Inbox,
+    postgres::{
+        DbError, Session,
+        catalog::blockers::WaitsFor,
+        guard::Guard,
+        steps::{History, Kind},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: true,
+    history: History::Summary("built the filter of"),
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Result<(), DbError> {
+    let mut guard = Guard::load(session, inbox.name()).await?;
+    guard
+        .change(session, |state| state.move_default_to(day))
+        .await?;
+    guard.wait_for_writers(session).await?;
+    guard.change(session, GuardState::refuse_past_days).await?;
+    guard.wait_for_writers(session).await?;
+    guard.drop_old_filters(session).await?;
+
+    // Somebody may have attached a partition during the waits.
+    let guard = Guard::load(session, inbox.name()).await?;
+    let oldest = inbox
+        .partitions
+        .first()
+        .map_or(Bound::Min, |day| day.range.from);
+    guard.build_filter(session, oldest).await
+}

@@ -1,0 +1,30 @@
+//! Step: creates the partition of a day as a table of its own, and then attaches it.
+//!
+//! `create table … partition of` would lock the inbox against inserts. An attach does not.
+
+use super::attach;
+use crate::{
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        DbError, Session,
+        catalog::blockers::WaitsFor,
+        ddl::partitions,
+        steps::{History, Kind},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 4,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: false,
+    history: History::Summary("created"),
+};
+
+pub(crate) async fn apply(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+) -> Result<(), DbError> {
+    attach::after(session, inbox, day, partitions::create(day, inbox)).await
+}

@@ -1,0 +1,110 @@
+//! Steps: detaches an expired day, and finalizes a detach that was interrupted.
+//!
+//! A concurrent detach waits for the transactions that use the inbox, and blocks no insert.
+
+use crate::{
+    inbox::{QualifiedName, marker},
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        DbError, Part, Session, Sql,
+        advisory_locks::PAUSE_LOCK,
+        catalog::blockers::WaitsFor,
+        ddl::{
+            keep_while,
+            lock_limits::{self, SHORT_LOCK_TIMEOUT},
+        },
+        sql, sql_file,
+        steps::{History, Kind},
+        store::partitions,
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    // An attempt that has timed out may have left the detach pending, which needs a finalize.
+    retries: 0,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+pub(crate) const FINALIZE: Kind = Kind {
+    retries: 1,
+    waits_for: WaitsFor::Snapshots,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+pub(crate) async fn apply(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+) -> Result<(), DbError> {
+    let (partition, parent) = (&day.partition, &inbox.parent);
+    let mut checks = vec![lock_limits::yield_to_dump(partition, &parent.name)];
+    checks.extend(check_removal(partition, inbox, true));
+    checks.push(partitions::begin_removal(inbox, partition));
+    lock_limits::execute(session, parent, Part::Transaction(checks)).await?;
+
+    let part = if lock_limits::needs_plain_detach(parent) {
+        Part::Transaction(vec![detach(inbox, day, "")])
+    } else {
+        Part::Standalone(detach(inbox, day, "concurrently"))
+    };
+    lock_limits::execute(session, parent, part).await
+}
+
+/// `finalize` locks the partition, and then waits for all older snapshots. A transaction that still
+/// sees the partition would queue behind that lock, so the wait is short while there can be one.
+pub(crate) async fn finalize(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+) -> Result<(), DbError> {
+    let limit_wait = sql!(
+        "select set_config('statement_timeout', {timeout}::text, true)
+         from pg_inherits, pg_stat_activity
+         where inhrelid = {partition}::regclass and datname = current_database()
+           and pid <> pg_backend_pid() and backend_xmin is not null
+           and (age(backend_xmin) >= age(pg_inherits.xmin) or {visits_all})",
+        timeout = SHORT_LOCK_TIMEOUT,
+        partition = day.partition.quoted(),
+        // Without a filter, the guard of any transaction visits every day.
+        visits_all = inbox
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.filter.is_none()),
+    );
+    let mut statements = lock_limits::lock_if_unused(&day.partition);
+    statements.extend([limit_wait, detach(inbox, day, "finalize")]);
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}
+
+fn detach(inbox: &Inbox, day: &Target, mode: &'static str) -> Sql {
+    let (inbox, day, mode) = (inbox.name(), &day.partition, sql!(mode));
+    sql!(
+        "alter table {inbox} detach partition {day} {mode}",
+        inbox,
+        day,
+        mode
+    )
+}
+
+/// Fails if the day has unfinished work, or if a hold, a pause or another policy has come since the
+/// plan was made. It runs before the detach, and again before the drop.
+pub(super) fn check_removal(
+    partition: &QualifiedName,
+    inbox: &Inbox,
+    is_attached: bool,
+) -> Vec<Sql> {
+    let check = sql!(
+        sql_file!("partitions/check_removal"),
+        partition,
+        partition_name = partition.quoted(),
+        inbox_name = inbox.name().quoted(),
+        policy = marker::encode(&inbox.stored),
+        pause_lock = PAUSE_LOCK,
+        is_attached,
+    );
+    [keep_while::check(inbox, partition), vec![check]].concat()
+}

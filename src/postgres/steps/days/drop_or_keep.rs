@@ -1,0 +1,68 @@
+//! Steps: drops an expired day that is detached, or with `on_expiry = "keep"` leaves it to its owner.
+//!
+//! Both lock only the detached table, and fail at once if a dump or another session uses it.
+
+use super::{attach, detach};
+use crate::{
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        DbError, ErrorKind, Part, Session, Sql,
+        catalog::blockers::WaitsFor,
+        ddl::{change_trigger, comments, lock_limits},
+        steps::{History, Kind},
+        store::partitions,
+    },
+};
+
+pub(crate) const DROP: Kind = Kind {
+    retries: 1,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Summary("dropped"),
+};
+
+pub(crate) const KEEP: Kind = Kind {
+    history: History::Summary("detached and kept"),
+    ..DROP
+};
+
+pub(crate) async fn drop_day(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+) -> Result<(), DbError> {
+    let mut statements = lock_limits::drop_table(&day.partition);
+    statements.push(partitions::delete(inbox, &day.partition));
+    check_and_execute(session, inbox, day, statements).await
+}
+
+pub(crate) async fn keep_day(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+) -> Result<(), DbError> {
+    let table = &day.partition;
+    let mut statements = lock_limits::lock_if_unused(table);
+    statements.extend([change_trigger::drop_from(table), comments::unmark(table)]);
+    check_and_execute(session, inbox, day, statements).await
+}
+
+async fn check_and_execute(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+    statements: Vec<Sql>,
+) -> Result<(), DbError> {
+    let all = [
+        detach::check_removal(&day.partition, inbox, false),
+        statements,
+    ]
+    .concat();
+    let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(all)).await;
+    // A row has come to match `keep_while` during the detach, and its worker must find it again.
+    if matches!(&result, Err(error) if error.kind == ErrorKind::UnfinishedWork) {
+        attach::apply(session, inbox, day).await?;
+    }
+    result
+}

@@ -1,0 +1,59 @@
+//! Step: opens new days for inserts, by raising the last day that the default of `inbox_day` chooses.
+//!
+//! An insert fails if its session has a cached list of partitions without the new day. PostgreSQL can
+//! leave such a list behind after several attaches in a row. So the step waits for the sessions that
+//! use the inbox, and then invalidates all caches. It takes no lock that blocks an insert.
+
+use crate::{
+    inbox::OpenDays,
+    inspect::Inbox,
+    postgres::{
+        DbError, ErrorKind, Session,
+        catalog::{self, blockers::WaitsFor},
+        guard::Guard,
+        sql,
+        steps::{History, Kind},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+/// Opens the days that are attached now. It is an error if some of the planned ones are missing.
+pub(crate) async fn apply(
+    session: &mut Session,
+    inbox: &Inbox,
+    planned: OpenDays,
+) -> Result<(), DbError> {
+    let today = catalog::today(session).await?;
+    let mut guard = Guard::load(session, inbox.name()).await?;
+    let attached = guard.parent.attached_days();
+    guard
+        .change(session, |state| state.accept_days(&attached))
+        .await?;
+    guard.wait_for_active_sessions(session).await?;
+
+    let days = guard.state.days_to_open(&attached, today);
+    // This changes nothing, but makes every session read the list of partitions again.
+    let mut statements = vec![sql!(
+        "alter table only {inbox} alter inbox_day set statistics -1",
+        inbox = inbox.name()
+    )];
+    statements.extend(guard.save(guard.state.clone().with_open(days)));
+    statements.push(guard.raise_latest_day());
+    guard.execute(session, statements).await?;
+
+    let current = days.current(today);
+    let message = if days.last_day < planned.last_day {
+        format!("there is no partition after {}", days.last_day)
+    } else if !attached.contains(&current) {
+        format!("there is no partition for {current}")
+    } else {
+        return Ok(());
+    };
+    Err(DbError::new(ErrorKind::Refused, message))
+}

@@ -1,0 +1,48 @@
+//! Step: gives one table the row-level security and the replica identity that its inbox calls for.
+//!
+//! It reads no row. Inserts wait for up to 100 ms, and it gives way to a dump.
+
+use crate::{
+    inbox::QualifiedName,
+    inspect::Inbox,
+    postgres::{
+        DbError, Part, Session,
+        catalog::blockers::WaitsFor,
+        ddl::{alter, lock_limits},
+        steps::{History, Kind},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 4,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+pub(crate) async fn apply(
+    session: &mut Session,
+    inbox: &Inbox,
+    table: &QualifiedName,
+) -> Result<(), DbError> {
+    let mut statements = vec![lock_limits::yield_to_dump(table, inbox.name())];
+    statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
+    for change in inbox
+        .parent
+        .adjustments()
+        .iter()
+        .filter(|one| one.table == *table)
+    {
+        statements.extend(
+            change
+                .row_security
+                .map(|is_on| alter::row_security(table, is_on)),
+        );
+        statements.extend(
+            change
+                .replica_identity
+                .map(|to| alter::replica_identity(table, to)),
+        );
+    }
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}

@@ -1,0 +1,38 @@
+//! Steps: restores the triggers that are not part of the guard. Those are the change trigger on each
+//! day, and the check for `ctid` on the parent. Inserts wait for up to 100 ms for each table.
+
+use crate::{
+    inspect::Inbox,
+    postgres::{
+        DbError, Part, Session,
+        catalog::blockers::WaitsFor,
+        ddl::{change_trigger, ctid_check, lock_limits, schemas},
+        steps::{History, Kind},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 4,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Repair,
+};
+
+pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+    schemas::restore(session, inbox).await?;
+    let function = Part::Transaction(change_trigger::create_function(inbox));
+    lock_limits::execute(session, &inbox.parent, function).await?;
+    for day in inbox.days_without_change_trigger().unwrap_or_default() {
+        let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
+        statements.extend(change_trigger::create_on_day(inbox, day));
+        lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn on_parent(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+    schemas::restore(session, inbox).await?;
+    let mut statements = lock_limits::lock_briefly(inbox.name(), "share row exclusive");
+    statements.extend(ctid_check::create(inbox));
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}

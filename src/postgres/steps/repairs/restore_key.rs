@@ -1,0 +1,75 @@
+//! Step: builds the unique index of a day again, because somebody has dropped it.
+//!
+//! The build blocks no insert. It fails if a message has got a second row meanwhile, which only an
+//! operator may remove. Inserts then wait for up to 100 ms, while the index becomes the primary key.
+
+use crate::{
+    inbox::Identifier,
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        DbError, Part, Role, Script, Session,
+        catalog::blockers::WaitsFor,
+        ddl::lock_limits,
+        retries,
+        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
+        sql,
+        steps::{History, Kind},
+    },
+};
+
+const LOCK_RETRIES: usize = 10;
+
+pub(crate) const KIND: Kind = Kind {
+    // Only the last statement is tried again, because the build is costly.
+    retries: 0,
+    waits_for: WaitsFor::Snapshots,
+    reads_whole_days: true,
+    history: History::Repair,
+};
+
+pub(crate) async fn apply(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target,
+) -> Result<(), DbError> {
+    let (day, parent) = (&target.partition, &inbox.parent);
+    let script = |parts| {
+        Script::new(Role::owner(&parent.owner), parts).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT)
+    };
+    // A longer suffix would cut the date off a long name, and two days would share one name.
+    let index = day.with_suffix("key");
+    let (name, key) = (Identifier(index.name.clone()), inbox.key.names());
+    let drop = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
+    let create = Part::Standalone(sql!(
+        "create unique index concurrently {name} on {day} ({key})",
+        name,
+        day,
+        key
+    ));
+    if let Err(error) = session.execute(&script(vec![drop.clone(), create])).await {
+        // If the unfinished index stays, the next attempt drops it.
+        let _ = session.execute(&script(vec![drop])).await;
+        return Err(error);
+    }
+    let facts = parent.attached().filter(|facts| facts.name == *day);
+    let mut indexes = facts.flat_map(|facts| &facts.unique_indexes);
+    if inbox.key.is_nullable() || indexes.any(|index| index.is_primary) {
+        return Ok(());
+    }
+    // Logical replication needs the primary key to publish the move of a duplicate.
+    let mut statements = vec![lock_limits::yield_to_dump(day, inbox.name())];
+    statements.extend(lock_limits::lock_briefly(day, "access exclusive"));
+    statements.push(sql!(
+        "alter table {day} add primary key using index {name}",
+        day,
+        name
+    ));
+    retries::execute(
+        session,
+        &script(vec![Part::Transaction(statements)]),
+        parent,
+        LOCK_RETRIES,
+    )
+    .await
+}

@@ -1,0 +1,36 @@
+//! Step: lets the readers of an inbox read its partitions and filters, and takes every other
+//! privilege on our objects away from roles other than the owner. It blocks no insert.
+
+use crate::{
+    inspect::{Inbox, Relation},
+    postgres::{
+        DbError, Part, Session,
+        catalog::blockers::WaitsFor,
+        ddl::{grants, lock_limits},
+        sql,
+        steps::{History, Kind},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 1,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+    let (parent, mut statements) = (&inbox.parent, Vec::new());
+    let (wrong, owner) = (parent.relations_with_wrong_privileges(), &parent.owner.name);
+    for Relation { name, .. } in wrong.iter().filter(|found| found.owner_lacks_rights) {
+        statements.push(sql!("grant all on {name} to {owner}", name, owner));
+    }
+    for function in parent.functions_with_wrong_privileges() {
+        statements.push(grants::revoke_all_on_function(&function.name, ""));
+    }
+    statements.extend(grants::restrict(
+        parent,
+        wrong.iter().map(|found| &found.name).collect(),
+    ));
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}

@@ -1,0 +1,38 @@
+//! Step: stores the policy in the comment of the partition column, and puts its consumer roles and
+//! its `keep_while` into effect. It takes no lock that blocks an insert.
+
+use super::{History, Kind};
+use crate::{
+    inbox::StoredPolicy,
+    inspect::Inbox,
+    postgres::{
+        DbError, Part, Session,
+        catalog::blockers::WaitsFor,
+        ddl::{comments, lock_limits},
+    },
+};
+
+pub(super) fn kind(inbox: &Inbox) -> Kind {
+    // The comment also has bookkeeping, such as the days that were removed. That is not an event.
+    let is_same = |old: StoredPolicy| old.policy == *inbox.policy() && old.table == *inbox.name();
+    let is_routine = inbox.parent.stored_policy().is_some_and(is_same);
+    Kind {
+        retries: 1,
+        waits_for: WaitsFor::Users,
+        reads_whole_days: false,
+        history: if is_routine {
+            History::Routine
+        } else {
+            History::Policy
+        },
+    }
+}
+
+pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+    lock_limits::execute(
+        session,
+        &inbox.parent,
+        Part::Transaction(comments::store_policy(inbox)),
+    )
+    .await
+}
