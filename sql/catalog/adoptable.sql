@@ -1,6 +1,8 @@
--- adoptable: the further facts for an adoption. src/maintenance/adopt/facts.rs describes them.
+-- adoptable: the further facts for an adoption. src/adopt/facts.rs describes them.
+-- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
 with source as (
-  select * from pg_class where oid = {table}::regclass
+  select * from pg_class where oid =
+    coalesce(nullif(current_setting('inboxd.table', true), '')::regclass, to_regclass('inbox'))
 ),
 -- The table and its partitions at all levels.
 tree as (

@@ -1,4 +1,4 @@
--- blockers: the other transactions of this database with a lock that matches, the oldest first.
+-- blockers: the locks of the other transactions in this database, those of the oldest first.
 with lock as materialized (select * from pg_locks where pid is distinct from pg_backend_pid())
 select
   virtualtransaction as id,
@@ -8,9 +8,13 @@ select
   state,
   gid,
   coalesce(xact_start, prepared) as since,
-  array_remove(array_agg(distinct coalesce(
-    (select indrelid from pg_index where indexrelid = relation), relation
-  )::bigint), null) as tables
+  backend_xmin is not null and usename is not null as has_snapshot,
+  mode,
+  granted,
+  -- A lock on an index counts as one on its table.
+  case locktype when 'relation' then
+    coalesce((select indrelid from pg_index where indexrelid = relation), relation)::bigint
+  end as table_oid
 from lock
 left join pg_stat_activity using (pid)
 left join (
@@ -18,8 +22,6 @@ left join (
   from lock join pg_prepared_xacts on transaction = transactionid and pid is null
 ) as prepared using (virtualtransaction)
 where coalesce(lock.database, datid) = (
-    select oid from pg_database where datname = current_database()
-  )
-  and ({matches})
-group by 1, 2, 3, 4, 5, 6, 7
-order by since
+  select oid from pg_database where datname = current_database()
+)
+order by since, id

@@ -2,12 +2,15 @@
 select
   json_build_object(
     'name', pg_get_userbyid(nspowner),
-    'is_available', pg_has_role(session_user, nspowner, {set_role_privilege})
+    'is_available', pg_has_role(session_user, nspowner, case
+      when current_setting('server_version_num')::int < 160000 then 'member' else 'set'
+    end)
   ) as owner,
   substring(obj_description(oid, 'pg_namespace') from 'version ([0-9]+)')::bigint as version,
   array(
-    select relname from pg_class
-    where relname in ({tables}) and relnamespace = pg_namespace.oid and relkind = 'r'
+    select relname from pg_depend join pg_class on pg_class.oid = objid and relkind = 'r'
+    where refclassid = 'pg_namespace'::regclass and refobjid = pg_namespace.oid
+      and classid = 'pg_class'::regclass
   ) as tables,
   -- A restore creates the primary keys after it has loaded the rows.
   exists (select from pg_constraint where connamespace = pg_namespace.oid and contype = 'p')

@@ -1,5 +1,6 @@
 -- definitions: what `create table … (like …)` does not copy, as statements. Each names the table,
 -- so it applies to the table that has this name next.
+-- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
 select
   array(
     select pg_get_indexdef(indexrelid) from pg_index
@@ -70,4 +71,5 @@ select
     select format('comment on table %s is %L', name, obj_description(source.oid, 'pg_class'))
   ) as properties
 from pg_class source, cast(source.oid as regclass) as name
-where source.oid = {table}::regclass
+where source.oid =
+  coalesce(nullif(current_setting('inboxd.table', true), '')::regclass, to_regclass('inbox'))

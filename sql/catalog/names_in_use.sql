@@ -1,29 +1,37 @@
 -- names_in_use: another table that uses the names which an inbox needs in the partitions' schema.
 -- The objects that a dropped inbox has left behind are used again.
-select format('%s.%I', relnamespace::regnamespace, relname)
-from pg_class
+--
+--   set inboxd.table = 'public.inbox';  -- it need not exist yet
+--   set inboxd.schema = 'inboxd_partitions';
+with wanted as (
+  select name[1] as inbox_schema, name[2] as inbox, current_setting('inboxd.schema', true) as schema
+  from parse_ident(nullif(current_setting('inboxd.table', true), '')) as name
+)
+select format('%s.%I', relnamespace::regnamespace, relname) as name
+from wanted, pg_class
 where not relispartition and (relnamespace::regnamespace::text, relname::text)
-  <> (quote_ident({inbox_schema}), {inbox}) and oid in (
+  <> (quote_ident(inbox_schema), inbox) and oid in (
   select adrelid
   from pg_proc
   join pg_namespace on pg_namespace.oid = pronamespace
   join pg_depend on refclassid = 'pg_proc'::regclass and refobjid = pg_proc.oid
   join pg_attrdef on classid = 'pg_attrdef'::regclass and pg_attrdef.oid = objid
-  where nspname = {schema} and proname = {inbox} || '_day'
+  where nspname = schema and proname = inbox || '_day'
   union all
   select coalesce(inhparent, pg_class.oid)
   from pg_class
   join pg_namespace on pg_namespace.oid = relnamespace
   left join pg_inherits on inhrelid = pg_class.oid
-  where nspname = {schema} and relkind in ('r', 'p') and starts_with(relname, {inbox}) and (
-    substr(relname, length({inbox}) + 1) = '_adopted'
-    or substr(relname, length({inbox}) + 1) ~ '^(_[0-9]+){3}$' and relispartition
+  where nspname = schema and relkind in ('r', 'p') and starts_with(relname, inbox) and (
+    substr(relname, length(inbox) + 1) = '_adopted'
+    or substr(relname, length(inbox) + 1) ~ '^(_[0-9]+)3$' and relispartition
   )
 )
 union all
 -- An adopted table takes its indexes along.
 select taken.oid::regclass::text
-from pg_indexes
-join pg_class taken on relname = indexname and relnamespace = to_regnamespace(quote_ident({schema}))
-where schemaname = {inbox_schema} and tablename = {inbox} and schemaname <> {schema}
+from wanted
+cross join pg_indexes
+join pg_class taken on relname = indexname and relnamespace = to_regnamespace(quote_ident(schema))
+where schemaname = inbox_schema and tablename = inbox and schemaname <> schema
 limit 1

@@ -1,5 +1,27 @@
--- roles: a part of tables.sql. The roles that can insert into `parent`, or that its policy names.
-select json_build_object(
+-- roles: for each table that is partitioned as an inbox is, the roles that can insert into it or that
+-- its policy names. src/inspect/facts/role.rs describes the fields.
+with parent as materialized (
+  select pg_class.*, array(
+    select oid from pg_roles
+    where strpos(col_description(partrelid, attnum), to_json(rolname)::text) > 0
+  ) as named_roles
+  from pg_partitioned_table
+  join pg_class on pg_class.oid = partrelid and not relispartition
+  join pg_attribute on attrelid = partrelid and attnum = partattrs[0]
+  join pg_type on pg_type.oid = atttypid
+  where partstrat = 'r' and (attname = 'inbox_day' or 'uuid'::regtype in (atttypid, typbasetype))
+),
+-- The settings that new sessions get. A null `setrole` stands for the whole server.
+setting as materialized (
+  select setrole, setdatabase, split_part(pair, '=', 1) as name, split_part(pair, '=', 2) as value
+  from pg_db_role_setting, unnest(setconfig) as pair
+  where setdatabase in (0, (select oid from pg_database where datname = current_database()))
+  union all
+  select null, null, name, setting from pg_settings
+  where current_setting('session_replication_role') = 'replica'
+    and name = 'session_replication_role' and source in ('configuration file', 'command line')
+)
+select parent.oid::bigint as parent, json_build_object(
   'name', rolname,
   'can_log_in', rolcanlogin and rolconnlimit <> 0 and (rolvaliduntil > now()) is not false,
   'may_connect', has_database_privilege(role.oid, current_database(), 'connect') is not false,
@@ -11,9 +33,11 @@ select json_build_object(
   ),
   'may_select', has_any_column_privilege(role.oid, parent.oid, 'select') is not false,
   'closed_sequences', array(
-    select oid::regclass from sequences
-    where of_table = parent.oid and not is_identity
-      and not has_sequence_privilege(role.oid, oid, 'usage, update')
+    select distinct seqrelid::regclass from pg_attrdef
+    join pg_depend on classid = 'pg_attrdef'::regclass and objid = pg_attrdef.oid
+    cross join lateral (select seqrelid from pg_sequence where seqrelid = refobjid offset 0) as used
+    where adrelid = parent.oid and refclassid = 'pg_class'::regclass
+      and not has_sequence_privilege(role.oid, seqrelid, 'usage, update')
   ),
   'is_under_row_security', is_under_row_security,
   'insert_policies', array(
@@ -44,8 +68,9 @@ select json_build_object(
     from setting where coalesce(setrole, 0) in (0, role.oid)
     order by name, setrole desc nulls last, setdatabase desc
   )
-)
-from pg_roles as role
+) as role
+from parent
+cross join pg_roles as role
 cross join cast(
   parent.relrowsecurity and not rolbypassrls
   and not pg_has_role(role.oid, parent.relowner, 'usage') as boolean

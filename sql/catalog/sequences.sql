@@ -1,18 +1,34 @@
--- sequences: those that fill the columns of `parent`. Consumers need no privilege for an identity.
+-- sequences: the sequences that fill columns, for each table that is partitioned as an inbox is.
+with parent as materialized (
+  select partrelid as oid
+  from pg_partitioned_table
+  join pg_class on pg_class.oid = partrelid and not relispartition
+  join pg_attribute on attrelid = partrelid and attnum = partattrs[0]
+  join pg_type on pg_type.oid = atttypid
+  where partstrat = 'r' and (attname = 'inbox_day' or 'uuid'::regtype in (atttypid, typbasetype))
+),
+-- The value of a sequence cannot be read while it has one of these locks.
+locked as materialized (
+  select relation from pg_locks
+  where locktype = 'relation' and mode in ('AccessExclusiveLock', 'ShareRowExclusiveLock')
+    and database = (select oid from pg_database where datname = current_database())
+)
 select
-  seqrelid as oid,
-  is_identity,
+  parent.oid::bigint as parent,
+  seqrelid::regclass as name,
   case when has_sequence_privilege(seqrelid, 'select') and seqrelid not in (table locked)
     then pg_sequence_last_value(seqrelid) = seqmax and seqincrement > 0 and not seqcycle
-  end as is_exhausted
-from (
-  select refobjid, false from pg_attrdef
+  end is true as is_exhausted,
+  (select xmin from pg_class where oid = seqrelid)::text as version  -- changes with its privileges
+from parent
+cross join lateral (
+  select refobjid from pg_attrdef
   join pg_depend on classid = 'pg_attrdef'::regclass and objid = pg_attrdef.oid
   where adrelid = parent.oid and refclassid = 'pg_class'::regclass
   union
-  select objid, true from pg_depend
+  select objid from pg_depend  -- of an identity column
   where refclassid = 'pg_class'::regclass and refobjid = parent.oid
     and classid = refclassid and deptype = 'i' and refobjsubid > 0
-) as used (oid, is_identity)
+) as used (oid)
 -- The offset keeps the planner from reading all other sequences.
 cross join lateral (select * from pg_sequence where seqrelid = used.oid offset 0) as sequence

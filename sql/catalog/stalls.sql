@@ -1,8 +1,13 @@
 -- stalls: the transactions that write to the inboxes, and what each of them waits for.
+-- It reads all partitioned tables, or those that are named with `set inboxd.tables = '{a, b}'`.
 with lock as materialized (select * from pg_locks where pid is distinct from pg_backend_pid()),
 writer as (
   select distinct relation as inbox, virtualtransaction as id, pid from lock
-  where relation = any ({inboxes}::oid[]) and mode = 'RowExclusiveLock'
+  where relation = any (coalesce(
+      nullif(current_setting('inboxd.tables', true), '')::regclass[]::oid[],
+      array(select partrelid from pg_partitioned_table)
+    ))
+    and mode = 'RowExclusiveLock'
     and database = (select oid from pg_database where datname = current_database())
 )
 select

@@ -1,17 +1,34 @@
--- statistics: the server's counters for tables, each with those of its own partitions. A table
--- is left out if it has had as many changes as the caller knows.
+-- statistics: the server's counters for the tables that are named in a setting. Those of a table
+-- include those of its partitions.
+--
+--   set inboxd.tables = '{inbox}';
+--   set inboxd.changes = '{120}';   -- leaves a table out if it has had this many changes
+--   set inboxd.sizes = '{inbox}';   -- the tables whose size is measured too
 with recursive tree (root, oid) as (
-  select oid, oid from unnest({tables}::oid[], {changes}::bigint[]) as known (oid, changes)
-  where changes <> pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_deleted(oid)
+  select oid, oid from unnest(
+    nullif(current_setting('inboxd.tables', true), '')::regclass[]::oid[],
+    nullif(current_setting('inboxd.changes', true), '')::bigint[]
+  ) as known (oid, changes)
+  where changes is distinct from pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_deleted(oid)
     + pg_stat_get_dead_tuples(oid)
     + pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)
   union all
   select root, inhrelid from tree join pg_inherits on inhparent = oid
+),
+-- The size of a table cannot be read while it, or one of its indexes, is locked exclusively.
+locked as materialized (
+  select coalesce((select indrelid from pg_index where indexrelid = relation), relation)
+  from pg_locks
+  where locktype = 'relation' and mode = 'AccessExclusiveLock'
+    and database = (select oid from pg_database where datname = current_database())
+),
+measured as materialized (
+  select unnest(nullif(current_setting('inboxd.sizes', true), '')::regclass[]::oid[])
 )
 select
   root::bigint as oid,
   sum(case
-    when root = any ({to_measure}::oid[]) and oid not in ({locked}) then pg_total_relation_size(oid)
+    when root in (table measured) and oid not in (table locked) then pg_total_relation_size(oid)
   end) as bytes,
   -- After a crash or a failover, the counter begins at 0 until the table is analyzed.
   sum(case

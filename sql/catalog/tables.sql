@@ -1,34 +1,28 @@
--- tables: the facts about the named tables and about all marked inboxes, as one JSON value.
--- src/inbox/facts.rs describes the fields. Nothing here may wait for a lock. version.sql must
--- notice every change of the result.
+-- tables: the facts about all tables that inboxd has marked, with their partitions and our objects.
+-- src/inspect/facts describes the fields. Nothing here may wait for a lock, and version.sql must
+-- notice every change of the result. Two settings change which tables are read:
 --
--- It finds the tables (1) and their relations (2), and describes the relations (4) and the
--- tables (5) with shared lookups (3). It includes locked.sql, sequences.sql, roles.sql and
--- publications.sql.
+--   set inboxd.names = '[["public", "orders"]]';  -- these tables too
+--   set inboxd.only_names = on;                   -- and no others
+--
+-- It finds the tables (1) and their relations (2). Then it describes the relations (4) and the
+-- tables (5), with lookups that both share (3).
 with marked as materialized (
   select objoid as oid, objsubid
   from pg_description
   where objoid >= 16384  -- the first oid of users' objects
     and classoid = 'pg_class'::regclass and strpos(description, 'Managed by inboxd') > 0
 ),
-locked as materialized ({locked}),
--- The settings that new sessions get, for roles.sql. A null `setrole` stands for the whole server.
-setting as materialized (
-  select setrole, setdatabase, split_part(pair, '=', 1) as name, split_part(pair, '=', 2) as value
-  from pg_db_role_setting, unnest(setconfig) as pair
-  where setdatabase in (0, (select oid from pg_database where datname = current_database()))
-  union all
-  select null, null, name, setting from pg_settings
-  where current_setting('session_replication_role') = 'replica'
-    and name = 'session_replication_role' and source in ('configuration file', 'command line')
+-- The value of a sequence cannot be read while it has one of these locks.
+locked as materialized (
+  select relation as oid from pg_locks
+  where locktype = 'relation' and mode in ('AccessExclusiveLock', 'ShareRowExclusiveLock')
+    and database = (select oid from pg_database where datname = current_database())
 ),
 
 -- 1. The tables to describe.
 parent as materialized (
-  select
-    pg_class.*, ours.*, partattrs[0] as range_column, policy_comment,
-    array(select oid from pg_roles where strpos(policy_comment, to_json(rolname)::text) > 0)
-      as named_roles
+  select pg_class.*, ours.*, partattrs[0] as range_column, policy_comment
   from pg_class
   left join pg_partitioned_table on partrelid = oid and partstrat = 'r' and partnatts = 1
   cross join col_description(oid, partattrs[0]) as policy_comment
@@ -48,7 +42,7 @@ parent as materialized (
   ) as ours on true
   where oid = any (array(
     select pg_class.oid
-    from json_array_elements({names}) as name
+    from json_array_elements(nullif(current_setting('inboxd.names', true), '')::json) as name
     join pg_namespace on nspname = name ->> 0
     join pg_class on relnamespace = pg_namespace.oid and relname = (name ->> 1)::name
     union
@@ -57,12 +51,10 @@ parent as materialized (
     from marked
     left join pg_inherits on inhrelid = marked.oid
     join pg_class on pg_class.oid = case when objsubid > 0 then marked.oid else inhparent end
-    where {with_marked} and relkind = 'p' and not relispartition and relpersistence <> 't'
+    where current_setting('inboxd.only_names', true) is distinct from 'on'
+      and relkind = 'p' and not relispartition and relpersistence <> 't'
       and (objsubid > 0 or relname !~ '_filter$')  -- the parent of an inbox's filters
   ))
-),
-sequences as materialized (
-  select parent.oid as of_table, used.* from parent, lateral ({sequences}) as used
 ),
 
 -- 2. The relations to describe, each with its parent and its purpose there.
@@ -87,7 +79,8 @@ member (oid, parent, purpose) as (
     select tgrelid from pg_trigger where tgname = 'inboxd_change'
   ) as ours
   join pg_class using (oid)
-  where {with_marked} and not relispartition and relkind in ('r', 'p')
+  where current_setting('inboxd.only_names', true) is distinct from 'on'
+    and not relispartition and relkind in ('r', 'p')
     and relname !~ '_filter(_[0-9]+)?$'
 ),
 -- `Descendant`: the partitions at all levels, and the filters.
@@ -266,7 +259,9 @@ facts as (
     -- The owner and its privileges.
     json_build_object(
       'name', pg_get_userbyid(relowner),
-      'is_available', pg_has_role(session_user, relowner, {set_role_privilege})
+      'is_available', pg_has_role(session_user, relowner, case
+        when current_setting('server_version_num')::int < 160000 then 'member' else 'set'
+      end)
     ) as owner,
     has_schema_privilege(relowner, coalesce(our_schema, relnamespace), 'create')
       as owner_may_create,
@@ -313,10 +308,7 @@ facts as (
     ) as columns,
     -- The access of other roles.
     array(select facts from granted where oid = parent.oid) as grants,
-    array({roles}) as roles,
     -- The properties of the table.
-    array(select oid::regclass from sequences where of_table = parent.oid and is_exhausted)
-      as exhausted_sequences,
     (select spcname from pg_tablespace where oid = reltablespace) as tablespace,
     relreplident as replica_identity,
     relrowsecurity as has_row_security,
@@ -324,7 +316,15 @@ facts as (
     current_setting('server_version_num')::int as server_version,
     array(select facts from unique_indexes where oid = parent.oid order by indexrelid)
       as unique_indexes,
-    {citus} as citus,
+    -- The catalog of Citus cannot be named, because it exists only where Citus is installed.
+    case
+      when exists (
+        select from pg_trigger join pg_proc on pg_proc.oid = tgfoid
+        where tgrelid = parent.oid and proname = 'citus_truncate_trigger'
+      ) then 'distributed'
+      when current_setting('citus.version', true) is not null then 'installed'
+      else 'absent'
+    end as citus,
     -- Foreign keys, triggers and rules.
     array(
       select distinct case conrelid when parent.oid then confrelid else conrelid end::regclass
@@ -384,8 +384,6 @@ facts as (
   left join relations of_guard on of_guard.parent = oid and of_guard.purpose = 'guard'
   order by oid
 )
-select json_build_object(
-  'tables', array(select to_json(facts) from facts),
-  'detached', coalesce((select list from relations where purpose = 'detached'), '[]'),
-  'publications', array(select to_json(publication) from ({publications}) as publication)
-)
+select
+  array(select to_json(facts) from facts) as tables,
+  coalesce((select list from relations where purpose = 'detached'), '[]') as detached

@@ -1,4 +1,5 @@
 -- usage: how much an ordinary table is used, from its statistics alone. It reads none of its rows.
+-- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
 select
   -- A crash resets n_live_tup, and an analyze right after a bulk load can double it.
   case when reltuples > 0 then reltuples::bigint else n_live_tup end as rows,
@@ -24,4 +25,5 @@ select
   ) as rows_per_day
 from pg_class
 join pg_stat_all_tables as counters on relid = oid
-where oid = {table}::regclass
+where oid =
+  coalesce(nullif(current_setting('inboxd.table', true), '')::regclass, to_regclass('inbox'))

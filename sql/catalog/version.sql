@@ -1,5 +1,6 @@
--- version: a text that changes whenever the result of tables.sql or of a test insert may. It is
--- much cheaper than either. Each change of a catalog row gives that row another xmin.
+-- version: a text that changes whenever the result of tables.sql, of roles.sql or of a test insert
+-- may change. It is much cheaper than those. Each change of a catalog row gives it another xmin.
+-- It has the same setting `inboxd.names` as tables.sql.
 with marked as materialized (
   select objoid as oid, xmin from pg_description
   where objoid >= 16384 and strpos(description, 'Managed by inboxd') > 0
@@ -9,7 +10,10 @@ relation as materialized (
   select oid, relkind from pg_class where oid = any (array(
     select coalesce(inhparent, oid) from marked left join pg_inherits on inhrelid = oid
     union
-    select oid from pg_class where relname = any (array[{names}]::name[])
+    select oid from pg_class where relname = any (array(
+      select (name ->> 1)::name
+      from json_array_elements(nullif(current_setting('inboxd.names', true), '')::json) as name
+    ))
   ))
 ),
 ours as materialized (
@@ -19,7 +23,11 @@ ours as materialized (
   union
   select tgrelid from pg_trigger where tgname = 'inboxd_change'  -- detached days without a marker
 ),
-locked as materialized ({locked}),
+locked as materialized (
+  select relation from pg_locks
+  where locktype = 'relation' and mode in ('AccessExclusiveLock', 'ShareRowExclusiveLock')
+    and database = (select oid from pg_database where datname = current_database())
+),
 namespace as materialized (select oid, xmin from pg_namespace where nspname !~ '^pg_.*temp_'),
 definition as (
   select xmin from ours join (
@@ -48,7 +56,7 @@ definition as (
   union all select xmin from pg_db_role_setting
   union all select xmin from pg_database where datname = current_database()
 )
-select to_json(concat_ws(' ',
+select concat_ws(' ',
   (select sum(xmin::text::bigint) from definition),
   (select sum(hashtext(concat(pg_roles, rolvaliduntil < now()))) from pg_roles),
   (
@@ -56,9 +64,5 @@ select to_json(concat_ws(' ',
     from relation
     where relkind = 'S' and oid not in (table locked)
   ),
-  (
-    select sum(hashtext(concat(used, (select xmin from pg_class where oid = used.oid))))
-    from relation as parent, lateral ({sequences}) as used where relkind = 'p'
-  ),
   pg_conf_load_time()
-))
+) as version

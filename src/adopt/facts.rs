@@ -5,7 +5,7 @@ use serde::Deserialize;
 use crate::{
     inbox::{Day, Identifier, QualifiedName},
     inspect::{Index, Parent, Relation},
-    postgres::{DbError, Role, Session, Sql, sql, sql_file},
+    postgres::{DbError, Session, Sql, sql_file},
 };
 
 #[derive(Debug, Deserialize)]
@@ -86,8 +86,9 @@ pub(super) struct Definitions {
 
 impl Source {
     pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self, DbError> {
-        let query = sql!(sql_file!("catalog/adoptable"), table = table.oid);
-        session.fetch_one(&Role::Login, query).await
+        session
+            .describe(sql_file!("catalog/adoptable"), table)
+            .await
     }
 
     /// The default of the column that an interrupted adoption has added.
@@ -114,8 +115,9 @@ impl Source {
 
 impl Definitions {
     pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self, DbError> {
-        let query = sql!(sql_file!("catalog/definitions"), table = table.oid);
-        session.fetch_one(&Role::Login, query).await
+        session
+            .describe(sql_file!("catalog/definitions"), table)
+            .await
     }
 }
 

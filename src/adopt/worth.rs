@@ -7,7 +7,7 @@ use crate::{
     format,
     inbox::{Policy, Settings},
     inspect::Parent,
-    postgres::{DbError, Role, Session, sql, sql_file},
+    postgres::{DbError, Session, sql_file},
 };
 
 const MANY_ROWS_PER_DAY: i64 = 1_000_000;
@@ -53,8 +53,7 @@ pub(super) async fn assess(
     if source.is_partitioned || !source.is_standalone {
         return Ok(None);
     }
-    let query = sql!(sql_file!("catalog/usage"), table = table.oid);
-    let usage = session.fetch_one(&Role::Login, query).await?;
+    let usage = session.describe(sql_file!("catalog/usage"), table).await?;
     let retention = Policy::default()
         .with(settings)
         .retention

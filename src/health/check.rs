@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde_json::Value;
+
 use super::{
     Problem, ProblemKind, Snapshot, Status,
     snapshot::InboxView,
@@ -44,7 +46,7 @@ pub(crate) struct Checker {
 /// The metadata is valid as long as this stays the same.
 #[derive(PartialEq, Eq)]
 struct Version {
-    catalog: String,
+    catalog: Value,
     last_run: Option<i64>,
     /// A command may have changed the control schema alone.
     last_event: Option<i64>,

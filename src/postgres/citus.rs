@@ -21,16 +21,6 @@ use crate::{
 /// Citus itself waits half a minute for a silent worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The [`Citus`] of the table `parent`. Its catalog cannot be named where it is not installed.
-pub(super) const STATE: &str = "case
-  when exists (
-    select from pg_trigger join pg_proc on pg_proc.oid = tgfoid
-    where tgrelid = parent.oid and proname = 'citus_truncate_trigger'
-  ) then 'distributed'
-  when current_setting('citus.version', true) is not null then 'installed'
-  else 'absent'
-end";
-
 /// The state of a table that is about to be created.
 pub(crate) fn of_new_table(session: &Session) -> Citus {
     if session.backend.has_citus {

@@ -17,7 +17,7 @@ use crate::{
 const DOLLAR_QUOTE: &str = "$body$";
 
 /// A statement, or a part of one.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
 pub(crate) struct Sql(String);
 
 /// Fills in a template: `sql!("drop table {table}", table)`, or with `table = expression`.
@@ -70,6 +70,23 @@ impl Sql {
     ) -> Self {
         let parts: Vec<String> = parts.into_iter().map(|part| part.to_sql().0).collect();
         Self(parts.join(separator))
+    }
+
+    /// Statements that set `inboxd.<name>` for the rest of the transaction.
+    pub(crate) fn settings(values: &[(&str, String)]) -> Self {
+        let set = |(name, value): &(&str, String)| {
+            sql!(
+                "set local inboxd.{name} = {value};",
+                name = Identifier((*name).into()),
+                value
+            )
+        };
+        Self::join(values.iter().map(set), "\n")
+    }
+
+    /// The text of an array, such as `{1, 2}`.
+    pub(crate) fn array(numbers: Vec<impl ToSql>) -> String {
+        format!("{{{}}}", numbers.to_sql())
     }
 
     /// A literal with a value as JSON.

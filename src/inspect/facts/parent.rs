@@ -34,7 +34,9 @@ pub(crate) struct Parent {
     pub(crate) columns: Vec<Column>,
     pub(crate) grants: Vec<Grant>,
     /// The sequences of its columns that have no next value.
+    #[serde(skip)]
     pub(crate) exhausted_sequences: Vec<QualifiedName>,
+    #[serde(skip)]
     pub(crate) roles: Vec<RoleFacts>,
     pub(crate) tablespace: Option<Identifier>,
     pub(crate) replica_identity: ReplicaIdentity,
@@ -45,7 +47,7 @@ pub(crate) struct Parent {
     /// Those of the parent itself. An inbox with a guard has its key on the partitions.
     pub(crate) unique_indexes: Vec<Index>,
     /// The publications that include the table or one of our objects for it.
-    #[serde(default)]
+    #[serde(skip)]
     pub(crate) publications: Vec<Publication>,
     pub(crate) citus: Citus,
     /// The tables at the other end of foreign keys, in both directions.

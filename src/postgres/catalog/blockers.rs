@@ -13,7 +13,7 @@ use crate::{
     format,
     inbox::QualifiedName,
     inspect::Parent,
-    postgres::{DbError, ErrorKind, Role, Session, Sql, sql, sql_file},
+    postgres::{DbError, Role, Session, Sql, sql, sql_file},
 };
 
 /// A lock that lasts this long is a failure. It is also the longest that we watch a transaction.
@@ -33,7 +33,7 @@ pub(crate) enum WaitsFor {
     Snapshots,
 }
 
-/// Without `pg_read_all_stats`, some fields of other roles' sessions are hidden.
+/// A lock of another transaction. Without `pg_read_all_stats`, some fields of other roles' sessions are hidden.
 #[derive(Deserialize)]
 pub(crate) struct Blocker {
     id: String,
@@ -44,7 +44,7 @@ pub(crate) struct Blocker {
     /// The name of a prepared transaction.
     gid: Option<String>,
     since: Option<DateTime<Utc>>,
-    tables: Vec<u32>,
+    table_oid: Option<u32>,
 }
 
 /// Adds the blocking transactions to the error of a statement that has `waited` and timed out.
@@ -55,32 +55,32 @@ pub(crate) async fn explain(
     waited: Duration,
     error: DbError,
 ) -> DbError {
-    if error.kind != ErrorKind::Busy {
-        return error;
-    }
     let tables = inbox.related_tables.iter().chain([&inbox.name]);
     let matches = sql!(
-        "(granted and relation in (
+        "(granted and table_oid in (
            select to_regclass(name) from unnest(array[{tables}]) as name
            union all
            select inhrelid from pg_inherits where inhparent = to_regclass({inbox})
-         ) {refinement}) and (xact_start > now() - {half} * interval '1 ms') is not true",
+         ) {refinement}) and (pid is not null and since > now() - {half} * interval '1 ms')
+           is not true",
         tables = Vec::from_iter(tables.map(QualifiedName::quoted)),
         inbox = inbox.name.quoted(),
         refinement = sql!(match waits_for {
             WaitsFor::Users => "",
             WaitsFor::Writers => "and mode <> 'AccessShareLock'",
-            WaitsFor::Snapshots => "or backend_xmin is not null and usename is not null",
+            WaitsFor::Snapshots => "or has_snapshot",
         }),
         half = waited / 2,
     );
     let mut blockers = read(session, &matches).await.unwrap_or_default();
+    blockers.dedup_by(|a, b| a.id == b.id);
     if blockers.iter().any(|blocker| blocker.since.is_none()) {
         let lasting = lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2));
         blockers = lasting.await.unwrap_or_default();
     }
+    let mut texts = Vec::from_iter(error.detail.clone());
     let named = blockers.iter().take(MAX_NAMED).map(ToString::to_string);
-    let texts = Vec::from_iter(error.detail.iter().cloned().chain(named));
+    texts.extend(named.filter(|text| !error.to_string().contains(text)));
     DbError {
         detail: (!texts.is_empty()).then(|| texts.join("; ")),
         ..error
@@ -93,8 +93,7 @@ pub(crate) async fn of_inserts(
     inboxes: &[&Parent],
 ) -> Result<Vec<Blocker>, DbError> {
     let matches = sql!(
-        "locktype = 'relation'
-         and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
+        "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
     );
     let mut blockers = read(session, &matches).await?;
     blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.locks(inbox)));
@@ -118,9 +117,13 @@ async fn lasting(
 }
 
 async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>, DbError> {
-    session
-        .fetch_all(&Role::Login, sql!(sql_file!("catalog/blockers"), matches))
-        .await
+    let locks = sql!(sql_file!("catalog/blockers"));
+    let query = sql!(
+        "select * from ({locks}) as lock where {matches}",
+        locks,
+        matches
+    );
+    session.fetch_all(&Role::Login, query).await
 }
 
 impl Blocker {
@@ -128,7 +131,7 @@ impl Blocker {
     pub(crate) fn locks(&self, inbox: &Parent) -> bool {
         let used = inbox.attached().chain(inbox.guard_relations());
         let mut oids = used.map(|relation| relation.oid).chain([inbox.oid]);
-        oids.any(|oid| self.tables.contains(&oid))
+        oids.any(|oid| self.table_oid == Some(oid))
     }
 }
 

@@ -8,5 +8,5 @@ mod tables;
 
 pub(crate) use self::{
     server::{ServerState, may_create_in, require_roles, server_state, today},
-    tables::{SET_ROLE_PRIVILEGE, find_table, table, tables, version},
+    tables::{find_table, table, tables, version},
 };

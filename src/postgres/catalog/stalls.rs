@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::postgres::{DbError, Role, Session, sql, sql_file};
+use crate::postgres::{DbError, Session, Sql, sql_file};
 
 /// A row of `sql/catalog/stalls.sql`.
 #[derive(Debug, Clone, Deserialize)]
@@ -31,7 +31,8 @@ pub(crate) async fn writers(
     session: &mut Session,
     inboxes: &[u32],
 ) -> Result<Vec<Writer>, DbError> {
-    let inboxes = sql!("array[{inboxes}]", inboxes = inboxes.to_vec());
-    let query = sql!(sql_file!("catalog/stalls"), inboxes);
-    session.fetch_all(&Role::Login, query).await
+    let tables = [("tables", Sql::array(inboxes.to_vec()))];
+    session
+        .read_catalog(sql_file!("catalog/stalls"), &tables)
+        .await
 }

@@ -7,11 +7,8 @@ use serde::Deserialize;
 
 use crate::{
     inspect::{Citus, Inbox},
-    postgres::{DbError, Role, Session, Sql, ToSql, citus, sql, sql_file},
+    postgres::{DbError, Session, Sql, citus, sql_file},
 };
-
-/// No table has had this number of changes.
-const READ_ALWAYS: i64 = -1;
 
 /// The statistics of each table, by its oid.
 pub(crate) type StatisticsByTable = HashMap<u32, Statistics>;
@@ -65,23 +62,25 @@ pub(crate) async fn update(
         {
             let is_measured = has_catalog_changed || day.range.contains(inbox.insert_time(now));
             let last = known.get(&day.oid).filter(|_| !is_measured);
-            tables.push((day.oid, last.map_or(READ_ALWAYS, Statistics::changes)));
+            tables.push((day.oid, last.map(Statistics::changes)));
             to_measure.extend(is_measured.then_some(day.oid));
         }
         for filter in inbox.parent.filters() {
-            tables.push((filter.oid, READ_ALWAYS));
+            tables.push((filter.oid, None));
             to_measure.extend(has_catalog_changed.then_some(filter.oid));
         }
     }
     let (tables, changes) = tables.into_iter().unzip();
-    let query = sql!(
-        sql_file!("catalog/statistics"),
-        tables = array(tables),
-        changes = array(changes),
-        to_measure = array(to_measure),
-        locked = sql!(sql_file!("catalog/locked")),
+    let inputs = [
+        ("tables", Sql::array(tables)),
+        ("changes", Sql::array(changes)),
+        ("sizes", Sql::array(to_measure)),
+    ];
+    rows.extend(
+        session
+            .read_catalog::<Statistics>(sql_file!("catalog/statistics"), &inputs)
+            .await?,
     );
-    rows.extend(session.fetch_all::<Statistics>(&Role::Login, query).await?);
     for row in &mut rows {
         row.bytes = row.bytes.or_else(|| known.get(&row.oid)?.bytes);
     }
@@ -90,9 +89,4 @@ pub(crate) async fn update(
     }
     known.extend(rows.into_iter().map(|row| (row.oid, row)));
     Ok(())
-}
-
-/// One literal is much quicker to parse than thousands of elements.
-fn array(numbers: Vec<impl ToSql>) -> Sql {
-    format!("{{{}}}", numbers.to_sql()).to_sql()
 }

@@ -1,61 +1,49 @@
-//! Reads facts from PostgreSQL's catalog: one query for all inboxes.
+//! Reads the facts about tables. One statement reads all of them, so that they fit together.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::{
     inbox::QualifiedName,
-    inspect::{Candidates, Parent, Publication},
-    postgres::{
-        DbError, ErrorKind, Role, Session, Sql, citus, script::STATEMENT_TIMEOUT, sql, sql_file,
-    },
+    inspect::{Candidates, Parent, Publication, RoleFacts},
+    postgres::{DbError, ErrorKind, Session, sql, sql_file},
 };
 
-/// The argument of `pg_has_role` that stands for `set role`.
-pub(crate) const SET_ROLE_PRIVILEGE: &str =
-    "case when current_setting('server_version_num')::int < 160000 then 'member' else 'set' end";
+/// The rows of `sql/catalog/tables.sql` and of the files that add to it.
+#[derive(Deserialize)]
+struct Rows {
+    #[serde(flatten)]
+    candidates: Candidates,
+    roles: Vec<(u32, RoleFacts)>,
+    exhausted_sequences: Vec<(u32, QualifiedName)>,
+}
 
-/// The marked tables, and those with these names.
+/// The tables that inboxd has marked, and those with these names.
 pub(crate) async fn tables(
     session: &mut Session,
     names: &[QualifiedName],
 ) -> Result<Candidates, DbError> {
-    let mut candidates = read(session, names, true).await?;
-    for table in &mut candidates.tables {
-        // The server prints a function as it is now, but its comment as it was when the query
-        // began. A difference between them is real only if no run has changed the state since.
-        while table.has_other_day_function()
-            && let Some(again) = find_table(session, &table.name).await?
-            && again.guard_state() != table.guard_state()
-        {
-            *table = again;
+    let mut candidates = read(session, names, false).await?;
+    // The server prints a function as it is now, but its comment as it was when the query began. A
+    // difference between them is real only if no run has changed the guard's state since.
+    while candidates.tables.iter().any(Parent::has_other_day_function) {
+        let again = read(session, names, false).await?;
+        let states =
+            |found: &Candidates| Vec::from_iter(found.tables.iter().map(Parent::guard_state));
+        if states(&again) == states(&candidates) {
+            break;
         }
+        candidates = again;
     }
     Ok(candidates)
 }
 
-/// A text that stays the same as long as [`tables`] would return the same.
-pub(crate) async fn version(
-    session: &mut Session,
-    names: &[QualifiedName],
-) -> Result<String, DbError> {
-    let query = sql!(
-        sql_file!("catalog/version"),
-        names = Vec::from_iter(names.iter().map(|name| &name.name)),
-        locked = sql!(sql_file!("catalog/locked")),
-        sequences = sql!(sql_file!("catalog/sequences")),
-    );
-    let query = sql!(
-        "execute {statement}",
-        statement = session.prepare(query).await?
-    );
-    session
-        .fetch_json(&Role::Login, query, STATEMENT_TIMEOUT)
-        .await
-}
-
+/// One table, without the facts about roles and sequences that only the verdict needs.
 pub(crate) async fn find_table(
     session: &mut Session,
     name: &QualifiedName,
 ) -> Result<Option<Parent>, DbError> {
-    Ok(read(session, std::slice::from_ref(name), false)
+    Ok(read(session, std::slice::from_ref(name), true)
         .await?
         .tables
         .pop())
@@ -66,40 +54,56 @@ pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result
     find_table(session, name).await?.ok_or_else(missing)
 }
 
+/// A value that stays the same as long as [`tables`] would return the same.
+pub(crate) async fn version(
+    session: &mut Session,
+    names: &[QualifiedName],
+) -> Result<Value, DbError> {
+    let query = sql!(
+        "select ({version}), (select sum(hashtext(used::text)) from ({sequences}) as used)",
+        version = sql!(sql_file!("catalog/version")),
+        sequences = sql!(sql_file!("catalog/sequences")),
+    );
+    session
+        .read_prepared(query, &[("names", to_json(names))])
+        .await
+}
+
 async fn read(
     session: &mut Session,
     names: &[QualifiedName],
-    with_marked: bool,
+    only_names: bool,
 ) -> Result<Candidates, DbError> {
-    let names: Vec<_> = names
-        .iter()
-        .map(|name| [&name.schema, &name.name])
-        .collect();
-    // Parsing and planning take three times as long as the execution.
     let query = sql!(
-        sql_file!("catalog/tables"),
-        names = sql!("$1::json"),
-        with_marked = sql!("$2::boolean"),
-        locked = sql!(sql_file!("catalog/locked")),
-        sequences = sql!(sql_file!("catalog/sequences")),
-        roles = sql!(sql_file!("catalog/roles")),
+        "select *,
+           array(select to_json(publication) from ({publications}) as publication) as publications,
+           array(select json_build_array(parent, role) from ({roles}) as role where {all}) as roles,
+           array(select json_build_array(parent, name) from ({sequences}) as used
+             where {all} and is_exhausted) as exhausted_sequences
+         from ({tables}) as tables",
+        tables = sql!(sql_file!("catalog/tables")),
         publications = sql!(sql_file!("catalog/publications")),
-        citus = sql!(citus::STATE),
-        set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
+        roles = sql!(sql_file!("catalog/roles")),
+        sequences = sql!(sql_file!("catalog/sequences")),
+        all = !only_names,
     );
-    let statement = session.prepare(query).await?;
-    let query = sql!(
-        "set local plan_cache_mode = force_generic_plan;
-         execute {statement}({names}, {with_marked})",
-        statement,
-        names = Sql::json(&names),
-        with_marked,
-    );
-    let mut candidates: Candidates = session
-        .fetch_json(&Role::Login, query, STATEMENT_TIMEOUT)
-        .await?;
-    for table in &mut candidates.tables {
-        table.publications = Publication::of_table(&candidates.publications, table);
+    let only_names = if only_names { "on" } else { "off" };
+    let inputs = [("names", to_json(names)), ("only_names", only_names.into())];
+    let mut rows: Rows = session.read_prepared(query, &inputs).await?;
+    for table in &mut rows.candidates.tables {
+        table.publications = Publication::of_table(&rows.candidates.publications, table);
+        table.roles = take(&mut rows.roles, table.oid);
+        table.exhausted_sequences = take(&mut rows.exhausted_sequences, table.oid);
     }
-    Ok(candidates)
+    Ok(rows.candidates)
+}
+
+fn take<T>(rows: &mut Vec<(u32, T)>, table: u32) -> Vec<T> {
+    let own = rows.extract_if(.., |(parent, _)| *parent == table);
+    own.map(|(_, value)| value).collect()
+}
+
+fn to_json(names: &[QualifiedName]) -> String {
+    let pairs = names.iter().map(|name| json!([name.schema, name.name]));
+    Value::from_iter(pairs).to_string()
 }

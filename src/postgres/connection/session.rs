@@ -3,7 +3,7 @@
 //! A transaction is sent as one message, so a lost answer or a cancelled task never leaves one
 //! open. Every wait has a deadline.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -15,7 +15,7 @@ use sqlx::{
 use super::{Heartbeat, deadline::Deadline, pooler};
 use crate::{
     inbox::Identifier,
-    inspect::Owner,
+    inspect::{Owner, Parent},
     postgres::{
         DbError, ErrorKind, Part, Role, Script, Sql,
         error::may_be_due_to_tls,
@@ -30,7 +30,7 @@ pub(crate) struct Session {
     connection: Option<PgConnection>,
     options: PgConnectOptions,
     heartbeat: Heartbeat,
-    prepared: Vec<(Sql, Identifier)>,
+    prepared: HashMap<Sql, Identifier>,
     pub(crate) backend: Backend,
 }
 
@@ -63,7 +63,7 @@ impl Session {
             connection: Some(connection),
             options,
             heartbeat,
-            prepared: Vec::new(),
+            prepared: HashMap::new(),
             backend: Backend::default(),
         };
         session.apply_settings().await?;
@@ -80,19 +80,6 @@ impl Session {
             lock_timeout = LOCK_TIMEOUT,
         );
         self.send(vec![settings], STATEMENT_TIMEOUT).await.map(drop)
-    }
-
-    /// Prepares a query once in this session, and returns its name for `execute`.
-    pub(crate) async fn prepare(&mut self, query: Sql) -> Result<Identifier, DbError> {
-        if let Some((_, name)) = self.prepared.iter().find(|(known, _)| *known == query) {
-            return Ok(name.clone());
-        }
-        // A pooler's backend may still have the statements of an earlier session.
-        let name = Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
-        let prepare = sql!("prepare {name} as {query}", name, query);
-        self.send(vec![prepare], STATEMENT_TIMEOUT).await?;
-        self.prepared.push((query, name.clone()));
-        Ok(name)
     }
 
     /// Executes a script up to its first error.
@@ -123,6 +110,64 @@ impl Session {
         statements: Vec<Sql>,
     ) -> Result<(), DbError> {
         self.execute(&Script::transaction(Role::owner(owner), statements))
+            .await
+    }
+
+    /// Returns the rows of a file in `sql/catalog`. Such a file has no placeholders, so that it runs
+    /// in psql as it stands. It takes each input from a setting, such as `inboxd.table`.
+    pub(crate) async fn read_catalog<T: DeserializeOwned>(
+        &mut self,
+        file: &'static str,
+        inputs: &[(&str, String)],
+    ) -> Result<Vec<T>, DbError> {
+        let query = sql!(
+            "{inputs} select coalesce(json_agg(result), '[]') from ({file}\n) as result",
+            inputs = Sql::settings(inputs),
+            file = sql!(file),
+        );
+        self.fetch_json(&Role::Login, query, STATEMENT_TIMEOUT)
+            .await
+    }
+
+    /// The one row of a file in `sql/catalog` that describes a table.
+    pub(crate) async fn describe<T: DeserializeOwned>(
+        &mut self,
+        file: &'static str,
+        table: &Parent,
+    ) -> Result<T, DbError> {
+        let row = self
+            .read_catalog(file, &[("table", table.oid.to_string())])
+            .await?
+            .pop();
+        row.ok_or_else(|| DbError::new(ErrorKind::Refused, format!("{} was dropped", table.name)))
+    }
+
+    /// As [`Self::read_catalog`], for a query that takes longer to plan than to execute. It is
+    /// prepared once in each session, and returns one row.
+    pub(crate) async fn read_prepared<T: DeserializeOwned>(
+        &mut self,
+        query: Sql,
+        inputs: &[(&str, String)],
+    ) -> Result<T, DbError> {
+        // A pooler's backend may still have the statements of an earlier session.
+        let new_name = || Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
+        let known = self.prepared.get(&query).cloned();
+        let name = known.clone().unwrap_or_else(new_name);
+        if known.is_none() {
+            let prepare = sql!(
+                "prepare {name} as select to_json(result) from ({query}\n) as result",
+                name,
+                query
+            );
+            self.send(vec![prepare], STATEMENT_TIMEOUT).await?;
+            self.prepared.insert(query, name.clone());
+        }
+        let execute = sql!(
+            "{inputs} execute {name}",
+            inputs = Sql::settings(inputs),
+            name
+        );
+        self.fetch_json(&Role::Login, execute, STATEMENT_TIMEOUT)
             .await
     }
 

@@ -1,6 +1,7 @@
 //! Creates our schemas, and checks that an inbox's names are free in that of the partitions.
 
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::grants;
 use crate::{
@@ -77,18 +78,14 @@ pub(crate) async fn require_free_names(
     session: &mut Session,
     inbox: &Inbox,
 ) -> Result<(), DbError> {
-    let schema = inbox.object_names().prefix.schema;
-    let query = sql!(
-        sql_file!("catalog/names_in_use"),
-        schema,
-        inbox = inbox.name().name,
-        inbox_schema = inbox.name().schema
-    );
-    let other: Option<String> = session.fetch_value(&Role::Login, query).await?;
-    let Some(other) = other else {
+    let (name, schema) = (inbox.name(), inbox.object_names().prefix.schema);
+    let inputs = [("table", name.quoted()), ("schema", schema.clone())];
+    let rows: Vec<Value> = session
+        .read_catalog(sql_file!("catalog/names_in_use"), &inputs)
+        .await?;
+    let Some(other) = rows.first().and_then(|row| row["name"].as_str()) else {
         return Ok(());
     };
-    let name = inbox.name();
     let message =
         format!("{other} already uses the names that {name} needs in the schema {schema}");
     Err(DbError::refused(message, CHOOSE_ANOTHER))

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::Guard;
-use crate::postgres::{DbError, ErrorKind, Role, Session, sql, sql_file};
+use crate::postgres::{DbError, ErrorKind, Session, sql_file};
 
 /// The next run goes on waiting for the same transactions, and not for newer ones.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -76,8 +76,10 @@ impl Guard {
         session: &mut Session,
         matters: fn(&Lock) -> bool,
     ) -> Result<BTreeSet<String>, DbError> {
-        let query = sql!(sql_file!("catalog/writers"), inbox = self.parent.oid);
-        let mut locks: Vec<Lock> = session.fetch_all(&Role::Login, query).await?;
+        let table = [("table", self.parent.oid.to_string())];
+        let mut locks = session
+            .read_catalog(sql_file!("catalog/writers"), &table)
+            .await?;
         locks.retain(matters);
         Ok(locks.into_iter().map(|lock| lock.id).collect())
     }

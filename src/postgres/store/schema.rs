@@ -11,8 +11,7 @@ use crate::{
     inbox::{Identifier, MARKER},
     inspect::{Owner, Parent},
     postgres::{
-        DbError, ErrorKind, Role, Script, Session, Store,
-        catalog::SET_ROLE_PRIVILEGE,
+        DbError, ErrorKind, Role, Session, Store,
         ddl::{grants, schemas},
         sql, sql_file,
     },
@@ -40,32 +39,21 @@ struct ControlSchema {
 
 impl ControlSchema {
     async fn read(session: &mut Session) -> Result<Option<Self>, DbError> {
-        let query = sql!(
-            sql_file!("catalog/control_schema"),
-            tables = TABLES.to_vec(),
-            set_role_privilege = sql!(SET_ROLE_PRIVILEGE),
-        );
-        let schema: Option<Self> = session.fetch_one(&Role::Login, query).await?;
-        if schema
-            .as_ref()
-            .is_some_and(|schema| schema.version > Some(latest_version()))
-        {
-            return Err(DbError::refused(
+        let file = sql_file!("catalog/control_schema");
+        match session.read_catalog::<Self>(file, &[]).await?.pop() {
+            Some(schema) if schema.version > Some(latest_version()) => Err(DbError::refused(
                 "a newer inboxd has upgraded this database",
                 "Use the newest version",
-            ));
+            )),
+            // Any row or object that we added now would make the rest of the restore fail.
+            Some(schema) if !schema.has_keys && TABLES.iter().any(|table| schema.has(table)) => {
+                Err(DbError::refused(
+                    "the database is being restored: the schema inboxd has no primary keys yet",
+                    "Let the restore finish",
+                ))
+            }
+            schema => Ok(schema),
         }
-        // Any row or object that we added now would make the rest of the restore fail.
-        if schema
-            .as_ref()
-            .is_some_and(|schema| !schema.has_keys && !schema.tables.is_empty())
-        {
-            return Err(DbError::refused(
-                "the database is being restored: the schema inboxd has no primary keys yet",
-                "Let the restore finish",
-            ));
-        }
-        Ok(schema)
     }
 
     fn is_complete(&self) -> bool {
@@ -78,11 +66,7 @@ impl ControlSchema {
 }
 
 fn latest_version() -> i64 {
-    MIGRATIONS
-        .iter()
-        .map(|migration| migration.version)
-        .max()
-        .unwrap_or_default()
+    MIGRATIONS.iter().last().map_or(0, |last| last.version)
 }
 
 impl<'a> Store<'a> {
@@ -151,15 +135,10 @@ async fn migrate(session: &mut Session, owner: &Owner) -> Result<(), DbError> {
     {
         session.execute(&create).await?;
     }
-    let mut statements: Vec<_> = MIGRATIONS
-        .iter()
-        .map(|migration| sql!(migration.sql.as_str()))
-        .collect();
+    let mut statements = Vec::from_iter(MIGRATIONS.iter().map(|file| sql!(file.sql.as_str())));
     let comment = format!("{MARKER}: version {}", latest_version());
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
     statements.push(grants::revoke_all_on_new_control_tables());
-    let result = session
-        .execute(&Script::transaction(Role::owner(owner), statements))
-        .await;
+    let result = session.execute_as(owner, statements).await;
     result.map_err(|error| error.context("create the schema inboxd"))
 }

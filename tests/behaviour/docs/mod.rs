@@ -4,3 +4,4 @@ mod languages;
 mod redis;
 mod reference;
 mod snippets;
+mod structure;

@@ -1,0 +1,92 @@
+//! The rules of ARCHITECTURE.md about the shape of the code.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use crate::support::scenario::Scenario;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// Each may use only those before it.
+const LAYERS: [&str; 11] = [
+    "inbox", "inspect", "plan", "postgres", "history", "run", "adopt", "commands", "health",
+    "config", "server",
+];
+
+/// The files with this extension in a folder and below it, or the one file of that name.
+fn files(path: &str, extension: &str) -> Vec<PathBuf> {
+    let (mut open, mut found) = (vec![Path::new(ROOT).join(path)], Vec::new());
+    open.push(open[0].with_extension(extension));
+    while let Some(path) = open.pop() {
+        match fs::read_dir(&path) {
+            Ok(entries) => open.extend(entries.map(|entry| entry.unwrap().path())),
+            Err(_) if path.exists() && path.extension() == Some(extension.as_ref()) => {
+                found.push(path)
+            }
+            Err(_) => {}
+        }
+    }
+    assert!(!found.is_empty(), "{path}");
+    found
+}
+
+#[test]
+fn no_folder_has_more_than_15_rust_files() {
+    let all = [files("src", "rs"), files("tests", "rs")].concat();
+    for file in &all {
+        let siblings = all.iter().filter(|other| other.parent() == file.parent());
+        assert!(siblings.count() <= 15, "{:?}", file.parent());
+    }
+}
+
+#[test]
+fn a_folder_uses_only_the_folders_below_it() {
+    for (index, layer) in LAYERS.iter().enumerate() {
+        for file in files(&format!("src/{layer}"), "rs") {
+            let code = fs::read_to_string(&file).unwrap();
+            for upper in LAYERS[index + 1..].iter().chain(&["cli"]) {
+                // rustfmt indents the first level of `use crate::{…}` by four spaces.
+                let imports = code.split("use crate::{").skip(1);
+                let is_imported = imports
+                    .filter_map(|rest| rest.split(';').next())
+                    .any(|list| {
+                        let first_level = list
+                            .lines()
+                            .map(|line| line.strip_prefix("    ").unwrap_or(line));
+                        let mut paths = first_level
+                            .filter(|line| !line.starts_with(' '))
+                            .flat_map(|line| line.split('{').next().unwrap().split(", "));
+                        paths.any(|path| path.split([':', ',', '}']).next() == Some(upper))
+                    });
+                let is_named = [":", ";"]
+                    .iter()
+                    .any(|end| code.contains(&format!("crate::{upper}{end}")));
+                assert!(!is_imported && !is_named, "{file:?} uses {upper}");
+            }
+        }
+    }
+}
+
+#[test]
+fn only_postgres_and_adopt_build_the_sql_of_the_service() {
+    for file in files("src", "rs") {
+        let may_build =
+            ["postgres", "adopt"].map(|folder| Path::new(ROOT).join("src").join(folder));
+        let builds = fs::read_to_string(&file).unwrap().contains("sql!(");
+        assert!(
+            !builds || may_build.iter().any(|folder| file.starts_with(folder)),
+            "{file:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn each_catalog_query_runs_in_psql_as_it_stands() {
+    let scenario = Scenario::inbox().await;
+    for file in files("sql/catalog", "sql") {
+        let result = scenario.app.psql(&fs::read_to_string(&file).unwrap()).await;
+        assert!(result.is_ok(), "{file:?}: {result:?}");
+    }
+}
