@@ -10,15 +10,13 @@ use chrono::{DateTime, TimeDelta, Utc};
 use uuid::Uuid;
 
 use crate::{
+    error::Result,
     format,
     inbox::QualifiedName,
     inspect::Inbox,
     postgres::{
-        DbError, Session, Store,
-        store::{
-            events::{EventKind, NewEvent},
-            problems::{self, OpenProblem, UNKNOWN_TIME},
-        },
+        Event, EventKind, OpenProblem, Session, Store,
+        store::problems::{self, UNKNOWN_TIME},
     },
 };
 
@@ -35,7 +33,7 @@ pub(crate) struct Change {
     pub(crate) has_begun: bool,
     pub(crate) rows: Vec<OpenProblem>,
     /// `None` if an exposure has begun. It gets a single event, at its end.
-    pub(crate) event: Option<NewEvent>,
+    pub(crate) event: Option<Event>,
 }
 
 impl Findings {
@@ -57,7 +55,7 @@ impl Findings {
         }
     }
 
-    pub(crate) async fn record(&self, session: &mut Session) -> Result<(), DbError> {
+    pub(crate) async fn record(&self, session: &mut Session) -> Result<()> {
         let mut store = Store::open(session).await?;
         let changes = self.changes(&store.open_problems().await?);
         let statements = changes.iter().map(|change| {
@@ -88,32 +86,32 @@ impl Findings {
         changes
     }
 
-    fn event(&self, has_begun: bool, rows: &[OpenProblem]) -> Option<NewEvent> {
+    fn event(&self, has_begun: bool, rows: &[OpenProblem]) -> Option<Event> {
         let inboxes = Vec::from_iter(rows.iter().filter_map(|row| row.inbox.clone()));
         let row = rows.first()?;
         let event = match (row.is_exposure(), has_begun) {
-            (false, true) => NewEvent {
+            (false, true) => Event {
                 level: row.level,
-                detail: row.detail.clone(),
-                ..NewEvent::new(EventKind::ProblemBegan, None, title(&inboxes, &row.title))
+                detail: Some(row.detail.clone()).filter(|detail| !detail.is_empty()),
+                ..Event::new(EventKind::ProblemBegan, None, title(&inboxes, &row.title))
             },
             (false, false) => {
                 let lasted = format::elapsed(self.at - row.since);
                 let text = format!("Ended after {lasted}: {}", title(&inboxes, &row.title));
-                NewEvent::new(EventKind::ProblemEnded, None, text)
+                Event::new(EventKind::ProblemEnded, None, text)
             }
             (true, true) => return None,
-            (true, false) => NewEvent {
-                detail: format!("The cause: {}.", row.title),
-                ..NewEvent::new(
+            (true, false) => Event {
+                detail: Some(format!("The cause: {}.", row.title)),
+                ..Event::new(
                     EventKind::Exposure,
                     None,
                     title(&inboxes, &self.time_in_doubt(row)),
                 )
             },
         };
-        Some(NewEvent {
-            at: Some(self.at),
+        Some(Event {
+            at: self.at,
             inboxes,
             ..event
         })

@@ -77,6 +77,8 @@ pub mod consumer;
 #[cfg(feature = "service")]
 mod duration;
 #[cfg(feature = "service")]
+mod error;
+#[cfg(feature = "service")]
 mod format;
 #[cfg(feature = "service")]
 mod health;

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+use serde::{Deserialize, Serialize};
 
 /// PostgreSQL cuts longer names without an error.
 const MAX_NAME_BYTES: usize = 63;
@@ -16,6 +16,10 @@ pub(crate) struct Identifier(pub(crate) String);
 
 /// The name of a table, a sequence or a function, with its schema.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(
+    feature = "service",
+    derive(serde_with::SerializeDisplay, serde_with::DeserializeFromStr)
+)]
 pub(crate) struct QualifiedName {
     pub(crate) schema: String,
     pub(crate) name: String,
@@ -139,20 +143,6 @@ impl FromStr for QualifiedName {
             return Ok(Self { schema, name });
         };
         Err(InvalidTable(reason))
-    }
-}
-
-impl Serialize for QualifiedName {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for QualifiedName {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?
-            .parse()
-            .map_err(Error::custom)
     }
 }
 

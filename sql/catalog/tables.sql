@@ -360,9 +360,10 @@ facts as (
           'checksum', encode(
             sha256(convert_to(coalesce(pg_get_function_sqlbody(oid), prosrc), 'utf8')), 'hex'
           ),
-          'is_definer', prosecdef,
-          'volatility', provolatile,
-          'settings', coalesce(proconfig, '{}'),
+          'attributes', concat_ws(' ',
+            case provolatile when 'v' then 'volatile' when 's' then 'stable' else 'immutable' end,
+            case when prosecdef then 'definer' end, array_to_string(proconfig, ' ')
+          ),
           'owner_may_execute', has_function_privilege(proowner, oid, 'execute') is true,
           'all_may_execute', has_function_privilege('public', oid, 'execute') is true,
           'others_may_execute', proacl is null

@@ -15,16 +15,14 @@ use super::{
     worth::{self, Worth},
 };
 use crate::{
+    error::{Error, ErrorKind, Result},
     inbox::{Bound, Identifier, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy},
     inspect::{Inbox, Key, Parent, Relation, fit},
     postgres::{
-        DbError, ErrorKind, Part, Role, Session, Store, advisory_locks, catalog,
+        Audit, Event, EventKind, Part, Role, Session, Store, advisory_locks, catalog,
         ddl::{comments, keep_while, schemas},
         retries, sql,
-        store::{
-            events::{Audit, EventKind, NewEvent},
-            inboxes,
-        },
+        store::inboxes,
     },
 };
 
@@ -59,7 +57,7 @@ pub(crate) struct AdoptionPlan {
 
 impl Adoption {
     /// Decides, and changes nothing. The error has all reasons for a refusal.
-    pub(crate) async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan, DbError> {
+    pub(crate) async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.name).await?;
         if let Ok((partition_by, key)) = fit(&table, self.settings.partition_by) {
             let key = self.key_of_partitioned(&table, partition_by, key)?;
@@ -97,15 +95,11 @@ impl Adoption {
     }
 
     /// Applies the steps that are left. `progress` gets the title of each when it begins.
-    pub(crate) async fn apply(
-        &self,
-        mut session: Session,
-        progress: impl Fn(&str),
-    ) -> Result<(), DbError> {
+    pub(crate) async fn apply(&self, mut session: Session, progress: impl Fn(&str)) -> Result<()> {
         let table = self.lock(&mut session).await?;
         let subscribers = self.plan(&mut session).await?.subscribers;
         if let Some(reason) = subscribers.filter(|_| !self.are_subscribers_ready) {
-            return Err(DbError::refused("nothing was changed", reason));
+            return Err(Error::refused("nothing was changed", reason));
         }
         Store::install(&mut session, &[&table]).await?;
         // The steps can take hours, and the other inboxes need their runs meanwhile.
@@ -118,7 +112,7 @@ impl Adoption {
         self.record(&mut session, "adopt").await
     }
 
-    pub(crate) async fn undo(&self, mut session: Session) -> Result<(), DbError> {
+    pub(crate) async fn undo(&self, mut session: Session) -> Result<()> {
         let table = self.lock(&mut session).await?;
         let step = undo::plan(&mut session, &table, self.lock_timeout).await?;
         Store::install(&mut session, &[&table]).await?;
@@ -126,16 +120,16 @@ impl Adoption {
         self.record(&mut session, "undo the adoption of").await
     }
 
-    async fn record(&self, session: &mut Session, verb: &str) -> Result<(), DbError> {
+    async fn record(&self, session: &mut Session, verb: &str) -> Result<()> {
         let text = format!("{verb} {}", self.name);
-        let event = NewEvent::new(EventKind::Command, Some(&self.name), text)
+        let event = Event::new(EventKind::Command, Some(&self.name), text)
             .by(&self.audit)
             .insert();
         Store::open(session).await?.write(vec![event]).await
     }
 
     /// Waits for other adoptions, also for a statement of one that was killed, and then for runs.
-    async fn lock(&self, session: &mut Session) -> Result<Parent, DbError> {
+    async fn lock(&self, session: &mut Session) -> Result<Parent> {
         advisory_locks::acquire_adoption_lock(session).await?;
         advisory_locks::acquire_run_lock(session).await?;
         // A killed process's statement then ends soon. Not every platform has this setting.
@@ -151,7 +145,7 @@ impl Adoption {
         table: &Parent,
         partition_by: PartitionBy,
         found: Key,
-    ) -> Result<Key, DbError> {
+    ) -> Result<Key> {
         let wanted = Key::new(table, &self.key);
         if self.key.is_empty() || wanted.as_ref().is_some_and(|key| key.is_same(&found)) {
             return Ok(found);
@@ -160,7 +154,7 @@ impl Adoption {
         let mut own = Key::all_with_id(table).into_iter();
         let chosen = wanted.and_then(|wanted| own.find(|key| key.is_same(&wanted)));
         chosen.filter(|_| can_choose).ok_or_else(|| {
-            DbError::refused(
+            Error::refused(
                 format!("the key of {} is {found}, and cannot be changed", self.name),
                 "Leave out --key",
             )
@@ -168,12 +162,7 @@ impl Adoption {
     }
 
     /// The key of a table that can be adopted.
-    fn decide(
-        &self,
-        table: &Parent,
-        source: &Source,
-        worth: Option<&Worth>,
-    ) -> Result<Key, DbError> {
+    fn decide(&self, table: &Parent, source: &Source, worth: Option<&Worth>) -> Result<Key> {
         let mut reasons = refusals::of_table(table, source);
         reasons.extend(refusals::of_schema(table, source, &self.settings));
         let key = choose_key(table, source, &self.key).map_err(|reason| reasons.push(reason));
@@ -187,7 +176,7 @@ impl Adoption {
             let mut text = format!("{} cannot be adopted:", self.name);
             text.extend(reasons.iter().map(|reason| format!("\n  - {reason}.")));
             text.extend(worth.map(|worth| format!("\nIs it worth it? {}", worth.answer)));
-            DbError::new(ErrorKind::Refused, text)
+            Error::new(ErrorKind::Refused, text)
         })
     }
 
@@ -229,7 +218,7 @@ impl Adoption {
         table: Parent,
         partition_by: PartitionBy,
         key: Key,
-    ) -> Result<AdoptionPlan, DbError> {
+    ) -> Result<AdoptionPlan> {
         let mut plan = AdoptionPlan {
             key: key.names(),
             ..AdoptionPlan::default()
@@ -287,7 +276,7 @@ fn end_of_last_gap(table: &Parent) -> Bound {
 }
 
 /// Checks the settings and the rights that later steps need, and plans the partitions' schema.
-async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>, DbError> {
+async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>> {
     if let Some(condition) = &inbox.policy().keep_while {
         let validate = vec![keep_while::validate(inbox.name(), condition)];
         let result = session.execute_as(&inbox.parent.owner, validate).await;
@@ -303,11 +292,7 @@ async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionSte
     })))
 }
 
-async fn apply_step(
-    session: &mut Session,
-    table: &Parent,
-    step: &AdoptionStep,
-) -> Result<(), DbError> {
+async fn apply_step(session: &mut Session, table: &Parent, step: &AdoptionStep) -> Result<()> {
     let count = if step.is_exclusive { LOCK_RETRIES } else { 0 };
     let result = retries::execute(session, &step.script, table, count).await;
     result.map_err(|error| match error.kind {
@@ -319,7 +304,7 @@ async fn apply_step(
 }
 
 /// How far the build of an index is, such as `building index: scanning table, 43 %`.
-pub(crate) async fn index_progress(session: &mut Session) -> Result<Option<String>, DbError> {
+pub(crate) async fn index_progress(session: &mut Session) -> Result<Option<String>> {
     let query = sql!(
         "select concat_ws(', ', phase,
            100 * greatest(blocks_done, tuples_done)

@@ -3,10 +3,14 @@
 use serde::Deserialize;
 
 use crate::{
+    error::Result,
     inbox::{Day, Identifier, QualifiedName},
     inspect::{Index, Parent, Relation},
-    postgres::{DbError, Session, Sql, sql_file},
+    postgres::{Session, Sql, sql_file},
 };
+
+const IN_CONSUMER: &str = "Do that work in the consumer";
+const LATER: &str = "Remove it, and create it again after the adoption";
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Source {
@@ -44,26 +48,43 @@ pub(super) struct Leaf {
     pub(super) has_replica_identity: bool,
 }
 
-/// An object that cannot follow the table's name to the inbox.
-#[derive(Debug, Deserialize)]
+/// An object that cannot follow the table's name to the inbox. Its text is the reason for the
+/// refusal, with the remedy.
+#[derive(Debug, Deserialize, thiserror::Error)]
 #[serde(tag = "kind", content = "name", rename_all = "snake_case")]
 pub(super) enum Dependent {
+    #[error(
+        "the foreign key {0} references it, and the rows of an inbox expire. Give the consumer a \
+         table that nothing references"
+    )]
     IncomingForeignKey(String),
+    #[error("its exclusion constraint {0} cannot hold across days. Use a unique key")]
     ExclusionConstraint(String),
+    #[error("its key {0} is deferrable. Make it immediate")]
     DeferrableKey(String),
-    /// `not valid`, or `no inherit`.
+    #[error("its constraint {0} is `not valid` or `no inherit`. Make it hold for all rows")]
     PartialConstraint(String),
+    #[error("its row trigger {0} would fire when a duplicate's row moves. {IN_CONSUMER}")]
     RowTrigger(String),
+    #[error("its trigger {0} on updates would fire for duplicates. {IN_CONSUMER}")]
     UpdateTrigger(String),
-    /// A function that names an object without its schema.
+    #[error(
+        "the function {0} depends on the search_path, and the guard has its own. Run \
+         `alter function {0} set search_path from current`"
+    )]
     UnqualifiedFunction(String),
-    /// A publication with a row filter or a column list.
+    #[error(
+        "the publication {0} has a row filter or a column list, with which a duplicate's row \
+         cannot move. Publish whole rows, or only inserts"
+    )]
     PartialPublication(String),
-    /// A referenced table on which the owner lacks the privilege `references`.
+    #[error("its owner may not create the foreign key to {0} again. Grant it `references` there")]
     ForbiddenReference(String),
+    #[error("{0} would rewrite the guard's statements. {IN_CONSUMER}")]
     Rule(String),
+    #[error("the view {0} would not see the new days. {LATER}")]
     View(String),
-    /// A function, a column or a policy that uses the table or its row type.
+    #[error("{0} uses the table, its row type or its sequence. {LATER}")]
     User(String),
 }
 
@@ -85,7 +106,7 @@ pub(super) struct Definitions {
 }
 
 impl Source {
-    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self, DbError> {
+    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self> {
         session
             .describe(sql_file!("catalog/adoptable"), table)
             .await
@@ -114,7 +135,7 @@ impl Source {
 }
 
 impl Definitions {
-    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self, DbError> {
+    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self> {
         session
             .describe(sql_file!("catalog/definitions"), table)
             .await
@@ -122,8 +143,5 @@ impl Definitions {
 }
 
 pub(super) fn statements(definitions: &[String]) -> Vec<Sql> {
-    definitions
-        .iter()
-        .map(|text| Sql::from_catalog(text))
-        .collect()
+    Vec::from_iter(definitions.iter().map(|text| Sql::from_catalog(text)))
 }

@@ -1,6 +1,6 @@
 //! The reasons for which a table is not adopted, each with its remedy.
 
-use super::facts::{Dependent, Source};
+use super::facts::Source;
 use crate::{
     format,
     inbox::Settings,
@@ -12,7 +12,7 @@ use crate::{
 const MAX_BYTES_BY_ID: i64 = 1_000_000;
 
 pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<String> {
-    let mut reasons: Vec<String> = source.dependents.iter().map(describe).collect();
+    let mut reasons: Vec<String> = source.dependents.iter().map(ToString::to_string).collect();
     let owner = &table.owner.name;
     if !source.is_standalone {
         reasons.push(
@@ -93,52 +93,4 @@ pub(super) fn of_uuid_key(key: &Key, source: &Source) -> Option<String> {
         return None;
     };
     Some(format!("{reason}. Leave out partition_by"))
-}
-
-fn describe(dependent: &Dependent) -> String {
-    const LATER: &str = "Remove it, and create it again after the adoption";
-    match dependent {
-        Dependent::IncomingForeignKey(name) => {
-            format!(
-                "the foreign key {name} references it, and the rows of an inbox expire. Give \
-                 the consumer a table that nothing references"
-            )
-        }
-        Dependent::ExclusionConstraint(name) => {
-            format!("its exclusion constraint {name} cannot hold across days. Use a unique key")
-        }
-        Dependent::DeferrableKey(name) => {
-            format!("its key {name} is deferrable. Make it immediate")
-        }
-        Dependent::PartialConstraint(name) => format!(
-            "its constraint {name} is `not valid` or `no inherit`. Make it hold for all rows"
-        ),
-        Dependent::RowTrigger(name) => {
-            format!(
-                "its row trigger {name} would fire when a duplicate's row moves. Do that work \
-                 in the consumer"
-            )
-        }
-        Dependent::UpdateTrigger(name) => format!(
-            "its trigger {name} on updates would fire for duplicates. Do that work in the consumer"
-        ),
-        Dependent::UnqualifiedFunction(name) => format!(
-            "the function {name} depends on the search_path, and the guard has its own. Run \
-             `alter function {name} set search_path from current`"
-        ),
-        Dependent::PartialPublication(name) => format!(
-            "the publication {name} has a row filter or a column list, with which a duplicate's \
-             row cannot move. Publish whole rows, or only inserts"
-        ),
-        Dependent::ForbiddenReference(name) => format!(
-            "its owner may not create the foreign key to {name} again. Grant it `references` there"
-        ),
-        Dependent::Rule(name) => {
-            format!("{name} would rewrite the guard's statements. Do that work in the consumer")
-        }
-        Dependent::View(name) => format!("the view {name} would not see the new days. {LATER}"),
-        Dependent::User(name) => {
-            format!("{name} uses the table, its row type or its sequence. {LATER}")
-        }
-    }
 }

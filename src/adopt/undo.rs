@@ -8,10 +8,11 @@ use super::{
     switch::{IN_TRANSIT, move_sequences, rename},
 };
 use crate::{
+    error::{Error, Result},
     inbox::Day,
     inspect::{Parent, Relation, ReplicaIdentity},
     postgres::{
-        DbError, Part, Session, Sql,
+        Part, Session, Sql,
         ddl::{alter, change_trigger, grants, keep_while},
         sql,
         store::inboxes,
@@ -25,7 +26,7 @@ pub(super) async fn plan(
     session: &mut Session,
     table: &Parent,
     lock_timeout: Duration,
-) -> Result<AdoptionStep, DbError> {
+) -> Result<AdoptionStep> {
     let step = |before, locked| {
         AdoptionStep::exclusive(
             format!("give {} back as it was", table.name),
@@ -44,7 +45,7 @@ pub(super) async fn plan(
     }
     let (old, day) = old_table(table)?;
     if let Some(publication) = table.publications.iter().find(|one| one.names(table)) {
-        return Err(DbError::refused(
+        return Err(Error::refused(
             format!(
                 "the publication {} would lose {}",
                 publication.name, table.name
@@ -75,20 +76,20 @@ end if",
 }
 
 /// The adopted table and the `inbox_day` of its rows. Fails if that day is no longer open.
-fn old_table(table: &Parent) -> Result<(&Relation, Day), DbError> {
+fn old_table(table: &Parent) -> Result<(&Relation, Day)> {
     let is_adopted = |day: &&Relation| day.is_adopted() && !day.is_partitioned;
     let (Some(old), Some(state)) = (
         table.partitions.iter().find(is_adopted),
         table.guard_state(),
     ) else {
-        return Err(DbError::refused(
+        return Err(Error::refused(
             format!("{} has no adoption that can be undone", table.name),
             UNMANAGE_HINT,
         ));
     };
     let day = state.open.first_open;
     if old.range().is_none_or(|range| !range.contains(day.start())) {
-        return Err(DbError::refused(
+        return Err(Error::refused(
             "it is too late: the old table takes no more rows",
             UNMANAGE_HINT,
         ));

@@ -4,10 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::facts::Source;
 use crate::{
+    error::Result,
     format,
     inbox::{Policy, Settings},
     inspect::Parent,
-    postgres::{DbError, Session, sql_file},
+    postgres::{Session, sql_file},
 };
 
 const MANY_ROWS_PER_DAY: i64 = 1_000_000;
@@ -49,7 +50,7 @@ pub(super) async fn assess(
     table: &Parent,
     source: &Source,
     settings: &Settings,
-) -> Result<Option<Worth>, DbError> {
+) -> Result<Option<Worth>> {
     if source.is_partitioned || !source.is_standalone {
         return Ok(None);
     }

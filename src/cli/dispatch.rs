@@ -12,7 +12,7 @@ use super::{
 use crate::{
     config::{Config, Variables},
     inbox::Scope,
-    postgres::{ConnectionString, Database, store::events::Audit},
+    postgres::{Audit, ConnectionString, Database},
     run::Context,
     server,
 };

@@ -4,7 +4,7 @@ use crate::{
     health::{Snapshot, Status},
     inbox::Day,
     plan::{Action, Phase},
-    postgres::store::runs::RunRecord,
+    postgres::RunRecord,
 };
 
 pub(super) const SUCCESS: u8 = 0;

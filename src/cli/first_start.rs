@@ -8,8 +8,9 @@ use super::{embedded::Embedded, print::print_note, sample_messages, texts};
 use crate::{
     commands::init,
     config::Config,
+    error::{Error, ErrorKind},
     inbox::QualifiedName,
-    postgres::{DbError, ErrorKind, Store},
+    postgres::Store,
     run::{self, Context},
     server,
 };
@@ -44,7 +45,7 @@ pub(super) async fn init_and_serve(config: &Config, mut context: Context) -> Res
 }
 
 /// An attempt can fail after it has created the control schema. `has_begun` makes the next go on.
-async fn init_if_needed(context: &Context, has_begun: &mut bool) -> Result<(), DbError> {
+async fn init_if_needed(context: &Context, has_begun: &mut bool) -> Result<(), Error> {
     let Some(session) = context
         .stop
         .run_until_cancelled(context.database.connect())

@@ -16,7 +16,7 @@ use crate::{
     format,
     health::{Snapshot, check},
     inbox::Identifier,
-    postgres::store::runs::RunRecord,
+    postgres::RunRecord,
     run::{self, Context},
 };
 

@@ -7,8 +7,9 @@ use uuid::{Builder, Uuid};
 
 use crate::{
     clock,
+    error::Result,
     inbox::QualifiedName,
-    postgres::{Database, DbError, Role, Script, ddl::default_table},
+    postgres::{Database, Role, Script, ddl::default_table},
 };
 
 const TOPICS: [&str; 3] = ["orders", "payments", "shipments"];
@@ -27,10 +28,7 @@ pub(super) async fn send(database: &Database, inbox: &QualifiedName) -> Infallib
     }
 }
 
-async fn send_until_error(
-    database: &Database,
-    inbox: &QualifiedName,
-) -> Result<Infallible, DbError> {
+async fn send_until_error(database: &Database, inbox: &QualifiedName) -> Result<Infallible> {
     let mut session = database.connect().await?;
     loop {
         let messages: [_; MESSAGES_PER_DUPLICATE] =

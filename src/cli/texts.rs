@@ -10,13 +10,9 @@ use crate::{
     clock,
     commands::{init::Setup, preview::PlannedStep},
     format::{self, date, list, rounded, time},
-    health::{Problem, Snapshot, Status, snapshot::InboxView},
+    health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
-    postgres::{
-        ddl::default_table::example_insert,
-        messages::Message,
-        store::{events::Event, runs::RunRecord},
-    },
+    postgres::{Event, RunRecord, ddl::default_table::example_insert, messages::Message},
 };
 
 /// The end of `inboxd init`.

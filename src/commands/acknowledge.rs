@@ -3,26 +3,22 @@
 
 use super::policy;
 use crate::{
+    error::{Error, Result},
     inbox::{Day, Identifier, Partition, QualifiedName, Stage},
     inspect::Inbox,
     postgres::{Role, Script, catalog, ddl::comments, store::partitions},
-    run::{CommandError, Context},
+    run::Context,
 };
 
 /// Returns the name of the inbox. A day that is detached becomes an ordinary table of its owner.
-pub(crate) async fn lost_days(
-    context: &Context,
-    days: &[Day],
-) -> Result<QualifiedName, CommandError> {
+pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let (name, now) = (inbox.name(), catalog::server_state(&mut session).await?.now);
     let has_day = |lost: &Partition, day: &Day| lost.range.overlaps((*day).into());
     let mut statements = Vec::new();
     for day in days {
         if !inbox.lost(now).any(|lost| has_day(lost, day)) {
-            return Err(CommandError::NotFound(format!(
-                "{day} of {name} is not lost"
-            )));
+            return Err(Error::not_found(format!("{day} of {name} is not lost")));
         }
         statements.push(context.event(Some(name), format!("acknowledge {name} {day}")));
     }
@@ -38,7 +34,7 @@ pub(crate) async fn lost_days(
             }
             (Stage::Detaching(_), _) => {
                 let text = format!("{} is not lost: `inboxd run` attaches it again", lost.name);
-                return Err(CommandError::Invalid(text));
+                return Err(Error::invalid(text));
             }
             (Stage::Detached(_), Some(_)) => {
                 statements.extend([comments::unmark(&lost.name), forget])
@@ -59,7 +55,7 @@ pub(crate) async fn lost_days(
 pub(crate) async fn publication(
     context: &Context,
     publication: &Identifier,
-) -> Result<QualifiedName, CommandError> {
+) -> Result<QualifiedName> {
     let (mut session, Inbox { parent, .. }) = context.open_inbox().await?;
     let name = &parent.name;
     if parent
@@ -68,7 +64,7 @@ pub(crate) async fn publication(
         .all(|one| one.name != *publication)
     {
         let text = format!("no publication {publication} includes {name}");
-        return Err(CommandError::NotFound(text));
+        return Err(Error::not_found(text));
     }
     // This is the policy without the settings of this process, which only a run may store.
     let mut stored = parent

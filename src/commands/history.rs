@@ -1,11 +1,9 @@
 //! `inboxd history`: reads the events, and the runs with their steps. The newest comes first.
 
 use crate::{
-    postgres::{
-        DbError, Store,
-        store::{events::Event, runs::RunRecord},
-    },
-    run::{CommandError, Context},
+    error::{Error, Result},
+    postgres::{Event, RunRecord, Store},
+    run::Context,
 };
 
 /// Up to `limit` events whose ids are below `before`. Those of the whole database are in any scope.
@@ -13,7 +11,7 @@ pub(crate) async fn events(
     context: &Context,
     before: Option<i64>,
     limit: u32,
-) -> Result<Vec<Event>, DbError> {
+) -> Result<Vec<Event>> {
     let mut session = context.database.connect().await?;
     let mut store = Store::open(&mut session).await?;
     store
@@ -26,19 +24,19 @@ pub(crate) async fn runs(
     context: &Context,
     before: Option<i64>,
     limit: u32,
-) -> Result<Vec<RunRecord>, DbError> {
+) -> Result<Vec<RunRecord>> {
     let mut session = context.database.connect().await?;
     Store::open(&mut session).await?.runs(before, limit).await
 }
 
-pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord, CommandError> {
+pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
     let mut session = context.database.connect().await?;
     let run = Store::open(&mut session).await?.run(id).await?;
-    run.ok_or_else(|| CommandError::NotFound(format!("There is no run {id}")))
+    run.ok_or_else(|| Error::not_found(format!("There is no run {id}")))
 }
 
 /// Records a command that changes nothing in the database itself.
-pub(crate) async fn record(context: &Context, description: String) -> Result<(), DbError> {
+pub(crate) async fn record(context: &Context, description: String) -> Result<()> {
     let mut session = context.database.connect().await?;
     Store::open(&mut session)
         .await?

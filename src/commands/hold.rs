@@ -4,13 +4,14 @@
 //! that comment under a lock. So a hold either fails, or keeps the day.
 
 use crate::{
+    error::{Error, Result},
     inbox::{Day, PartitionMarker, QualifiedName},
     postgres::{ddl::comments, store::partitions},
-    run::{CommandError, Context},
+    run::Context,
 };
 
 /// Returns the name of the inbox.
-pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName, CommandError> {
+pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName> {
     let add = |marker: &mut PartitionMarker| {
         marker.holds.insert(day, context.audit.reason.clone());
         true
@@ -26,7 +27,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName, C
 }
 
 /// Returns the name of the inbox. The removal delay of the day begins again.
-pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName, CommandError> {
+pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
     let remove = |marker: &mut PartitionMarker| marker.holds.remove(&day).is_some();
     change_markers(context, day, "release", remove, "is not on hold").await
 }
@@ -39,7 +40,7 @@ async fn change_markers(
     verb: &str,
     change: impl Fn(&mut PartitionMarker) -> bool,
     refusal: &str,
-) -> Result<QualifiedName, CommandError> {
+) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let (name, mut statements) = (inbox.name(), Vec::new());
     for partition in &inbox.partitions {
@@ -52,7 +53,7 @@ async fn change_markers(
         }
     }
     if statements.is_empty() {
-        return Err(CommandError::NotFound(format!("{day} of {name} {refusal}")));
+        return Err(Error::not_found(format!("{day} of {name} {refusal}")));
     }
     statements.push(context.event(Some(name), format!("{verb} {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;

@@ -5,11 +5,12 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::{
+    error::{Error, ErrorKind, Result},
     format,
     inbox::{Day, Identifier, Partition, Policy, QualifiedName, Scope, StoredPolicy},
     inspect::{Defect, GuardDefect, Inbox, Parent, Remembered, UnusableTable, discover},
     postgres::{
-        DbError, ErrorKind, Role, Script, Session, Store, advisory_locks, catalog, citus,
+        Role, Script, Session, Store, advisory_locks, catalog, citus,
         ddl::{default_table, grants, schemas},
         retries, steps,
         store::inboxes,
@@ -29,7 +30,7 @@ pub(crate) struct Setup {
 }
 
 /// Sets up the inboxes, and returns the new ones. A run must follow, which creates the next days.
-pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>, DbError> {
+pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>> {
     let (session, stop) = (&mut context.database.connect().await?, &context.stop);
     let mut created = Vec::new();
     if !advisory_locks::acquire_run_lock_unless(session, stop).await? {
@@ -58,7 +59,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>, DbErro
 }
 
 /// Plans for the inboxes that exist and those that the settings name, or else for `public.inbox`.
-pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>, DbError> {
+pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>> {
     let today = catalog::today(session).await?;
     let mut context = context.clone();
     let own_inboxes = control_schema::own_inboxes(session).await?;
@@ -87,7 +88,7 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
         .filter(|unusable| named.contains(&unusable.name))
     {
         if defect != Defect::NoTable {
-            return Err(DbError::refused(
+            return Err(Error::refused(
                 format!("{name}: {defect}"),
                 format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(&name)),
             ));
@@ -107,10 +108,10 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
 }
 
 /// The objects of inboxes that are only planned are not in the catalog yet.
-fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<(), DbError> {
+fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<()> {
     for other in planned.iter().map(|setup| &setup.inbox) {
         if other.object_names().prefix == inbox.object_names().prefix {
-            return Err(DbError::refused(
+            return Err(Error::refused(
                 format!("{} and {} have the same name", other.name(), inbox.name()),
                 "Give each its own partition_schema",
             ));
@@ -124,7 +125,7 @@ async fn find_inboxes(
     session: &mut Session,
     context: Context,
     own_inboxes: Vec<Parent>,
-) -> Result<(Vec<Inbox>, Vec<UnusableTable>), DbError> {
+) -> Result<(Vec<Inbox>, Vec<UnusableTable>)> {
     let context = context.limited_to(None);
     match context.observe(session).await {
         Err(error) if error.kind == ErrorKind::NotInitialized => {
@@ -140,7 +141,7 @@ async fn find_inboxes(
     }
 }
 
-async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup, DbError> {
+async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup> {
     let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
     if inbox.guard_defects().eq([&GuardDefect::Renamed]) {
         scripts.push(steps::guard_repair_script(&inbox, today));
@@ -167,7 +168,7 @@ async fn describe_new(
     scope: &Scope,
     existing: &[Inbox],
     today: Day,
-) -> Result<Inbox, DbError> {
+) -> Result<Inbox> {
     let (usual_owner, known): (Option<Identifier>, _) = match Store::open(session).await {
         Ok(mut store) => (store.owner(), store.inboxes().await?),
         Err(_) => (None, Vec::new()),

@@ -3,32 +3,30 @@
 //! An operator names a message by a text for each column of the key, in the order of the key.
 
 use crate::{
+    error::{Error, ErrorKind, Result},
     format,
     inbox::QualifiedName,
     inspect::Inbox,
     postgres::{
-        ErrorKind, Session,
+        Session,
         messages::{self, Deletion, Message},
     },
-    run::{CommandError, Context},
+    run::Context,
 };
 
 /// Returns the message from each inbox that has it. It is an error if none has.
-pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>, CommandError> {
+pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>> {
     let found = locate(&mut context.database.connect().await?, context, key).await?;
     Ok(found.into_iter().map(|(_, message)| message).collect())
 }
 
 /// Returns the name of the inbox that had the message.
-pub(crate) async fn forget(
-    context: &Context,
-    key: &[String],
-) -> Result<QualifiedName, CommandError> {
+pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<QualifiedName> {
     let mut session = context.database.connect().await?;
     let found = locate(&mut session, context, key).await?;
     let [(inbox, _)] = &found[..] else {
         let names = format::list(&Vec::from_iter(found.iter().map(|(inbox, _)| inbox.name())));
-        return Err(CommandError::Invalid(format!(
+        return Err(Error::invalid(format!(
             "{names} have this message: name one inbox"
         )));
     };
@@ -37,7 +35,10 @@ pub(crate) async fn forget(
     match messages::delete(&mut session, inbox, key, event).await? {
         Deletion::Deleted => Ok(name.clone()),
         Deletion::NotFound => Err(unknown()),
-        Deletion::InProgress => Err(CommandError::InProgress),
+        Deletion::InProgress => Err(Error::new(
+            ErrorKind::InProgress,
+            "a transaction is processing this message: try again later",
+        )),
     }
 }
 
@@ -45,7 +46,7 @@ async fn locate(
     session: &mut Session,
     context: &Context,
     key: &[String],
-) -> Result<Vec<(Inbox, Message)>, CommandError> {
+) -> Result<Vec<(Inbox, Message)>> {
     let observation = context.observe(session).await?;
     let inboxes = match context.scope.only {
         Some(_) => vec![observation.only_inbox(&context.scope)?],
@@ -67,13 +68,13 @@ async fn locate(
     if searched > 0 && other_keys.len() == searched {
         let keys = format::list(&other_keys);
         let text = format!("{keys}: give one value of the right type for each column");
-        return Err(CommandError::Invalid(text));
+        return Err(Error::invalid(text));
     }
     Some(found)
         .filter(|found| !found.is_empty())
         .ok_or_else(unknown)
 }
 
-fn unknown() -> CommandError {
-    CommandError::NotFound("this message is unknown: its next delivery is processed".into())
+fn unknown() -> Error {
+    Error::not_found("this message is unknown: its next delivery is processed")
 }

@@ -3,13 +3,11 @@
 use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
+    error::{Error, Result},
     format,
     inbox::PartitionBy,
-    postgres::{
-        DbError, Store,
-        store::pause::{self, Pause},
-    },
-    run::{CommandError, Context, Observation},
+    postgres::{Pause, Store, store::pause},
+    run::{Context, Observation},
 };
 
 const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
@@ -18,7 +16,7 @@ const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
 pub(crate) async fn pause(
     context: &Context,
     end: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
-) -> Result<DateTime<Utc>, CommandError> {
+) -> Result<DateTime<Utc>> {
     let mut session = context.database.connect().await?;
     let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
     let until = end(now);
@@ -28,11 +26,11 @@ pub(crate) async fn pause(
     let runway_end = by_id.filter_map(|inbox| inbox.runway_end(now)).min();
     if let Some(end) = runway_end.filter(|end| *end <= until).map(format::time) {
         let text = format!("the partitions run out on {end}: choose a shorter pause");
-        return Err(CommandError::Invalid(text));
+        return Err(Error::invalid(text));
     }
     if until <= now || until > now + MAX_PAUSE {
         let text = "a pause must end in the future, and within a year";
-        return Err(CommandError::Invalid(text.into()));
+        return Err(Error::invalid(text));
     }
     let reason = context.audit.reason.clone();
     let statements = vec![
@@ -44,7 +42,7 @@ pub(crate) async fn pause(
 }
 
 /// Returns whether maintenance was paused.
-pub(crate) async fn resume(context: &Context) -> Result<bool, DbError> {
+pub(crate) async fn resume(context: &Context) -> Result<bool> {
     let mut session = context.database.connect().await?;
     let mut store = Store::open(&mut session).await?;
     let was_paused = store.pause().await?.is_some();

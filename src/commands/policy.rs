@@ -1,16 +1,17 @@
 //! Changes the stored policy of one inbox for the HTTP API. On the command line, a run does that.
 
 use crate::{
+    error::{Error, Result},
     inbox::{Policy, QualifiedName, Scope, Settings},
     plan,
     postgres::{catalog, ddl::comments, steps},
-    run::{CommandError, Context, record},
+    run::{Context, record},
 };
 
 /// Returns the policy as it is stored now. Later runs act on it.
-pub(crate) async fn change(context: &Context, settings: Settings) -> Result<Policy, CommandError> {
+pub(crate) async fn change(context: &Context, settings: Settings) -> Result<Policy> {
     if let Some((key, error)) = settings.errors().first() {
-        return Err(CommandError::Invalid(format!("{key}: {error}")));
+        return Err(Error::invalid(format!("{key}: {error}")));
     }
     let roles = Policy::default().with(&settings).consumer_roles;
     // A new context, because the service's own applies no settings once it has stored its own.
@@ -33,8 +34,8 @@ pub(crate) async fn change(context: &Context, settings: Settings) -> Result<Poli
     Ok(inbox.stored.policy)
 }
 
-pub(super) fn unreadable(inbox: &QualifiedName) -> CommandError {
-    CommandError::Invalid(format!(
+pub(super) fn unreadable(inbox: &QualifiedName) -> Error {
+    Error::invalid(format!(
         "the stored policy of {inbox} cannot be read: `inboxd status` has the remedy"
     ))
 }

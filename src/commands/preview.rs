@@ -4,10 +4,10 @@ use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use crate::{
+    error::{Error, ErrorKind, Result},
     inbox::{Day, QualifiedName},
     inspect::UnusableTable,
     plan::{self, Step},
-    postgres::{DbError, ErrorKind},
     run::{Context, Observation},
 };
 
@@ -23,7 +23,7 @@ pub(crate) struct PlannedStep {
 }
 
 /// The steps that are due now and in the next `days`.
-pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>, DbError> {
+pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
     let observation = context
         .observe(&mut context.database.connect().await?)
         .await?;
@@ -32,7 +32,7 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
     }
     // A long forecast must not occupy a thread that the service's maintenance needs.
     let forecast = tokio::task::spawn_blocking(move || forecast_all(&observation, days)).await;
-    forecast.map_err(|panic| DbError::new(ErrorKind::Refused, panic.to_string()))
+    forecast.map_err(|panic| Error::new(ErrorKind::Refused, panic.to_string()))
 }
 
 fn forecast_all(observation: &Observation, days: u16) -> Vec<PlannedStep> {

@@ -4,13 +4,14 @@
 //! and is never switched off.
 
 use crate::{
+    error::Result,
     plan::Action,
     postgres::{Store, advisory_locks, steps},
-    run::{CommandError, Context, control_schema, record},
+    run::{Context, control_schema, record},
 };
 
 /// Repairs the inboxes in the scope. A run must follow, which builds the filters.
-pub(crate) async fn repair(context: &Context) -> Result<(), CommandError> {
+pub(crate) async fn repair(context: &Context) -> Result<()> {
     let session = &mut context.database.connect().await?;
     advisory_locks::acquire_run_lock(session).await?;
     control_schema::restore(session, &context.stop).await?;

@@ -2,13 +2,14 @@
 //! and the last day takes all messages to come.
 
 use crate::{
+    error::{Error, Result},
     inbox::QualifiedName,
     postgres::{Store, advisory_locks, catalog, ddl::comments, store::inboxes},
-    run::{CommandError, Context},
+    run::Context,
 };
 
 /// Removes our markers, or only the record of an inbox whose table is gone. Returns its name.
-pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName, CommandError> {
+pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     let session = &mut context.database.connect().await?;
     advisory_locks::acquire_run_lock(session).await?;
     let unregister = |name| {
@@ -32,7 +33,7 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName, Command
             "{} is on hold: end that with `inboxd release` first",
             held.name
         );
-        return Err(CommandError::Invalid(text));
+        return Err(Error::invalid(text));
     }
     let ours = inbox.partitions.iter().filter(|day| day.marker.is_some());
     let mut statements = Vec::from_iter(ours.map(|day| comments::unmark(&day.name)));

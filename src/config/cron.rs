@@ -1,15 +1,16 @@
 //! Cron patterns in UTC, with five fields or with seconds in front.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{fmt, time::Duration};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use croner::parser::{CronParser, Seconds};
-use serde::{Deserialize, Deserializer, de::Error};
+use serde::Deserialize;
 
 use crate::inbox::Day;
 
 /// A cron pattern in UTC. One that never fires is invalid.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Deserialize)]
+#[serde(try_from = "String")]
 pub(crate) struct Cron {
     text: String,
     cron: croner::Cron,
@@ -41,10 +42,10 @@ impl Cron {
     }
 }
 
-impl FromStr for Cron {
-    type Err = String;
+impl TryFrom<String> for Cron {
+    type Error = String;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, String> {
         let parser = CronParser::builder()
             .seconds(Seconds::Required)
             .dom_and_dow(true)
@@ -52,35 +53,24 @@ impl FromStr for Cron {
         let invalid =
             |reason| format!("it {reason}; write it as \"*/10 * * * *\", every ten minutes");
         let cron = parser
-            .parse(&with_seconds(text))
+            .parse(&with_seconds(&text))
             .map_err(|_| invalid("is not a cron pattern"))?;
         cron.find_next_occurrence(&DateTime::UNIX_EPOCH, false)
             .map_err(|_| invalid("never fires"))?;
-        Ok(Self {
-            text: text.to_owned(),
-            cron,
-        })
+        Ok(Self { text, cron })
     }
 }
 
 impl Default for Cron {
     #[expect(clippy::expect_used, reason = "a constant that a test reads")]
     fn default() -> Self {
-        "*/10 * * * *".parse().expect("a valid pattern")
+        Self::try_from("*/10 * * * *".to_owned()).expect("a valid pattern")
     }
 }
 
 impl fmt::Display for Cron {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
-    }
-}
-
-impl<'de> Deserialize<'de> for Cron {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?
-            .parse()
-            .map_err(Error::custom)
     }
 }
 

@@ -11,22 +11,20 @@ use std::{
 use serde_json::Value;
 
 use super::{
-    Problem, ProblemKind, Snapshot, Status,
-    snapshot::InboxView,
-    stall,
+    InboxView, Problem, ProblemKind, Snapshot, Status, stall,
     verdict::{Evidence, judge},
 };
 use crate::{
     clock,
+    error::{Error, ErrorKind, Result},
     inbox::QualifiedName,
     postgres::{
-        DbError, ErrorKind, Session, Store,
+        OpenProblem, Session, Store,
         catalog::{
             self, blockers,
             statistics::{self, StatisticsByTable},
         },
         citus,
-        store::problems::OpenProblem,
         test_insert::{TestOutcome, may_test, test_insert},
     },
     run::{Context, Metadata, Observation},
@@ -40,7 +38,7 @@ pub(crate) struct Checker {
     metadata: Option<(Version, Metadata)>,
     pub(crate) statistics: StatisticsByTable,
     passed: HashSet<QualifiedName>,
-    failed: HashMap<QualifiedName, DbError>,
+    failed: HashMap<QualifiedName, Error>,
 }
 
 /// The metadata is valid as long as this stays the same.
@@ -83,7 +81,7 @@ impl Checker {
         }
     }
 
-    pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked, DbError> {
+    pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked> {
         let mut store = Store::open(&mut self.session).await?;
         let events = store.events(None, None, Snapshot::EVENTS.into()).await?;
         let last_run = store.last_finished_run().await?;
@@ -139,7 +137,7 @@ impl Checker {
         context: &Context,
         last_run: Option<i64>,
         last_event: Option<i64>,
-    ) -> Result<Observation, DbError> {
+    ) -> Result<Observation> {
         let session = &mut self.session;
         let server = catalog::server_state(session).await?;
         let catalog = catalog::version(session, &context.scope.named_tables()).await?;
@@ -175,11 +173,7 @@ impl Checker {
     }
 
     /// Tests the inboxes that are not known to fail. A failed test is repeated in each check.
-    async fn test(
-        &mut self,
-        observation: &Observation,
-        problems: &[Problem],
-    ) -> Result<(), DbError> {
+    async fn test(&mut self, observation: &Observation, problems: &[Problem]) -> Result<()> {
         let (start, now) = (Instant::now(), observation.now);
         let failing = problems
             .iter()
@@ -217,7 +211,7 @@ impl Checker {
 }
 
 /// The last known state, with the reason why there is no newer one.
-pub(crate) fn unreadable(mut last: Snapshot, error: &DbError) -> Snapshot {
+pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
     let mut problem = if error.kind == ErrorKind::Unreachable {
         Problem::failing(ProblemKind::Database, "The database cannot be reached")
             .detail("Consumers probably cannot reach it either. Their messages stay at the broker.")

@@ -4,14 +4,12 @@ use chrono::TimeDelta;
 
 use super::{Problem, ProblemKind, remedies};
 use crate::{
+    error::{Error, ErrorKind},
     format::{date, rounded, time},
     inbox::{Day, Partition, Stage},
     inspect::Inbox,
     plan::{Action, Phase, Step, Target, plan},
-    postgres::{
-        DbError, ErrorKind, remedy_sql,
-        store::runs::{RunRecord, StepRecord},
-    },
+    postgres::{RunRecord, StepRecord, remedy_sql},
     run::Observation,
 };
 
@@ -168,7 +166,7 @@ impl<'a> DueSteps<'a> {
             .remedy(remedy);
         // The server's hint for a table that others depend on is `drop … cascade`.
         Some(errors.into_iter().fold(problem, |problem, error| {
-            problem.caused_by(&DbError {
+            problem.caused_by(&Error {
                 hint: None,
                 ..error.clone()
             })
@@ -227,7 +225,7 @@ impl<'a> DueSteps<'a> {
     }
 
     /// The errors of the last run's steps that are still due.
-    fn failures(&self, phase: Phase) -> Vec<&'a DbError> {
+    fn failures(&self, phase: Phase) -> Vec<&'a Error> {
         let is_due =
             |record: &&StepRecord| self.due(phase).any(|step| step.belongs_with(&record.step));
         let records = self.last_run.into_iter().flat_map(|run| &run.steps);

@@ -7,7 +7,7 @@ mod lost_days;
 mod problem;
 mod remedies;
 mod retention;
-pub(crate) mod snapshot;
+mod snapshot;
 mod stall;
 #[cfg(test)]
 mod tests;
@@ -15,5 +15,5 @@ mod verdict;
 
 pub(crate) use self::{
     problem::{Problem, ProblemKind, Status},
-    snapshot::Snapshot,
+    snapshot::{InboxView, Measure, NO_COUNTS, PartitionState, PartitionView, Snapshot},
 };

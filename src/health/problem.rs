@@ -6,12 +6,10 @@ use strum::{Display, VariantArray};
 use utoipa::ToSchema;
 
 use crate::{
+    error::Error,
     history,
     inbox::QualifiedName,
-    postgres::{
-        DbError,
-        store::{events::Level, problems::OpenProblem},
-    },
+    postgres::{Level, OpenProblem},
 };
 
 /// The state in one word.
@@ -113,7 +111,7 @@ pub(crate) struct Problem {
     /// off, or disables or drops an object that is not inboxd's.
     pub(crate) remedy: Option<String>,
     #[serde(skip)]
-    errors: Vec<DbError>,
+    errors: Vec<Error>,
 }
 
 impl Status {
@@ -162,12 +160,12 @@ impl Problem {
         }
     }
 
-    pub(crate) fn caused_by(mut self, error: &DbError) -> Self {
+    pub(crate) fn caused_by(mut self, error: &Error) -> Self {
         self.errors.push(error.clone());
         self.detail(error.to_string())
     }
 
-    pub(super) fn is_caused_by(&self, error: &DbError) -> bool {
+    pub(super) fn is_caused_by(&self, error: &Error) -> bool {
         self.errors.contains(error)
     }
 

@@ -10,14 +10,7 @@ use crate::{
     plan::removal_at,
 };
 
-pub(super) fn problems(inbox: &Inbox, now: DateTime<Utc>) -> Vec<Problem> {
-    unknown(inbox)
-        .into_iter()
-        .chain(shortened(inbox, now))
-        .collect()
-}
-
-fn unknown(inbox: &Inbox) -> Option<Problem> {
+pub(super) fn unknown(inbox: &Inbox) -> Option<Problem> {
     (inbox.policy().retention.is_none() && !inbox.parent.has_unreadable_policy()).then(|| {
         Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
             .detail("No policy is stored with the table, so no day is removed.")
@@ -29,7 +22,7 @@ fn unknown(inbox: &Inbox) -> Option<Problem> {
 }
 
 /// The warning lasts for the removal delay, and as long as the affected days can still be saved.
-fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
+pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
     let (policy, change) = (inbox.policy(), inbox.stored.shortened?);
     let former = Policy {
         retention: Some(change.from),

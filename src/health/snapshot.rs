@@ -16,10 +16,7 @@ use crate::{
     inbox::{Day, Partition, PartitionBy, Policy, QualifiedName, Scope, Stage},
     inspect::Inbox,
     plan::{Action, Target, plan, removal_at},
-    postgres::{
-        catalog::statistics::StatisticsByTable,
-        store::{events::Event, pause::Pause, runs::RunRecord},
-    },
+    postgres::{Event, Pause, RunRecord, catalog::statistics::StatisticsByTable},
     run::Observation,
 };
 
@@ -106,9 +103,6 @@ pub(crate) struct InboxView {
     pub(crate) duplicates: Option<u64>,
     /// New messages in each minute of the last hour, as far as they were counted.
     pub(crate) last_hour: Vec<u64>,
-    /// The tables at the other end of foreign keys. Creating or removing a partition locks them
-    /// too.
-    pub(crate) references: Vec<String>,
     /// The partitions, by day.
     pub(crate) partitions: Vec<PartitionView>,
 }
@@ -317,12 +311,6 @@ impl InboxView {
             dead_rows: partitions.iter().map(|day| day.dead_rows).sum(),
             vacuums: partitions.iter().map(|day| day.vacuums).sum(),
             holds: markers.flat_map(|marker| marker.holds).collect(),
-            references: inbox
-                .parent
-                .related_tables
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
             ..Self::default()
         };
         this.explain_unknown(observation);

@@ -7,8 +7,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{Problem, ProblemKind};
 use crate::{
+    error::Result,
     postgres::{
-        DbError, Session, Store,
+        Session, Store,
         catalog::stalls::{self, Writer},
     },
     run::Observation,
@@ -24,16 +25,10 @@ const MAX_GAP: u32 = 5;
 
 const MAX_NAMED: usize = 3;
 
-/// The stalled inboxes, by the oid of their tables.
-pub(super) type Stalls = BTreeMap<u32, Stall>;
+const SUMMARY: &str = "consumers wait, and nothing commits";
 
-#[derive(Debug, Clone)]
-pub(super) enum Stall {
-    /// A sentence about each session that waits.
-    Waits(Vec<String>),
-    /// A small write of our own did not commit.
-    Commit,
-}
+/// The problems of stalled inboxes, by the oid of their tables.
+pub(super) type Stalls = BTreeMap<u32, Problem>;
 
 /// An inbox in which nothing is known to have committed since the watch began.
 struct Suspect {
@@ -44,7 +39,7 @@ struct Suspect {
 }
 
 /// Returns at once unless some writer waits, or may be waiting unseen.
-pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<Stalls, DbError> {
+pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<Stalls> {
     let inboxes = Vec::from_iter(found.inboxes.iter().map(|inbox| inbox.parent.oid));
     let (mut stalls, mut in_doubt) = (Stalls::new(), Vec::new());
     for (inbox, suspect) in watch(session, &inboxes).await? {
@@ -52,21 +47,21 @@ pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<S
         if waits.is_empty() {
             in_doubt.push(inbox);
         } else {
-            stalls.insert(inbox, Stall::Waits(waits));
+            stalls.insert(inbox, of_waits(&waits));
         }
     }
     // From outside, a commit that hangs looks like a slow handler. Only a commit shows which it is.
     in_doubt.extend(inboxes.iter().filter(|_| found.server.lacks_standby));
     if !in_doubt.is_empty() && !Store::open(session).await?.can_commit(PATIENCE).await? {
         for inbox in in_doubt {
-            stalls.entry(inbox).or_insert(Stall::Commit);
+            stalls.entry(inbox).or_insert_with(of_commit);
         }
     }
     Ok(stalls)
 }
 
 /// The inboxes that always have a writer which is waiting or in doubt, and no sign of a commit.
-async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, Suspect>, DbError> {
+async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, Suspect>> {
     let (start, mut last) = (Instant::now(), stalls::writers(session, inboxes).await?);
     let suspect = |writer: &Writer| Suspect {
         committed_rows: writer.committed_rows,
@@ -107,22 +102,22 @@ impl Suspect {
     }
 }
 
-impl Stall {
-    pub(super) fn problem(&self) -> Problem {
-        let problem = Problem::failing(ProblemKind::Stall, "consumers wait, and nothing commits");
-        match self {
-            Self::Waits(waits) => problem
-                .detail(waits[..waits.len().min(MAX_NAMED)].join("\n"))
-                .remedy(
-                    "Find out why these sessions wait: pg_stat_activity has their statements. For \
-                     SyncRep, bring the synchronous standby back. Consumers then go on.",
-                ),
-            Self::Commit => problem
-                .detail("A small write of inboxd's own did not commit within 2 seconds.")
-                .remedy(
-                    "Check the disk, and that the standbys of synchronous_standby_names are \
-                     connected. Consumers go on once commits do.",
-                ),
-        }
-    }
+fn of_waits(waits: &[String]) -> Problem {
+    let named = waits[..waits.len().min(MAX_NAMED)].join("\n");
+    Problem::failing(ProblemKind::Stall, SUMMARY)
+        .detail(named)
+        .remedy(
+            "Find out why these sessions wait: pg_stat_activity has their statements. For SyncRep, \
+         bring the synchronous standby back. Consumers then go on.",
+        )
+}
+
+fn of_commit() -> Problem {
+    let detail = "A small write of inboxd's own did not commit within 2 seconds.";
+    Problem::failing(ProblemKind::Stall, SUMMARY)
+        .detail(detail)
+        .remedy(
+            "Check the disk, and that the standbys of synchronous_standby_names are connected. \
+         Consumers go on once commits do.",
+        )
 }

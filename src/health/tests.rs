@@ -9,13 +9,11 @@ use super::{
     *,
 };
 use crate::{
+    error::{Error, ErrorKind},
     inbox::{Day, Identifier, Partition, Policy, Stage},
     inspect::{Defect, GuardDefect, Inbox, TableObject},
     plan::plan,
-    postgres::{
-        DbError, ErrorKind,
-        store::runs::{RunRecord, StepOutcome, StepRecord},
-    },
+    postgres::{RunRecord, StepRecord, store::runs::StepOutcome},
 };
 
 fn day(offset: i64) -> Day {
@@ -58,7 +56,7 @@ fn refused(mut evidence: Evidence) -> Evidence {
         .flat_map(|inbox| plan(inbox, observation.conditions()))
         .collect();
     steps.dedup_by(|step, earlier| step.belongs_with(earlier));
-    let outcome = StepOutcome::Failed(DbError::new(ErrorKind::Refused, "permission denied"));
+    let outcome = StepOutcome::Failed(Error::new(ErrorKind::Refused, "permission denied"));
     let steps = steps
         .into_iter()
         .map(|step| StepRecord {
@@ -105,9 +103,9 @@ fn failed_inserts_are_one_problem_for_each_sqlstate() {
         (ErrorKind::Refused, "53200"),
     ];
     for (inbox, (kind, sqlstate)) in evidence.observation.inboxes.iter().zip(errors) {
-        let error = DbError {
+        let error = Error {
             sqlstate: Some(sqlstate.into()),
-            ..DbError::new(kind, "no")
+            ..Error::new(kind, "no")
         };
         evidence.failed_inserts.insert(inbox.name().clone(), error);
     }
@@ -164,7 +162,7 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
         let mut evidence = refused(inboxes(1, change));
         let run = evidence.last_run.as_mut().unwrap();
         run.steps.clear();
-        run.error = Some(DbError::new(ErrorKind::Refused, "the disk is full"));
+        run.error = Some(Error::new(ErrorKind::Refused, "the disk is full"));
         Vec::from_iter(judge(&evidence).into_iter().map(|problem| problem.kind))
     };
     assert_eq!(

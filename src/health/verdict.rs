@@ -3,24 +3,23 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
-    Problem, ProblemKind,
-    due_steps::DueSteps,
-    lock_table, lost_days, remedies, retention,
-    stall::{Stall, Stalls},
+    Problem, ProblemKind, due_steps::DueSteps, lock_table, lost_days, remedies, retention,
+    stall::Stalls,
 };
 use crate::{
+    error::{Error, ErrorKind},
     format,
     inbox::QualifiedName,
-    inspect::{Citus, Defect, Inbox},
+    inspect::{Defect, Inbox},
     plan::Phase,
-    postgres::{DbError, ErrorKind, catalog::blockers::Blocker, store::runs::RunRecord},
+    postgres::{RunRecord, catalog::blockers::Blocker},
     run::Observation,
 };
 
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) observation: Observation,
-    pub(super) failed_inserts: HashMap<QualifiedName, DbError>,
+    pub(super) failed_inserts: HashMap<QualifiedName, Error>,
     pub(super) blockers: Vec<Blocker>,
     pub(super) stalls: Stalls,
     pub(super) last_run: Option<RunRecord>,
@@ -107,7 +106,7 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     }
     found.extend(due.problems());
     found.extend(lost_days::problems(inbox, observation, &due));
-    let stall = || evidence.stalls.get(&inbox.parent.oid).map(Stall::problem);
+    let stall = || evidence.stalls.get(&inbox.parent.oid).cloned();
     found.extend(waiting_inserts(inbox, evidence).or_else(stall));
     for (name, risk) in inbox.risky_publications() {
         found.push(remedies::of_publication(inbox, name, risk));
@@ -125,7 +124,8 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
         found.push(failed_insert(inbox, error));
     }
     found.extend(lock_table::problem(inbox, &observation.server));
-    found.extend(retention::problems(inbox, observation.now));
+    found.extend(retention::unknown(inbox));
+    found.extend(retention::shortened(inbox, observation.now));
     found
 }
 
@@ -142,10 +142,10 @@ fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
     )
 }
 
-fn failed_insert(inbox: &Inbox, error: &DbError) -> Problem {
+fn failed_insert(inbox: &Inbox, error: &Error) -> Problem {
     if error.kind != ErrorKind::AcceptedTwice {
         // The shards of Citus are checked without an insert, also by a superuser.
-        let is_distributed = inbox.parent.citus == Citus::Distributed;
+        let is_distributed = inbox.parent.is_distributed();
         let kind = if is_distributed {
             ProblemKind::Insert
         } else {

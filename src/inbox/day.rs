@@ -3,15 +3,23 @@
 use std::{fmt, str::FromStr};
 
 use chrono::{DateTime, Days, NaiveDate, NaiveTime, Utc};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 
 /// A UTC calendar day, written `YYYY-MM-DD`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    SerializeDisplay,
+    DeserializeFromStr,
+)]
 pub(crate) struct Day(NaiveDate);
-
-/// A text that is not a day.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not a day; write it as YYYY-MM-DD")]
-pub(crate) struct InvalidDay;
 
 impl Day {
     /// The day that contains an instant.
@@ -57,28 +65,14 @@ impl fmt::Display for Day {
 }
 
 impl FromStr for Day {
-    type Err = InvalidDay;
+    type Err = &'static str;
 
-    fn from_str(text: &str) -> Result<Self, InvalidDay> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         NaiveDate::parse_from_str(text, "%Y-%m-%d")
             .ok()
             .map(Self)
             .filter(|day| day.to_string() == text)
-            .ok_or(InvalidDay)
-    }
-}
-
-impl serde::Serialize for Day {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> serde::Deserialize<'de> for Day {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?
-            .parse()
-            .map_err(serde::de::Error::custom)
+            .ok_or("not a day; write it as YYYY-MM-DD")
     }
 }
 

@@ -184,7 +184,7 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
     }
     if is_guarded {
         defects.extend(
-            guard_defects::damage(table, key)
+            guard_defects::find(table, key)
                 .into_iter()
                 .map(Defect::Guard),
         );

@@ -9,30 +9,18 @@ pub(crate) const CHECK_CTID: &str = include_str!("../../sql/partitions/check_cti
 pub(crate) const KEEP_KEY: &str = include_str!("../../sql/guard/keep_key.sql");
 pub(crate) const NOTE_CHANGE: &str = include_str!("../../sql/partitions/note_change.sql");
 
-/// The attributes with which a template creates its function.
-struct Attributes {
-    is_definer: bool,
-    volatility: char,
-    settings: &'static [&'static str],
-}
+/// The name and the type of each column of a filter. Version 0.3 had only the first two.
+pub(crate) const FILTER_COLUMNS: [(&str, &str); 3] = [
+    ("bucket", "bigint"),
+    ("fingerprints", "bytea"),
+    ("number", "integer"),
+];
 
-const PLAIN: Attributes = Attributes {
-    is_definer: false,
-    volatility: 'v',
-    settings: &[],
-};
-const OF_DAY: Attributes = Attributes {
-    volatility: 's',
-    ..PLAIN
-};
-const OF_GUARD: Attributes = Attributes {
-    is_definer: true,
-    ..PLAIN
-};
-const OF_NOTE_CHANGE: Attributes = Attributes {
-    settings: &["search_path=pg_catalog, pg_temp"],
-    ..OF_GUARD
-};
+// The attributes with which our functions are created, as `Function::attributes` has them.
+const PLAIN: &str = "volatile";
+const OF_DAY: &str = "stable";
+const OF_GUARD: &str = "volatile definer";
+const OF_NOTE_CHANGE: &str = "volatile definer search_path=pg_catalog, pg_temp";
 
 /// A defect of the guard.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +104,7 @@ impl Filter {
 }
 
 /// The damage to the guard of a table that is partitioned by `inbox_day`.
-pub(super) fn damage(table: &Parent, key: &Key) -> Vec<GuardDefect> {
+pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
         return vec![
             GuardDefect::Triggers,
@@ -136,8 +124,14 @@ pub(super) fn damage(table: &Parent, key: &Key) -> Vec<GuardDefect> {
         .filter(|filter| !filter.is_restored(table));
     let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
-    let mut comparisons = vec![
-        (has_guard_trigger(table, objects), GuardDefect::Triggers),
+    // The guard of version 0.3 lacks the newer triggers and their function, and is exact all the same.
+    let is_old = state.is_outdated();
+    let (keeps_key, keep_key) = function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN);
+    let has_triggers =
+        has_guard_trigger(table, objects) && (is_old || has_all_triggers(table, objects, key));
+
+    let comparisons = [
+        (has_triggers, GuardDefect::Triggers),
         (
             table.default_function() == Some(names.day_function()),
             GuardDefect::Default,
@@ -153,37 +147,16 @@ pub(super) fn damage(table: &Parent, key: &Key) -> Vec<GuardDefect> {
             GuardDefect::UnknownRows,
         ),
         (!is_bypassed(objects, &state), GuardDefect::Bypassed),
+        (!is_old, GuardDefect::Outdated),
+        (is_old || keeps_key, keep_key),
     ];
-    if state.is_outdated() {
-        comparisons.push((false, GuardDefect::Outdated));
-    } else {
-        comparisons.extend([
-            (has_all_triggers(table, objects, key), GuardDefect::Triggers),
-            function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN),
-        ]);
-    }
     let differences = comparisons.into_iter().filter(|(is_same, _)| !is_same);
-    let mut damage = Vec::new();
-    for (_, found) in differences {
-        if !damage.contains(&found) {
-            damage.push(found);
-        }
-    }
-    damage
+    differences.map(|(_, defect)| defect).collect()
 }
 
-fn has_function(
-    ours: &OwnObjects,
-    name: &QualifiedName,
-    checksum: &str,
-    wanted: Attributes,
-) -> bool {
-    ours.function(name).is_some_and(|found| {
-        found.checksum == checksum
-            && found.is_definer == wanted.is_definer
-            && found.volatility == wanted.volatility
-            && found.settings == wanted.settings
-    })
+fn has_function(ours: &OwnObjects, name: &QualifiedName, checksum: &str, attributes: &str) -> bool {
+    let found = ours.function(name);
+    found.is_some_and(|found| found.checksum == checksum && found.attributes == attributes)
 }
 
 /// The least that a guard of any version needs to be exact.
@@ -237,17 +210,15 @@ fn has_filter(objects: &OwnObjects, state: &GuardState) -> bool {
         return true;
     };
     let is_intact = |found: &Relation| {
-        let columns = found.columns.iter().map(|(name, kind)| (&*name.0, &**kind));
-        let marker = found.comment.as_deref().and_then(PartitionMarker::parse);
-        columns
+        let trigger = Trigger::change_on_filter(&objects.names);
+        found
+            .typed_columns()
             .take(2)
-            .eq([("bucket", "bigint"), ("fingerprints", "bytea")])
+            .eq(FILTER_COLUMNS.into_iter().take(2))
             && found.is_marked()
-            && found
-                .triggers
-                .contains(&Trigger::change_on_filter(&objects.names))
+            && found.triggers.contains(&trigger)
             && !found.may_hide_or_add_rows
-            && marker.is_none_or(|marker| !marker.is_damaged)
+            && found.marker().is_none_or(|marker| !marker.is_damaged)
     };
     objects
         .relation(&objects.names.filter(filter.number))

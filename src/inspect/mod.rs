@@ -21,7 +21,9 @@ pub(crate) use self::{
         Citus, Column, DAY_COLUMN, Function, Grant, Index, OwnObjects, Owner, Parent, Publication,
         Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
     },
-    guard_defects::{CHECK_CTID, GuardDefect, KEEP_KEY, NOTE_CHANGE, body_checksum},
+    guard_defects::{
+        CHECK_CTID, FILTER_COLUMNS, GuardDefect, KEEP_KEY, NOTE_CHANGE, body_checksum,
+    },
     inbox::Inbox,
     key::Key,
     properties::Adjustment,

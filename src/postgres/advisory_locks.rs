@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{DbError, Role, Session, sql};
+use super::{Role, Session, sql};
+use crate::error::{Error, Result};
 
 /// "inboxd" in ASCII.
 pub(super) const RUN_LOCK: i64 = 0x696e_626f_7864;
@@ -28,7 +29,7 @@ const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until no other run works on this database.
-pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<(), DbError> {
+pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<()> {
     acquire_run_lock_unless(session, &CancellationToken::new())
         .await
         .map(drop)
@@ -38,11 +39,11 @@ pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<(), DbErro
 pub(crate) async fn acquire_run_lock_unless(
     session: &mut Session,
     stop: &CancellationToken,
-) -> Result<bool, DbError> {
+) -> Result<bool> {
     acquire(session, RUN_LOCK, "run", stop).await
 }
 
-pub(crate) async fn release_run_lock(session: &mut Session) -> Result<(), DbError> {
+pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
     let unlock = sql!("select pg_advisory_unlock({RUN_LOCK})", RUN_LOCK);
     session
         .fetch_value::<bool>(&Role::Login, unlock)
@@ -50,7 +51,7 @@ pub(crate) async fn release_run_lock(session: &mut Session) -> Result<(), DbErro
         .map(drop)
 }
 
-pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<(), DbError> {
+pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
     let never = CancellationToken::new();
     acquire(session, ADOPTION_LOCK, "adoption", &never)
         .await
@@ -58,7 +59,7 @@ pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<(), D
 }
 
 /// Returns whether this session has the lock of a webhook now. It keeps it until it ends.
-pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<bool, DbError> {
+pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<bool> {
     let try_lock = sql!(
         "select pg_try_advisory_lock({WEBHOOK_LOCKS}, {id})",
         WEBHOOK_LOCKS,
@@ -74,7 +75,7 @@ async fn acquire(
     lock: i64,
     holder: &str,
     stop: &CancellationToken,
-) -> Result<bool, DbError> {
+) -> Result<bool> {
     let deadline = Instant::now() + MAX_WAIT;
     let try_lock = sql!(
         "select pg_try_advisory_lock({lock})
@@ -86,7 +87,7 @@ async fn acquire(
             return Ok(true);
         }
         if Instant::now() > deadline {
-            return Err(DbError::refused(
+            return Err(Error::refused(
                 format!("another {holder} has not ended for ten minutes"),
                 "Look for the session with application_name = 'inboxd' in pg_stat_activity",
             ));

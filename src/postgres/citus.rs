@@ -12,8 +12,9 @@ use std::time::Duration;
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::de::DeserializeOwned;
 
-use super::{DbError, Role, Session, sql, sql_file};
+use super::{Role, Session, sql, sql_file};
 use crate::{
+    error::Result,
     inbox::first_uuid,
     inspect::{Citus, Parent},
 };
@@ -30,17 +31,13 @@ pub(crate) fn of_new_table(session: &Session) -> Citus {
     }
 }
 
-pub(crate) fn refuses_row_locks(table: &Parent) -> bool {
-    table.citus == Citus::Distributed
-}
-
 /// Reads the ids of one millisecond from every shard. A range of ids excludes no shard.
 pub(crate) async fn reach_all_shards(
     session: &mut Session,
     table: &Parent,
     now: DateTime<Utc>,
-) -> Result<(), DbError> {
-    if table.citus != Citus::Distributed {
+) -> Result<()> {
+    if !table.is_distributed() {
         return Ok(());
     }
     let query = sql!(

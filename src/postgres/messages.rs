@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use super::{DbError, Role, Session, Sql, key_sql, script::STATEMENT_TIMEOUT, sql};
-use crate::{inbox::QualifiedName, inspect::Inbox};
+use super::{Role, Session, Sql, key_sql, script::STATEMENT_TIMEOUT, sql};
+use crate::{error::Result, inbox::QualifiedName, inspect::Inbox};
 
 /// Longer values are payloads, which a token that may only read the status should not see.
 const MAX_VALUE_BYTES: u32 = 100;
@@ -34,7 +34,7 @@ pub(crate) async fn find(
     session: &mut Session,
     inbox: &Inbox,
     texts: &[String],
-) -> Result<Option<Message>, DbError> {
+) -> Result<Option<Message>> {
     let columns = inbox.parent.columns.iter();
     let shown = columns
         .filter(|column| !["json", "jsonb", "bytea", "xml"].contains(&&*column.base_type.name));
@@ -62,14 +62,14 @@ pub(crate) async fn delete(
     inbox: &Inbox,
     texts: &[String],
     event: Sql,
-) -> Result<Deletion, DbError> {
+) -> Result<Deletion> {
     let values = key_sql::literals(&inbox.key, texts);
     let statement = sql!(
         "with lock as materialized (
            select pg_try_advisory_xact_lock({hash}) is not false as is_ours
          ), deleted as (
            delete from {inbox} as stored where {matches} and (select is_ours from lock) returning 1
-         ), event as ({event} from deleted limit 1)
+         ), event as ({event} where exists (table deleted))
          select to_json(case
            when not is_ours then 'in_progress'
            when exists (select from deleted) then 'deleted'

@@ -5,7 +5,6 @@ pub(crate) mod catalog;
 pub(crate) mod citus;
 mod connection;
 pub(crate) mod ddl;
-mod error;
 pub(crate) mod guard;
 pub(crate) mod key_sql;
 pub(crate) mod messages;
@@ -20,9 +19,14 @@ pub(crate) mod test_insert;
 
 pub(crate) use self::{
     connection::{ConnectionString, Database, Heartbeat, Session},
-    error::{DbError, ErrorKind},
     role::Role,
     script::{Part, Script},
-    store::Store,
+    store::{
+        Store,
+        events::{Audit, Event, EventKind, Level},
+        pause::Pause,
+        problems::OpenProblem,
+        runs::{RunRecord, StepRecord},
+    },
     template::{Sql, ToSql, sql, sql_file},
 };

@@ -5,10 +5,13 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::{
-    DbError, ErrorKind, Script, Session,
+    Script, Session,
     catalog::blockers::{self, WaitsFor},
 };
-use crate::inspect::Parent;
+use crate::{
+    error::{Error, ErrorKind, Result},
+    inspect::Parent,
+};
 
 /// The time in which the sessions that have queued behind an attempt can do their work.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -27,8 +30,8 @@ impl Attempts<'_> {
         &mut self,
         session: &mut Session,
         start: Instant,
-        error: DbError,
-    ) -> Result<(), DbError> {
+        error: Error,
+    ) -> Result<()> {
         if error.kind != ErrorKind::Busy {
             return Err(error);
         }
@@ -50,7 +53,7 @@ pub(crate) async fn execute(
     script: &Script,
     parent: &Parent,
     retries: usize,
-) -> Result<(), DbError> {
+) -> Result<()> {
     let mut attempts = Attempts {
         parent,
         retries_left: retries,

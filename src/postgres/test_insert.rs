@@ -6,12 +6,13 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
-    DbError, ErrorKind, Role, Script, Session, Sql, citus,
+    OpenProblem, Role, Script, Session, Sql,
     ddl::partitions,
     guard, sql, sql_file,
-    store::problems::{self, OpenProblem, UNKNOWN_TIME},
+    store::problems::{self, UNKNOWN_TIME},
 };
 use crate::{
+    error::{Error, ErrorKind, Result},
     inbox::Partition,
     inspect::{Column, DAY_COLUMN, Inbox},
 };
@@ -37,7 +38,7 @@ pub(crate) async fn test_insert(
     session: &mut Session,
     inbox: &Inbox,
     now: DateTime<Utc>,
-) -> Result<TestOutcome, DbError> {
+) -> Result<TestOutcome> {
     // The policies may refuse the owner's rows. With a guard, this is a problem of its own.
     if inbox.parent.has_row_security && inbox.parent.forces_row_security {
         return Ok(TestOutcome::Passed);
@@ -58,7 +59,7 @@ pub(crate) async fn test_insert(
             Err(error)
         }
         // The detail would quote the message, which may be confidential.
-        Err(error) => Err(DbError {
+        Err(error) => Err(Error {
             detail: None,
             ..error
         }),
@@ -66,11 +67,7 @@ pub(crate) async fn test_insert(
 }
 
 /// Begins an exposure, and makes the guard search all days. The next run repairs the guard.
-async fn report_exposure(
-    session: &mut Session,
-    inbox: &Inbox,
-    error: &DbError,
-) -> Result<(), DbError> {
+async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) -> Result<()> {
     // The catalog does not show this fault, so earlier checks of the catalog prove nothing.
     let exposure = [OpenProblem::exposure(
         inbox,
@@ -97,7 +94,7 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let is_given = |column: &&Column| !column.is_generated && column.name.0 != DAY_COLUMN;
     let columns = inbox.parent.columns.iter().filter(is_given);
     let columns = Vec::from_iter(columns.map(|column| &column.name));
-    let can_lock_rows = !citus::refuses_row_locks(&inbox.parent);
+    let can_lock_rows = !inbox.parent.is_distributed();
     // The latest day comes first. But a guard has nothing to do for a duplicate of today.
     let mut days = Vec::from_iter(inbox.attached().filter(|day| {
         can_lock_rows && inbox.has_begun(day, now) && inbox.policy().retains(day, now)

@@ -8,12 +8,9 @@ use std::time::Duration;
 use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
+    error::{Error, ErrorKind},
     plan::Step,
-    postgres::{
-        DbError, ErrorKind,
-        steps::Kind,
-        store::runs::{Retry, StepRecord},
-    },
+    postgres::{StepRecord, steps::Kind, store::runs::Retry},
 };
 
 const FIRST_PAUSE: TimeDelta = TimeDelta::minutes(2);
@@ -29,7 +26,7 @@ const LONG_ATTEMPT: Duration = Duration::from_secs(60);
 pub(crate) fn after_failure(
     step: &Step,
     kind: &Kind,
-    error: &DbError,
+    error: &Error,
     took: Duration,
     last_run: &[StepRecord],
     now: DateTime<Utc>,

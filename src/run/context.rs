@@ -11,10 +11,7 @@ use uuid::Uuid;
 
 use crate::{
     inbox::{QualifiedName, Scope},
-    postgres::{
-        Database, Sql,
-        store::events::{Audit, EventKind, NewEvent},
-    },
+    postgres::{Audit, Database, Event, EventKind, Sql},
 };
 
 /// One database as this process works on it. Its clones share what the process remembers.
@@ -57,7 +54,7 @@ impl Context {
 
     /// The statement that records a command in the history, with its author and reason.
     pub(crate) fn event(&self, inbox: Option<&QualifiedName>, description: String) -> Sql {
-        NewEvent::new(EventKind::Command, inbox, description)
+        Event::new(EventKind::Command, inbox, description)
             .by(&self.audit)
             .insert()
     }

@@ -3,15 +3,13 @@
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    error::{ErrorKind, Result},
     inspect::Parent,
-    postgres::{DbError, ErrorKind, Session, Store, advisory_locks, catalog},
+    postgres::{Session, Store, advisory_locks, catalog},
 };
 
 /// Creates or upgrades the control schema if the database has inboxes, so that they get their days.
-pub(crate) async fn restore(
-    session: &mut Session,
-    stop: &CancellationToken,
-) -> Result<(), DbError> {
+pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> Result<()> {
     match Store::open(session).await {
         Err(error) if error.kind == ErrorKind::NotInitialized => {}
         store => return store.map(drop),
@@ -24,7 +22,7 @@ pub(crate) async fn restore(
 }
 
 /// The marked tables whose owner this session can act as, the oldest first.
-pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>, DbError> {
+pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
     let mut tables = catalog::tables(session, &[]).await?.tables;
     // Any role can mark a table, and must not get the control schema from a superuser that way.
     let is_superuser = session.backend.login.is_superuser;

@@ -3,14 +3,12 @@
 pub(crate) mod backoff;
 mod context;
 pub(crate) mod control_schema;
-mod error;
 mod observe;
 mod passes;
 pub(crate) mod record;
 
 pub(crate) use self::{
     context::Context,
-    error::CommandError,
     observe::{Metadata, Observation},
     passes::{Run, run},
 };

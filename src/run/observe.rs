@@ -4,15 +4,15 @@ use std::collections::HashSet;
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{CommandError, Context};
+use super::Context;
 use crate::{
+    error::{Error, Result},
     inbox::Scope,
     inspect::{Candidates, Inbox, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
-        DbError, Session, Store,
+        Pause, Session, Store,
         catalog::{self, ServerState},
-        store::pause::Pause,
     },
 };
 
@@ -39,14 +39,14 @@ pub(crate) struct Metadata {
 }
 
 impl Context {
-    pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation, DbError> {
+    pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
         let server = catalog::server_state(session).await?;
         let metadata = Metadata::read(session, &self.scope).await?;
         metadata.observe(session, self, server).await
     }
 
     /// Connects, and returns the inbox that a command is limited to, or the only one.
-    pub(crate) async fn open_inbox(&self) -> Result<(Session, Inbox), CommandError> {
+    pub(crate) async fn open_inbox(&self) -> Result<(Session, Inbox)> {
         let mut session = self.database.connect().await?;
         let inbox = self.observe(&mut session).await?.only_inbox(&self.scope)?;
         Ok((session, inbox))
@@ -54,7 +54,7 @@ impl Context {
 }
 
 impl Metadata {
-    pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self, DbError> {
+    pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
         let remembered = Remembered {
             inboxes: store.inboxes().await?,
@@ -76,7 +76,7 @@ impl Metadata {
         session: &mut Session,
         context: &Context,
         server: ServerState,
-    ) -> Result<Observation, DbError> {
+    ) -> Result<Observation> {
         let now = server.now;
         self.remembered.configured = context.memory().configured.clone();
         let (inboxes, unusable_tables) =
@@ -121,17 +121,17 @@ impl Observation {
     }
 
     /// Fails unless exactly one inbox was observed within the scope.
-    pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox, CommandError> {
+    pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox> {
         if self.inboxes.len() > 1 {
             let names = Vec::from_iter(self.inboxes.iter().map(|inbox| inbox.name().to_string()));
             let text = format!(
                 "there are several inboxes: add --inbox with one of {}",
                 names.join(", ")
             );
-            return Err(CommandError::Invalid(text));
+            return Err(Error::invalid(text));
         }
         self.inboxes.pop().ok_or_else(|| {
-            CommandError::NotFound(match (self.unusable_tables.first(), &scope.only) {
+            Error::not_found(match (self.unusable_tables.first(), &scope.only) {
                 (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
                 (None, Some(name)) => format!("{name} is not an inbox; `inboxd status` lists them"),
                 (None, None) => "this database has no inbox; `inboxd init` creates one".into(),

@@ -7,15 +7,13 @@ use chrono::{DateTime, Utc};
 
 use super::{Context, backoff, control_schema, record};
 use crate::{
+    error::{ErrorKind, Result},
     inspect::Inbox,
     plan::{self, Phase, Step},
     postgres::{
-        DbError, ErrorKind, Session, Store, advisory_locks, catalog,
+        Event, RunRecord, Session, StepRecord, Store, advisory_locks, catalog,
         steps::{self, History},
-        store::{
-            events::NewEvent,
-            runs::{RunRecord, StepOutcome, StepRecord},
-        },
+        store::runs::StepOutcome,
     },
 };
 
@@ -36,12 +34,12 @@ pub(crate) struct Run {
 }
 
 /// Applies the steps that are due, for all inboxes in the scope.
-pub(crate) async fn run(context: &Context) -> Result<RunRecord, DbError> {
+pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
     Run::begin(context).await?.finish().await
 }
 
 impl Run {
-    pub(crate) async fn begin(context: &Context) -> Result<Self, DbError> {
+    pub(crate) async fn begin(context: &Context) -> Result<Self> {
         let mut session = context.database.connect().await?;
         control_schema::restore(&mut session, &context.stop).await?;
         Ok(Self {
@@ -56,7 +54,7 @@ impl Run {
     }
 
     /// Does the work and records it. A step that fails is in the record, and is not an error.
-    pub(crate) async fn finish(mut self) -> Result<RunRecord, DbError> {
+    pub(crate) async fn finish(mut self) -> Result<RunRecord> {
         let error = self.work().await.err();
         let recorded = async {
             if error.is_some() {
@@ -72,7 +70,7 @@ impl Run {
         error.map_or(recorded, Err)
     }
 
-    async fn work(&mut self) -> Result<(), DbError> {
+    async fn work(&mut self) -> Result<()> {
         if !advisory_locks::acquire_run_lock_unless(&mut self.session, &self.context.stop).await? {
             return Ok(());
         }
@@ -94,7 +92,7 @@ impl Run {
     /// Observes, and applies the planned steps that have not failed in this run.
     ///
     /// Only the first pass removes days, so that a run does not detach again what it has attached.
-    async fn pass(&mut self, may_remove: bool) -> Result<(), DbError> {
+    async fn pass(&mut self, may_remove: bool) -> Result<()> {
         let observation = self.context.observe(&mut self.session).await?;
         record::observation(&mut self.session, &self.context, &observation).await?;
 
@@ -121,12 +119,7 @@ impl Run {
     }
 
     /// Applies a step. One that is postponed keeps the record of its last failure, for the verdict.
-    async fn take(
-        &mut self,
-        step: Step,
-        inbox: &Inbox,
-        now: DateTime<Utc>,
-    ) -> Result<StepRecord, DbError> {
+    async fn take(&mut self, step: Step, inbox: &Inbox, now: DateTime<Utc>) -> Result<StepRecord> {
         let postponed = backoff::postponed(&step, &self.steps_of_last_run, now);
         if let Some(record) = postponed.filter(|_| self.is_automatic) {
             return Ok(record.clone());
@@ -156,9 +149,9 @@ impl Run {
         })
     }
 
-    async fn record(&mut self, event: Option<NewEvent>) -> Result<(), DbError> {
+    async fn record(&mut self, event: Option<Event>) -> Result<()> {
         let Some(event) = event else { return Ok(()) };
-        let event = NewEvent {
+        let event = Event {
             run: Some(self.id),
             ..event.by(&self.context.audit)
         };

@@ -4,32 +4,30 @@ use std::collections::BTreeSet;
 
 use super::{Context, Observation};
 use crate::{
+    error::Result,
     format,
     history::Findings,
     plan::Step,
     postgres::{
-        DbError, Session, Store,
+        Event, EventKind, Session, Store,
         steps::History,
-        store::{
-            events::{self, EventKind, NewEvent},
-            inboxes, partitions,
-        },
+        store::{events, inboxes, partitions},
     },
 };
 
 /// The event of a step that was done. `None` if it has no event of its own.
-pub(crate) fn of_step(step: &Step, history: History) -> Option<NewEvent> {
+pub(crate) fn of_step(step: &Step, history: History) -> Option<Event> {
     let (kind, text) = match history {
         History::Routine | History::Summary(_) => return None,
         History::Repair => (EventKind::Repair, "Repaired"),
         History::Policy => (EventKind::Policy, "Policy of"),
     };
     let text = format!("{text} {}: {}", step.table().short(), step.reason);
-    Some(NewEvent::new(kind, Some(&step.inbox), text))
+    Some(Event::new(kind, Some(&step.inbox), text))
 }
 
 /// `Run 7: created inbox_2027_03_09; dropped inbox_2027_03_01`. `None` if no step was done.
-pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<NewEvent> {
+pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<Event> {
     let mut by_verb = Vec::<(&str, Vec<&String>)>::new();
     for (step, history) in done {
         if let History::Summary(verb) = history {
@@ -45,7 +43,7 @@ pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<NewEvent> {
     let text = parts
         .reduce(|all, part| format!("{all}; {part}"))
         .unwrap_or(done.first()?.0.to_string());
-    let mut event = NewEvent::new(EventKind::Run, None, format!("Run {id}: {text}"));
+    let mut event = Event::new(EventKind::Run, None, format!("Run {id}: {text}"));
     event.inboxes = Vec::from_iter(BTreeSet::from_iter(
         done.iter().map(|(step, _)| step.inbox.clone()),
     ));
@@ -57,7 +55,7 @@ pub(crate) async fn observation(
     session: &mut Session,
     context: &Context,
     observation: &Observation,
-) -> Result<(), DbError> {
+) -> Result<()> {
     let (now, conditions) = (observation.now, observation.conditions());
     let mut statements = Vec::new();
     for inbox in &observation.inboxes {

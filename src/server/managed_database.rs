@@ -15,9 +15,10 @@ use super::{
 };
 use crate::{
     config::Config,
+    error::{Error, ErrorKind, Result},
     health::Snapshot,
     inbox::QualifiedName,
-    postgres::{DbError, ErrorKind, store::events::Audit},
+    postgres::Heartbeat,
     run::Context,
 };
 
@@ -38,10 +39,10 @@ pub(super) struct ManagedDatabase {
 impl ManagedDatabase {
     /// Adds the scheduler, the observer and the webhook to `tasks`. They end with the context.
     pub(super) fn start(context: Context, config: &Config, tasks: &mut Tasks) -> Self {
-        let watchdog = Watchdog::new();
-        let watched = |heartbeat| {
+        let watchdog = Watchdog::default();
+        let watched = |heartbeat: &Heartbeat| {
             let mut context = context.clone();
-            context.database = context.database.with_heartbeat(heartbeat);
+            context.database.heartbeat = heartbeat.clone();
             context
         };
         let (scheduler, runs) = Scheduler::new(watched(&watchdog.scheduler));
@@ -69,15 +70,19 @@ impl ManagedDatabase {
     }
 
     /// The result of the latest health check.
-    pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>, DbError> {
+    pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
         let snapshot = self.snapshots.clone().current().await;
-        snapshot.ok_or_else(|| DbError::new(ErrorKind::Unreachable, "The service is shutting down"))
+        snapshot.ok_or_else(|| Error::new(ErrorKind::Unreachable, "The service is shutting down"))
     }
 
     /// The context for a command that an HTTP request gives.
-    pub(super) fn context(&self, inbox: Option<QualifiedName>, audit: Audit) -> Context {
+    pub(super) fn context(
+        &self,
+        inbox: Option<QualifiedName>,
+        reason: impl Into<String>,
+    ) -> Context {
         let mut context = self.context.clone().limited_to(inbox);
-        context.audit = audit;
+        context.audit.reason = reason.into();
         context
     }
 

@@ -19,11 +19,11 @@ use super::{
 use crate::{
     clock,
     config::Cron,
+    error::{Error, ErrorKind, Result},
     health::{
         Problem, Snapshot,
         check::{Checked, Checker, unreadable},
     },
-    postgres::{DbError, ErrorKind},
     run::Context,
 };
 
@@ -36,7 +36,7 @@ const SECOND_CHECK: Duration = Duration::from_secs(2);
 /// With many inboxes, the test inserts after a run are spread over several checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
 
-type CheckResult = Result<Checked, DbError>;
+type CheckResult = Result<Checked>;
 
 /// Reads the current snapshot, from any task.
 #[derive(Clone)]
@@ -93,7 +93,7 @@ impl Observer {
             refresh: waiters,
             checker: None,
             recorder: Recorder::new(),
-            throttle: Throttle::new(),
+            throttle: Throttle::default(),
         };
         (observer, Snapshots { receiver, refresh })
     }
@@ -153,7 +153,7 @@ impl Observer {
             result.map(|checked| (checker, checked))
         };
         let result = timeout_at(deadline, attempt).await;
-        let (checker, mut checked) = result.map_err(|_| DbError::no_answer(TIMEOUT))??;
+        let (checker, mut checked) = result.map_err(|_| Error::no_answer(TIMEOUT))??;
         let Checked {
             snapshot,
             observation,

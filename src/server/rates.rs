@@ -6,9 +6,9 @@ use std::collections::{HashMap, VecDeque};
 use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::{
-    health::snapshot::{InboxView, NO_COUNTS},
+    health::{InboxView, NO_COUNTS},
     inbox::QualifiedName,
-    inspect::{Citus, Inbox},
+    inspect::Inbox,
     postgres::catalog::statistics::{Statistics, StatisticsByTable},
     run::Observation,
 };
@@ -28,37 +28,22 @@ struct Sum {
     duplicates: u64,
 }
 
-/// The deliveries between two checks.
-struct Counts {
-    messages: u64,
-    duplicates: u64,
-}
-
-/// How the counters of a table have changed between two checks.
-#[derive(Clone, Copy, Default)]
-struct Growth {
-    live: i64,
-    inserted: i64,
-    deleted: i64,
-    scans: i64,
-    fetched: i64,
-}
-
-/// Returns the new messages and the duplicates. `guard_calls` are the index scans of the filter.
+/// Returns the new messages and the duplicates between two checks. `days` has the growth of each
+/// day's counters, and `guard_calls` that of the filter's index scans.
 ///
 /// 1. The guard reads the filter once for each row. A row that it has seen and that was not
 ///    inserted is a duplicate, if a stored row was found too. Otherwise a check has refused it.
 /// 2. Inserted rows count as far as the live rows have grown, so rollbacks do not.
 /// 3. A duplicate of an earlier day moves a row, which is an insert but not a new message.
-fn count(days: &[Growth], guard_calls: i64) -> Counts {
-    let sum = |part: fn(&Growth) -> i64| days.iter().map(part).sum::<i64>();
+fn count(days: &[Statistics], guard_calls: i64) -> (u64, u64) {
+    let sum = |part: fn(&Statistics) -> i64| days.iter().map(part).sum::<i64>();
     let duplicates = (guard_calls - sum(|day| day.inserted)).clamp(0, sum(|day| day.fetched));
     let committed = sum(|day| (day.live + day.deleted).clamp(0, day.inserted));
     let moved = sum(|day| (-day.live).clamp(0, day.deleted)).min(duplicates);
-    Counts {
-        messages: (committed - moved).max(0).unsigned_abs(),
-        duplicates: duplicates.unsigned_abs(),
-    }
+    (
+        (committed - moved).max(0).unsigned_abs(),
+        duplicates.unsigned_abs(),
+    )
 }
 
 impl Rates {
@@ -99,9 +84,9 @@ impl Rates {
         self.before.clone_from(statistics);
     }
 
-    fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> Counts {
-        let growth = |oid| Some(Growth::between(self.before.get(oid)?, statistics.get(oid)?));
-        let days = Vec::from_iter(inbox.attached().filter_map(|day| growth(&day.oid)));
+    fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> (u64, u64) {
+        let growth_of = |oid| Some(growth(self.before.get(oid)?, statistics.get(oid)?));
+        let days = Vec::from_iter(inbox.attached().filter_map(|day| growth_of(&day.oid)));
         // A run reads the old filter when it builds a new one, so only the current one counts.
         let current = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
         let name = current.map(|filter| inbox.object_names().filter(filter.number));
@@ -109,21 +94,20 @@ impl Rates {
             .parent
             .filters()
             .find(|found| Some(&found.name) == name.as_ref());
-        let calls = filter.and_then(|filter| growth(&filter.oid));
+        let calls = filter.and_then(|filter| growth_of(&filter.oid));
         count(&days, calls.unwrap_or_default().scans)
     }
 }
 
-impl Growth {
-    /// Counters fall if the statistics are reset.
-    fn between(before: &Statistics, now: &Statistics) -> Self {
-        Self {
-            live: now.live - before.live,
-            inserted: (now.inserted - before.inserted).max(0),
-            deleted: (now.deleted - before.deleted).max(0),
-            scans: (now.scans - before.scans).max(0),
-            fetched: (now.fetched - before.fetched).max(0),
-        }
+/// How the counters of a table have grown between two checks. They fall if somebody resets them.
+fn growth(before: &Statistics, now: &Statistics) -> Statistics {
+    Statistics {
+        live: now.live - before.live,
+        inserted: (now.inserted - before.inserted).max(0),
+        deleted: (now.deleted - before.deleted).max(0),
+        scans: (now.scans - before.scans).max(0),
+        fetched: (now.fetched - before.fetched).max(0),
+        ..Statistics::default()
     }
 }
 
@@ -133,16 +117,16 @@ fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static st
     } else if observation.server.is_read_only {
         Some("A read-only server counts no inserts.")
     } else {
-        (inbox.parent.citus == Citus::Distributed).then_some("Citus counts on its workers.")
+        (inbox.parent.is_distributed()).then_some("Citus counts on its workers.")
     }
 }
 
-fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, counts: Counts) -> Sum {
+fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, (messages, duplicates): (u64, u64)) -> Sum {
     let last = sums.back().copied().unwrap_or_default();
     let sum = Sum {
         at,
-        messages: last.messages + counts.messages,
-        duplicates: last.duplicates + counts.duplicates,
+        messages: last.messages + messages,
+        duplicates: last.duplicates + duplicates,
     };
     // After a step of the clock, the rates begin again.
     sums.retain(|sum| sum.at < at && sum.at > at - TimeDelta::minutes(62));

@@ -9,16 +9,11 @@ use chrono::{DateTime, Utc};
 
 use crate::{
     clock,
+    error::Result,
     health::Snapshot,
     history::{Change, Findings},
     inbox::Scope,
-    postgres::{
-        DbError, Session, Store,
-        store::{
-            events::{Event, EventKind, Level},
-            problems::OpenProblem,
-        },
-    },
+    postgres::{Event, EventKind, Level, OpenProblem, Session, Store},
 };
 
 /// The number of changes that are kept in memory while the database accepts no writes.
@@ -34,16 +29,6 @@ pub(super) struct Recorder {
     unrecorded: VecDeque<Findings>,
     /// The latest events. Ids alone would not do, because a new control schema repeats them.
     seen: Option<HashSet<(i64, DateTime<Utc>)>>,
-}
-
-macro_rules! log_at {
-    ($level:expr, $($fields:tt)+) => {
-        match $level {
-            Level::Info => tracing::info!($($fields)+),
-            Level::Warning => tracing::warn!($($fields)+),
-            Level::Error => tracing::error!($($fields)+),
-        }
-    };
 }
 
 impl Recorder {
@@ -78,11 +63,7 @@ impl Recorder {
             event,
         } in changes
         {
-            if let Some(event) = event {
-                let detail = Some(event.detail).filter(|detail| !detail.is_empty());
-                let text = one_line(&event.description);
-                log_at!(event.level, event = %event.kind, detail, "{text}");
-            }
+            event.iter().for_each(log);
             if has_begun {
                 open.extend(rows);
             } else {
@@ -96,7 +77,7 @@ impl Recorder {
         &mut self,
         session: &mut Session,
         snapshot: &mut Snapshot,
-    ) -> Result<(), DbError> {
+    ) -> Result<()> {
         let has_news = !self.unrecorded.is_empty()
             || self.seen.is_none()
             || snapshot.events.iter().any(|event| self.is_new(event));
@@ -111,8 +92,9 @@ impl Recorder {
             .await?
             .events(None, None, MAX_NEW_EVENTS)
             .await?;
+        let is_problem = |kind| matches!(kind, EventKind::ProblemBegan | EventKind::ProblemEnded);
         let new = events.iter().rev().filter(|event| self.is_new(event));
-        new.for_each(log);
+        new.filter(|event| !is_problem(event.kind)).for_each(log);
         self.seen = Some(events.iter().map(|event| (event.id, event.at)).collect());
         events.truncate(Snapshot::EVENTS.into());
         snapshot.events = events;
@@ -128,22 +110,12 @@ impl Recorder {
 }
 
 fn log(event: &Event) {
-    let Event {
-        kind,
-        level,
-        actor,
-        reason,
-        detail,
-        run,
-        ..
-    } = event;
-    if !matches!(kind, EventKind::ProblemBegan | EventKind::ProblemEnded) {
-        let text = one_line(&event.description);
-        log_at!(level, event = %kind, actor, reason, detail, run, "{text}");
+    let (actor, reason, detail, run) = (&event.actor, &event.reason, &event.detail, event.run);
+    // The key of a message can have line breaks.
+    let (kind, text) = (event.kind, event.description.replace(char::is_control, " "));
+    match event.level {
+        Level::Info => tracing::info!(event = %kind, actor, reason, detail, run, "{text}"),
+        Level::Warning => tracing::warn!(event = %kind, actor, reason, detail, run, "{text}"),
+        Level::Error => tracing::error!(event = %kind, actor, reason, detail, run, "{text}"),
     }
-}
-
-/// The key of a message can have line breaks.
-fn one_line(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }

@@ -5,10 +5,10 @@ use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
 use crate::{
+    error::Error,
     health::check::Checked,
-    history::{Change, Findings},
+    history::Findings,
     plan::{Phase, Step, plan},
-    postgres::DbError,
     run::backoff,
 };
 
@@ -18,15 +18,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 #[derive(PartialEq, Eq)]
 pub(super) enum RunReason {
     /// The control schema is missing or incomplete.
-    NotInitialized(DbError),
+    NotInitialized(Error),
     Overdue,
     LastRunFailed,
     UrgentStep(Step),
-    /// An exposure has begun or ended, which only a run records.
-    Exposure {
-        key: String,
-        has_begun: bool,
-    },
+    /// The exposure with this key has begun (`true`) or ended, which only a run records.
+    Exposure(String, bool),
 }
 
 /// Every step is urgent, except for:
@@ -49,37 +46,29 @@ pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
         reasons.extend(urgent.map(RunReason::UrgentStep));
     }
     let exposures = Findings::of_exposures(&observation.inboxes, &HashMap::new(), observation.now);
-    for Change {
-        rows, has_begun, ..
-    } in exposures.changes(open_problems)
-    {
-        reasons.extend(rows.into_iter().map(|row| RunReason::Exposure {
-            key: row.key,
-            has_begun,
-        }));
+    for change in exposures.changes(open_problems) {
+        let keys = change.rows.into_iter().map(|row| row.key);
+        reasons.extend(keys.map(|key| RunReason::Exposure(key, change.has_begun)));
     }
     reasons
 }
 
 /// Allows a run at once for a new reason, and after [`RETRY_DELAY`] for one that remains.
+#[derive(Default)]
 pub(super) struct Throttle {
     known: Vec<RunReason>,
-    last_run_at: Instant,
+    last_run_at: Option<Instant>,
 }
 
 impl Throttle {
-    pub(super) fn new() -> Self {
-        Self {
-            known: Vec::new(),
-            last_run_at: Instant::now(),
-        }
-    }
-
     pub(super) fn should_run(&mut self, reasons: Vec<RunReason>) -> bool {
         let is_new = reasons.iter().any(|reason| !self.known.contains(reason));
-        let is_due = is_new || (!reasons.is_empty() && self.last_run_at.elapsed() >= RETRY_DELAY);
+        let has_waited = self
+            .last_run_at
+            .is_none_or(|at| at.elapsed() >= RETRY_DELAY);
+        let is_due = is_new || !reasons.is_empty() && has_waited;
         if is_due {
-            self.last_run_at = Instant::now();
+            self.last_run_at = Some(Instant::now());
         }
         self.known = reasons;
         is_due

@@ -17,7 +17,7 @@ use tokio_cron_scheduler::{Job, JobScheduler};
 
 use crate::{
     config::Cron,
-    postgres::DbError,
+    error::{Error, Result},
     run::{Context, Run},
 };
 
@@ -40,18 +40,18 @@ struct Progress {
     /// The number of the last run in the history; `None` if it could not begin.
     id: Option<i64>,
     is_running: bool,
-    error: Option<DbError>,
+    error: Option<Error>,
 }
 
 impl Runs {
     /// Starts a run for an operator, which also tries the steps that the service has postponed.
-    pub(super) async fn request(&mut self) -> Result<i64, DbError> {
+    pub(super) async fn request(&mut self) -> Result<i64> {
         self.is_requested.store(true, Ordering::SeqCst);
         self.start().await
     }
 
     /// Starts a run, unless one is in progress, and returns its number.
-    async fn start(&mut self) -> Result<i64, DbError> {
+    async fn start(&mut self) -> Result<i64> {
         let mut progress = self.progress.borrow().clone();
         if !progress.is_running {
             // If the channel is full, the worker has been woken already.
@@ -64,7 +64,7 @@ impl Runs {
         progress.id.ok_or_else(|| {
             progress
                 .error
-                .unwrap_or_else(|| DbError::refused("inboxd is shutting down", "Try again later"))
+                .unwrap_or_else(|| Error::refused("inboxd is shutting down", "Try again later"))
         })
     }
 
@@ -91,7 +91,7 @@ impl Runs {
     }
 
     /// Why the last run failed.
-    pub(super) fn last_error(&self) -> Option<DbError> {
+    pub(super) fn last_error(&self) -> Option<Error> {
         self.progress.borrow().error.clone()
     }
 }
@@ -164,7 +164,7 @@ impl Scheduler {
             Ok(result) => result.err(),
             Err(panic) => {
                 tracing::error!("a maintenance run ended with a panic");
-                Some(DbError::refused(
+                Some(Error::refused(
                     panic.to_string(),
                     "Report this as a bug of inboxd",
                 ))

@@ -8,8 +8,9 @@ use chrono::TimeDelta;
 
 use crate::{
     config::Cron,
+    error::Error,
     health::{Problem, ProblemKind, Snapshot},
-    postgres::{DbError, Heartbeat},
+    postgres::Heartbeat,
 };
 
 /// Many times the longest wait between two heartbeats, even while the database is silent.
@@ -18,20 +19,13 @@ const STUCK_AFTER: Duration = Duration::from_secs(120);
 /// A schedule of seconds would make a run overdue while it works.
 const OVERDUE_GRACE: TimeDelta = TimeDelta::minutes(1);
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Watchdog {
     pub(super) scheduler: Heartbeat,
     pub(super) observer: Heartbeat,
 }
 
 impl Watchdog {
-    pub(super) fn new() -> Self {
-        Self {
-            scheduler: Heartbeat::new(),
-            observer: Heartbeat::new(),
-        }
-    }
-
     pub(super) fn stuck_task(&self) -> Option<&'static str> {
         let tasks = [("scheduler", &self.scheduler), ("observer", &self.observer)];
         tasks
@@ -45,7 +39,7 @@ impl Watchdog {
 pub(super) fn overdue(
     snapshot: &Snapshot,
     cron: &Cron,
-    last_error: Option<DbError>,
+    last_error: Option<Error>,
 ) -> Option<Problem> {
     let last = snapshot.last_run.as_ref().map(|run| run.started_at);
     let due = last.and_then(|last| cron.next_after(cron.next_after(last)?));

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
 use secrecy::{ExposeSecret, SecretString};
-use serde::Serialize;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 use super::observer::Snapshots;
 use crate::{
-    health::{Problem, Snapshot, Status},
-    postgres::{Database, DbError, Session, Store, advisory_locks, store::webhooks},
+    error::Result,
+    health::{Snapshot, Status},
+    postgres::{Database, Session, Store, advisory_locks, store::webhooks},
 };
 
 /// An alarm about the database must not wait long for that database.
@@ -25,16 +26,9 @@ const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_secs(2))
     .with_max_times(4);
 
-#[derive(Serialize)]
-struct Message<'a> {
-    text: String,
-    status: Status,
-    problems: &'a [Problem],
-}
-
 /// What this replica knows about the posts to a webhook. It keeps its last knowledge while the
 /// database is away, so the replica that has posted so far also posts the outage and its end.
-struct Ledger {
+struct PostLog {
     database: Database,
     id: i32,
     session: Option<Session>,
@@ -54,31 +48,28 @@ pub(super) async fn run(
     // An error means that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().timeout(TIMEOUT).build()?;
-    let mut ledger = Ledger::new(database, &url);
+    let mut log = PostLog::new(database, &url);
     while let Some(snapshot) = snapshots.next().await {
         let text = text(&snapshot);
         // If the database has just come back, this replica must not take over with an old alarm.
-        if !ledger.is_unsaved && !snapshot.stale {
-            ledger.synchronize().await;
+        if !log.is_unsaved && !snapshot.stale {
+            log.synchronize().await;
         }
-        if ledger.is_responsible && text != ledger.posted {
-            let message = Message {
-                text: format!("inboxd, {}: {text}", ledger.database),
-                status: snapshot.status,
-                problems: &snapshot.problems,
-            };
+        if log.is_responsible && text != log.posted {
+            let full_text = format!("inboxd, {}: {text}", log.database);
+            let message = json!({ "text": full_text, "status": snapshot.status, "problems": snapshot.problems });
             if post(&client, &url, &message).await {
-                (ledger.posted, ledger.is_unsaved) = (text, true);
+                (log.posted, log.is_unsaved) = (text, true);
             }
         }
-        if ledger.is_unsaved {
-            ledger.synchronize().await;
+        if log.is_unsaved {
+            log.synchronize().await;
         }
     }
     Ok(())
 }
 
-impl Ledger {
+impl PostLog {
     fn new(database: Database, url: &SecretString) -> Self {
         let hash = Sha256::digest(url.expose_secret());
         Self {
@@ -98,7 +89,7 @@ impl Ledger {
         let _ = timeout(DATABASE_TIMEOUT, self.try_to_synchronize()).await;
     }
 
-    async fn try_to_synchronize(&mut self) -> Result<(), DbError> {
+    async fn try_to_synchronize(&mut self) -> Result<()> {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => {
@@ -127,7 +118,7 @@ impl Ledger {
 
 /// Returns whether the receiver has accepted the message. If not, the next snapshot leads to
 /// another attempt.
-async fn post(client: &reqwest::Client, url: &SecretString, message: &Message<'_>) -> bool {
+async fn post(client: &reqwest::Client, url: &SecretString, message: &Value) -> bool {
     let send = || async {
         client
             .post(url.expose_secret())

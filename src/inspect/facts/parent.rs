@@ -121,10 +121,8 @@ pub(crate) struct Function {
     pub(crate) comment: Option<String>,
     /// The SHA-256 of its body.
     pub(crate) checksum: String,
-    pub(crate) is_definer: bool,
-    /// `i` for immutable, `s` for stable, or `v` for volatile.
-    pub(crate) volatility: char,
-    pub(crate) settings: Vec<String>,
+    /// Its volatility, `definer` for `security definer`, and its settings, with spaces between them.
+    pub(crate) attributes: String,
     pub(crate) owner_may_execute: bool,
     pub(crate) all_may_execute: bool,
     pub(crate) others_may_execute: bool,
@@ -178,6 +176,11 @@ impl Parent {
 
     pub(crate) fn guard_state(&self) -> Option<GuardState> {
         marker::decode(self.guard_function()?.comment.as_ref()?)
+    }
+
+    /// Whether Citus keeps its rows on worker nodes.
+    pub(crate) fn is_distributed(&self) -> bool {
+        self.citus == Citus::Distributed
     }
 
     /// Whether it is partitioned by `inbox_day`, and so needs a guard.

@@ -131,6 +131,11 @@ impl Relation {
         PartitionMarker::parse(self.comment.as_ref()?)
     }
 
+    /// The name and the type of each column.
+    pub(crate) fn typed_columns(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.columns.iter().map(|(name, kind)| (&*name.0, &**kind))
+    }
+
     pub(crate) fn is_marked(&self) -> bool {
         self.comment
             .as_ref()

@@ -10,10 +10,11 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    error::{Error, Result},
     format,
     inbox::QualifiedName,
     inspect::Parent,
-    postgres::{DbError, Role, Session, Sql, sql, sql_file},
+    postgres::{Role, Session, Sql, sql, sql_file},
 };
 
 /// A lock that lasts this long is a failure. It is also the longest that we watch a transaction.
@@ -53,8 +54,8 @@ pub(crate) async fn explain(
     inbox: &Parent,
     waits_for: WaitsFor,
     waited: Duration,
-    error: DbError,
-) -> DbError {
+    error: Error,
+) -> Error {
     let tables = inbox.related_tables.iter().chain([&inbox.name]);
     let matches = sql!(
         "(granted and table_oid in (
@@ -81,17 +82,14 @@ pub(crate) async fn explain(
     let mut texts = Vec::from_iter(error.detail.clone());
     let named = blockers.iter().take(MAX_NAMED).map(ToString::to_string);
     texts.extend(named.filter(|text| !error.to_string().contains(text)));
-    DbError {
+    Error {
         detail: (!texts.is_empty()).then(|| texts.join("; ")),
         ..error
     }
 }
 
 /// The transactions that hold or await a lock behind which inserts queue, for a whole second.
-pub(crate) async fn of_inserts(
-    session: &mut Session,
-    inboxes: &[&Parent],
-) -> Result<Vec<Blocker>, DbError> {
+pub(crate) async fn of_inserts(session: &mut Session, inboxes: &[&Parent]) -> Result<Vec<Blocker>> {
     let matches = sql!(
         "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
     );
@@ -106,7 +104,7 @@ async fn lasting(
     matches: &Sql,
     mut blockers: Vec<Blocker>,
     time: Duration,
-) -> Result<Vec<Blocker>, DbError> {
+) -> Result<Vec<Blocker>> {
     let start = Instant::now();
     while !blockers.is_empty() && start.elapsed() < time {
         sleep(POLL_INTERVAL).await;
@@ -116,7 +114,7 @@ async fn lasting(
     Ok(blockers)
 }
 
-async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>, DbError> {
+async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
     let locks = sql!(sql_file!("catalog/blockers"));
     let query = sql!(
         "select * from ({locks}) as lock where {matches}",

@@ -4,8 +4,9 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
 use crate::{
+    error::{Error, Result},
     inbox::{Day, Identifier},
-    postgres::{DbError, ErrorKind, Role, Session, sql},
+    postgres::{Role, Session, sql},
 };
 
 #[derive(Debug, Default, Deserialize)]
@@ -25,7 +26,7 @@ pub(crate) struct ServerState {
     pub(crate) connections: u64,
 }
 
-pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState, DbError> {
+pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
     let query = sql!(
         "select clock_timestamp() as now,
            current_setting('transaction_read_only')::boolean as is_read_only,
@@ -43,7 +44,7 @@ pub(crate) async fn may_create_in(
     session: &mut Session,
     role: &Identifier,
     schema: &str,
-) -> Result<bool, DbError> {
+) -> Result<bool> {
     let query = sql!(
         "select has_schema_privilege({role}, {schema}, 'create')",
         role = role.0,
@@ -53,22 +54,20 @@ pub(crate) async fn may_create_in(
 }
 
 /// Fails if one of the roles of the setting `consumer_roles` does not exist.
-pub(crate) async fn require_roles(
-    session: &mut Session,
-    roles: &[Identifier],
-) -> Result<(), DbError> {
+pub(crate) async fn require_roles(session: &mut Session, roles: &[Identifier]) -> Result<()> {
     let query = sql!(
         "select unnest(array[{names}]::text[]) except select rolname::text from pg_roles",
         names = Vec::from_iter(roles.iter().map(|role| &role.0))
     );
     let missing: Option<Identifier> = session.fetch_value(&Role::Login, query).await?;
     missing.map_or(Ok(()), |role| {
-        let message = format!("consumer_roles: there is no role {role}");
-        Err(DbError::new(ErrorKind::InvalidData, message))
+        Err(Error::invalid(format!(
+            "consumer_roles: there is no role {role}"
+        )))
     })
 }
 
 /// The present day by the database's clock.
-pub(crate) async fn today(session: &mut Session) -> Result<Day, DbError> {
+pub(crate) async fn today(session: &mut Session) -> Result<Day> {
     Ok(Day::containing(server_state(session).await?.now))
 }

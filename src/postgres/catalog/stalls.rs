@@ -2,7 +2,10 @@
 
 use serde::Deserialize;
 
-use crate::postgres::{DbError, Session, Sql, sql_file};
+use crate::{
+    error::Result,
+    postgres::{Session, Sql, sql_file},
+};
 
 /// A row of `sql/catalog/stalls.sql`.
 #[derive(Debug, Clone, Deserialize)]
@@ -27,10 +30,7 @@ impl Writer {
     }
 }
 
-pub(crate) async fn writers(
-    session: &mut Session,
-    inboxes: &[u32],
-) -> Result<Vec<Writer>, DbError> {
+pub(crate) async fn writers(session: &mut Session, inboxes: &[u32]) -> Result<Vec<Writer>> {
     let tables = [("tables", Sql::array(inboxes.to_vec()))];
     session
         .read_catalog(sql_file!("catalog/stalls"), &tables)

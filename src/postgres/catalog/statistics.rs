@@ -6,8 +6,9 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
 use crate::{
-    inspect::{Citus, Inbox},
-    postgres::{DbError, Session, Sql, citus, sql_file},
+    error::Result,
+    inspect::Inbox,
+    postgres::{Session, Sql, citus, sql_file},
 };
 
 /// The statistics of each table, by its oid.
@@ -47,10 +48,10 @@ pub(crate) async fn update(
     inboxes: &[Inbox],
     now: DateTime<Utc>,
     has_catalog_changed: bool,
-) -> Result<(), DbError> {
+) -> Result<()> {
     let (mut tables, mut to_measure, mut rows) = (Vec::new(), Vec::new(), Vec::new());
     for inbox in inboxes {
-        if inbox.parent.citus == Citus::Distributed {
+        if inbox.parent.is_distributed() {
             if has_catalog_changed {
                 rows.extend(citus::statistics::<Statistics>(session, &inbox.parent).await);
             }

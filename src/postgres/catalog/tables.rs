@@ -4,9 +4,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
+    error::{Error, ErrorKind, Result},
     inbox::QualifiedName,
     inspect::{Candidates, Parent, Publication, RoleFacts},
-    postgres::{DbError, ErrorKind, Session, sql, sql_file},
+    postgres::{Session, sql, sql_file},
 };
 
 /// The rows of `sql/catalog/tables.sql` and of the files that add to it.
@@ -19,10 +20,7 @@ struct Rows {
 }
 
 /// The tables that inboxd has marked, and those with these names.
-pub(crate) async fn tables(
-    session: &mut Session,
-    names: &[QualifiedName],
-) -> Result<Candidates, DbError> {
+pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Result<Candidates> {
     let mut candidates = read(session, names, false).await?;
     // The server prints a function as it is now, but its comment as it was when the query began. A
     // difference between them is real only if no run has changed the guard's state since.
@@ -42,23 +40,20 @@ pub(crate) async fn tables(
 pub(crate) async fn find_table(
     session: &mut Session,
     name: &QualifiedName,
-) -> Result<Option<Parent>, DbError> {
+) -> Result<Option<Parent>> {
     Ok(read(session, std::slice::from_ref(name), true)
         .await?
         .tables
         .pop())
 }
 
-pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent, DbError> {
-    let missing = || DbError::new(ErrorKind::Refused, format!("there is no table {name}"));
+pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent> {
+    let missing = || Error::new(ErrorKind::Refused, format!("there is no table {name}"));
     find_table(session, name).await?.ok_or_else(missing)
 }
 
 /// A value that stays the same as long as [`tables`] would return the same.
-pub(crate) async fn version(
-    session: &mut Session,
-    names: &[QualifiedName],
-) -> Result<Value, DbError> {
+pub(crate) async fn version(session: &mut Session, names: &[QualifiedName]) -> Result<Value> {
     let query = sql!(
         "select ({version}), (select sum(hashtext(used::text)) from ({sequences}) as used)",
         version = sql!(sql_file!("catalog/version")),
@@ -73,7 +68,7 @@ async fn read(
     session: &mut Session,
     names: &[QualifiedName],
     only_names: bool,
-) -> Result<Candidates, DbError> {
+) -> Result<Candidates> {
     let query = sql!(
         "select *,
            array(select to_json(publication) from ({publications}) as publication) as publications,

@@ -3,16 +3,19 @@
 //! Some statements take many minutes. So while an answer is late, a second connection checks that
 //! the server still works on it. A backend whose answer was lost is terminated, to free its locks.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use sqlx::{AssertSqlSafe, ConnectOptions, postgres::PgConnectOptions};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
-use crate::postgres::{DbError, ErrorKind, Sql, sql};
+use crate::{
+    error::{Error, ErrorKind, Result},
+    postgres::{Sql, sql},
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
@@ -23,24 +26,23 @@ const GRACE: Duration = Duration::from_secs(10);
 const MAX_IDLE_CHECKS: u32 = 2;
 const MAX_FAILED_CHECKS: u32 = 8;
 
-/// The last sign of life of a task. Sessions give one with each statement and each check.
+/// The last sign of life of a task. A session gives one with each statement, and while it waits.
 #[derive(Debug, Clone)]
-pub(crate) struct Heartbeat(Arc<Mutex<Instant>>);
+pub(crate) struct Heartbeat(watch::Sender<Instant>);
+
+impl Default for Heartbeat {
+    fn default() -> Self {
+        Self(watch::Sender::new(Instant::now()))
+    }
+}
 
 impl Heartbeat {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Instant::now())))
-    }
-
     pub(crate) fn beat(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        self.0.send_replace(Instant::now());
     }
 
     pub(crate) fn age(&self) -> Duration {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .elapsed()
+        self.0.borrow().elapsed()
     }
 }
 
@@ -58,7 +60,7 @@ impl Deadline<'_> {
         &self,
         answer: impl Future<Output = T>,
         statement_timeout: Duration,
-    ) -> Result<T, DbError> {
+    ) -> Result<T> {
         self.heartbeat.beat();
         let start = Instant::now();
         tokio::select! {
@@ -72,7 +74,7 @@ impl Deadline<'_> {
         );
         // If this fails too, the server's `idle_session_timeout` frees the run lock.
         let _ = self.query_backend(sql!("pg_terminate_backend(pid)")).await;
-        Err(DbError::new(ErrorKind::Unreachable, message))
+        Err(Error::new(ErrorKind::Unreachable, message))
     }
 
     /// Ends when no answer can be expected any more.
@@ -91,7 +93,7 @@ impl Deadline<'_> {
     }
 
     /// Evaluates a condition on the backend's row in `pg_stat_activity`. False if it has none.
-    async fn query_backend(&self, condition: Sql) -> Result<bool, DbError> {
+    async fn query_backend(&self, condition: Sql) -> Result<bool> {
         // After a failover, another session may have the same pid.
         let query = sql!(
             "set role none; set search_path = pg_catalog;
@@ -110,7 +112,7 @@ impl Deadline<'_> {
         };
         let rows = timeout(CHECK_INTERVAL, check)
             .await
-            .map_err(|_| DbError::no_answer(CHECK_INTERVAL))??;
+            .map_err(|_| Error::no_answer(CHECK_INTERVAL))??;
         Ok(!rows.is_empty())
     }
 }

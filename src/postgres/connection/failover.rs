@@ -6,7 +6,7 @@ use backon::{ConstantBuilder, Retryable};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{ConnectionString, Heartbeat, Session, url::Host};
-use crate::postgres::{DbError, ErrorKind};
+use crate::error::{Error, ErrorKind, Result};
 
 /// A host that is silent for this long no longer keeps the next one from being tried.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -22,21 +22,13 @@ impl Database {
     pub(crate) fn new(target: ConnectionString) -> Self {
         Self {
             target: Arc::new(target),
-            heartbeat: Heartbeat::new(),
-        }
-    }
-
-    /// The same database, for a task whose progress is watched.
-    pub(crate) fn with_heartbeat(&self, heartbeat: &Heartbeat) -> Self {
-        Self {
-            target: self.target.clone(),
-            heartbeat: heartbeat.clone(),
+            heartbeat: Heartbeat::default(),
         }
     }
 
     /// Connects to the first host that accepts writes. If there is none, a read-only host serves,
     /// unless `target_session_attrs` forbids that.
-    pub(crate) async fn connect(&self) -> Result<Session, DbError> {
+    pub(crate) async fn connect(&self) -> Result<Session> {
         self.heartbeat.beat();
         let mut hosts = self.target.hosts.iter().cloned();
         let mut attempts = JoinSet::new();
@@ -50,22 +42,22 @@ impl Database {
                 Ok(Some(Ok(Ok(session)))) => read_only = read_only.or(Some(session)),
                 Ok(Some(Ok(Err(error)))) => errors.push(error),
                 Ok(Some(Err(panic))) => {
-                    errors.push(DbError::new(ErrorKind::Refused, panic.to_string()))
+                    errors.push(Error::new(ErrorKind::Refused, panic.to_string()))
                 }
                 Ok(None) => break,
                 Err(_silent) => self.heartbeat.beat(),
             }
         }
-        read_only.ok_or_else(|| match <[DbError; 1]>::try_from(errors) {
+        read_only.ok_or_else(|| match <[Error; 1]>::try_from(errors) {
             Ok([error]) => error,
             Err(errors) => {
-                let reasons: Vec<String> = errors.iter().map(DbError::to_string).collect();
-                DbError::new(ErrorKind::Unreachable, reasons.join("; "))
+                let reasons: Vec<String> = errors.iter().map(Error::to_string).collect();
+                Error::new(ErrorKind::Unreachable, reasons.join("; "))
             }
         })
     }
 
-    async fn connect_to(self, host: Host) -> Result<Session, DbError> {
+    async fn connect_to(self, host: Host) -> Result<Session> {
         let open =
             || async { Session::open(self.target.options(&host)?, self.heartbeat.clone()).await };
         // A tiny `statement_timeout` of the role can cancel the statement that raises it.
@@ -78,10 +70,10 @@ impl Database {
         let limit = self.target.connect_timeout;
         let result = match timeout(limit, open).await {
             Ok(Ok(session)) if session.backend.is_read_only && self.target.requires_writes => Err(
-                DbError::new(ErrorKind::Unreachable, "the server is read-only"),
+                Error::new(ErrorKind::Unreachable, "the server is read-only"),
             ),
             Ok(result) => result,
-            Err(_) => Err(DbError::no_answer(limit)),
+            Err(_) => Err(Error::no_answer(limit)),
         };
         result.map_err(|error| error.context(format!("connect to {host}")))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use sqlx::{ConnectOptions, PgConnection, Row, postgres::PgConnectOptions};
 use tokio::time::timeout;
 
-use crate::postgres::DbError;
+use crate::error::{Error, Result};
 
 /// A pool in session mode may have no second backend to give.
 const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ const BACKEND: &str = "set local statement_timeout = 0; set local search_path = 
 pub(crate) async fn require_own_backend(
     connection: &mut PgConnection,
     options: &PgConnectOptions,
-) -> Result<(), DbError> {
+) -> Result<()> {
     let (first, is_direct) = backend(connection).await?;
     if is_direct {
         return Ok(());
@@ -29,7 +29,7 @@ pub(crate) async fn require_own_backend(
     let other = timeout(SECOND_CLIENT_TIMEOUT, second_client).await;
     let is_shared = matches!(other, Ok(Ok((pid, _))) if pid == first);
     if is_shared || backend(connection).await?.0 != first {
-        return Err(DbError::refused(
+        return Err(Error::refused(
             "a pooler in transaction mode is not supported",
             "Connect directly, or through a pooler in session mode",
         ));

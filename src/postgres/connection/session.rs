@@ -14,11 +14,11 @@ use sqlx::{
 
 use super::{Heartbeat, deadline::Deadline, pooler};
 use crate::{
+    error::{Error, ErrorKind, Result, may_be_due_to_tls},
     inbox::Identifier,
     inspect::{Owner, Parent},
     postgres::{
-        DbError, ErrorKind, Part, Role, Script, Sql,
-        error::may_be_due_to_tls,
+        Part, Role, Script, Sql,
         role::Login,
         script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
         sql, sql_file,
@@ -44,10 +44,7 @@ pub(crate) struct Backend {
 }
 
 impl Session {
-    pub(crate) async fn open(
-        mut options: PgConnectOptions,
-        heartbeat: Heartbeat,
-    ) -> Result<Self, DbError> {
+    pub(crate) async fn open(mut options: PgConnectOptions, heartbeat: Heartbeat) -> Result<Self> {
         let mut connection = match options.connect().await {
             Err(error)
                 if matches!(options.get_ssl_mode(), PgSslMode::Prefer)
@@ -73,7 +70,7 @@ impl Session {
         Ok(session)
     }
 
-    async fn apply_settings(&mut self) -> Result<(), DbError> {
+    async fn apply_settings(&mut self) -> Result<()> {
         let settings = sql!(
             sql_file!("session/session"),
             statement_timeout = STATEMENT_TIMEOUT,
@@ -83,7 +80,7 @@ impl Session {
     }
 
     /// Executes a script up to its first error.
-    pub(crate) async fn execute(&mut self, script: &Script) -> Result<(), DbError> {
+    pub(crate) async fn execute(&mut self, script: &Script) -> Result<()> {
         for part in &script.parts {
             match part {
                 Part::Transaction(statements) => {
@@ -104,11 +101,7 @@ impl Session {
     }
 
     /// Executes statements in one transaction, as the owner of the objects that they change.
-    pub(crate) async fn execute_as(
-        &mut self,
-        owner: &Owner,
-        statements: Vec<Sql>,
-    ) -> Result<(), DbError> {
+    pub(crate) async fn execute_as(&mut self, owner: &Owner, statements: Vec<Sql>) -> Result<()> {
         self.execute(&Script::transaction(Role::owner(owner), statements))
             .await
     }
@@ -119,7 +112,7 @@ impl Session {
         &mut self,
         file: &'static str,
         inputs: &[(&str, String)],
-    ) -> Result<Vec<T>, DbError> {
+    ) -> Result<Vec<T>> {
         let query = sql!(
             "{inputs} select coalesce(json_agg(result), '[]') from ({file}\n) as result",
             inputs = Sql::settings(inputs),
@@ -134,12 +127,12 @@ impl Session {
         &mut self,
         file: &'static str,
         table: &Parent,
-    ) -> Result<T, DbError> {
+    ) -> Result<T> {
         let row = self
             .read_catalog(file, &[("table", table.oid.to_string())])
             .await?
             .pop();
-        row.ok_or_else(|| DbError::new(ErrorKind::Refused, format!("{} was dropped", table.name)))
+        row.ok_or_else(|| Error::new(ErrorKind::Refused, format!("{} was dropped", table.name)))
     }
 
     /// As [`Self::read_catalog`], for a query that takes longer to plan than to execute. It is
@@ -148,7 +141,7 @@ impl Session {
         &mut self,
         query: Sql,
         inputs: &[(&str, String)],
-    ) -> Result<T, DbError> {
+    ) -> Result<T> {
         // A pooler's backend may still have the statements of an earlier session.
         let new_name = || Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
         let known = self.prepared.get(&query).cloned();
@@ -176,7 +169,7 @@ impl Session {
         &mut self,
         role: &Role,
         query: Sql,
-    ) -> Result<Vec<T>, DbError> {
+    ) -> Result<Vec<T>> {
         let query = sql!(
             "with result as ({query}\n) select coalesce(json_agg(result), '[]') from result",
             query
@@ -189,7 +182,7 @@ impl Session {
         &mut self,
         role: &Role,
         query: Sql,
-    ) -> Result<T, DbError> {
+    ) -> Result<T> {
         let query = sql!(
             "with result as ({query}\n) select to_json(result) from result",
             query
@@ -202,7 +195,7 @@ impl Session {
         &mut self,
         role: &Role,
         query: Sql,
-    ) -> Result<T, DbError> {
+    ) -> Result<T> {
         let query = sql!(
             "with result (value) as ({query}\n) select to_json(value) from result",
             query
@@ -216,15 +209,14 @@ impl Session {
         role: &Role,
         query: Sql,
         statement_timeout: Duration,
-    ) -> Result<T, DbError> {
+    ) -> Result<T> {
         let script = Script {
             statement_timeout,
             ..Script::new(role.clone(), Vec::new())
         };
         let json = self.transact(&script, &[query], true).await?;
-        serde_json::from_str(json.as_deref().unwrap_or("null")).map_err(|error| {
-            DbError::new(ErrorKind::Refused, format!("unexpected result: {error}"))
-        })
+        serde_json::from_str(json.as_deref().unwrap_or("null"))
+            .map_err(|error| Error::new(ErrorKind::Refused, format!("unexpected result: {error}")))
     }
 
     async fn transact(
@@ -232,7 +224,7 @@ impl Session {
         script: &Script,
         statements: &[Sql],
         is_query: bool,
-    ) -> Result<Option<String>, DbError> {
+    ) -> Result<Option<String>> {
         let mut message = script.settings("local");
         for statement in statements {
             let isolated =
@@ -249,12 +241,8 @@ impl Session {
 
     /// Sends statements as one message, which the server runs as one transaction. Returns the
     /// first column of the last row.
-    async fn send(
-        &mut self,
-        statements: Vec<Sql>,
-        timeout: Duration,
-    ) -> Result<Option<String>, DbError> {
-        let lost = || DbError::new(ErrorKind::Unreachable, "the connection was lost");
+    async fn send(&mut self, statements: Vec<Sql>, timeout: Duration) -> Result<Option<String>> {
+        let lost = || Error::new(ErrorKind::Unreachable, "the connection was lost");
         let mut connection = self.connection.take().ok_or_else(lost)?;
         let text = Sql::join(statements, ";\n").to_string();
         let deadline = Deadline {

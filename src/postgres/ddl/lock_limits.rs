@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use crate::{
+    error::Result,
     inbox::QualifiedName,
-    inspect::{Citus, Parent},
+    inspect::Parent,
     postgres::{
-        DbError, Part, Role, Script, Session, Sql,
+        Part, Role, Script, Session, Sql,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql, sql_file,
     },
@@ -65,11 +66,7 @@ pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql
 
 /// Executes statements that change the partitions of an inbox, as its owner. They may take long,
 /// because `keep_while` and the attach of a detached day read all rows of that day.
-pub(crate) async fn execute(
-    session: &mut Session,
-    table: &Parent,
-    part: Part,
-) -> Result<(), DbError> {
+pub(crate) async fn execute(session: &mut Session, table: &Parent, part: Part) -> Result<()> {
     // Attaching or detaching a day locks the tables at the other end of foreign keys, a default
     // partition, and with a plain detach the inbox. Other sessions queue behind each of these locks
     // until the last one is granted, so the waits share the limit.
@@ -88,7 +85,7 @@ pub(crate) async fn execute(
 /// one. It also evaluates the partition's checks, and cannot be confined to the owner's rights, so it
 /// is not used if a check calls another role's code.
 pub(crate) fn needs_plain_detach(table: &Parent) -> bool {
-    table.citus == Citus::Distributed
+    table.is_distributed()
         || table
             .partitions
             .iter()

@@ -5,9 +5,10 @@ use serde_json::Value;
 
 use super::grants;
 use crate::{
+    error::{Error, Result},
     inbox::Identifier,
     inspect::Inbox,
-    postgres::{DbError, Role, Script, Session, sql, sql_file},
+    postgres::{Role, Script, Session, sql, sql_file},
 };
 
 const CHOOSE_ANOTHER: &str = "Choose another one with --partition-schema";
@@ -26,7 +27,7 @@ pub(crate) async fn create(
     session: &mut Session,
     schema: &Identifier,
     owner: &Identifier,
-) -> Result<Option<Script>, DbError> {
+) -> Result<Option<Script>> {
     let query = sql!(
         "select current_database() as database,
            (select has_schema_privilege({owner}, oid, 'create')
@@ -42,7 +43,7 @@ pub(crate) async fn create(
         Some(true) => return Ok(None),
         Some(false) => {
             let message = format!("{owner} may not create objects in the schema {schema}");
-            return Err(DbError::refused(message, CHOOSE_ANOTHER));
+            return Err(Error::refused(message, CHOOSE_ANOTHER));
         }
         None if rights.owner_may_create => Role::Owner(owner.clone()),
         None if rights.login_may_create => Role::Login,
@@ -50,7 +51,7 @@ pub(crate) async fn create(
             let name = rights.database;
             let grant = sql!("grant create on database {name} to {owner}", name, owner);
             let message = format!("{owner} may not create the schema {schema}");
-            return Err(DbError::refused(message, format!("Run `{grant}`")));
+            return Err(Error::refused(message, format!("Run `{grant}`")));
         }
     };
     let create = sql!(
@@ -65,19 +66,13 @@ pub(crate) async fn create(
 }
 
 /// As [`create`], for the partitions of an inbox.
-pub(crate) async fn create_for(
-    session: &mut Session,
-    inbox: &Inbox,
-) -> Result<Option<Script>, DbError> {
+pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<Option<Script>> {
     let schema = Identifier(inbox.object_names().prefix.schema);
     create(session, &schema, &inbox.parent.owner.name).await
 }
 
 /// Fails if another table uses the names that a new inbox needs.
-pub(crate) async fn require_free_names(
-    session: &mut Session,
-    inbox: &Inbox,
-) -> Result<(), DbError> {
+pub(crate) async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let (name, schema) = (inbox.name(), inbox.object_names().prefix.schema);
     let inputs = [("table", name.quoted()), ("schema", schema.clone())];
     let rows: Vec<Value> = session
@@ -88,11 +83,11 @@ pub(crate) async fn require_free_names(
     };
     let message =
         format!("{other} already uses the names that {name} needs in the schema {schema}");
-    Err(DbError::refused(message, CHOOSE_ANOTHER))
+    Err(Error::refused(message, CHOOSE_ANOTHER))
 }
 
 /// Makes room for an inbox's objects again, if somebody has dropped all of them and maybe their schema.
-pub(crate) async fn restore(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+pub(crate) async fn restore(session: &mut Session, inbox: &Inbox) -> Result<()> {
     if inbox.parent.objects.is_none() {
         require_free_names(session, inbox).await?;
         if let Some(create) = create_for(session, inbox).await? {

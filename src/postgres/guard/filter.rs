@@ -2,15 +2,19 @@
 //!
 //! A filter never changes. Its successor is usually a copy with the days that were closed since.
 
+use serde::de::DeserializeOwned;
+
 use super::Guard;
 use crate::{
     clock,
+    error::{ErrorKind, Result},
     inbox::{Bound, Filter, MARKER, QualifiedName},
+    inspect::{FILTER_COLUMNS, Relation},
     postgres::{
-        DbError, ErrorKind, Script, Session, Sql, ToSql, catalog,
+        Role, Script, Session, Sql, ToSql, catalog,
         ddl::{alter, change_trigger, grants, lock_limits},
         key_sql,
-        script::SCAN_TIMEOUT,
+        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql, sql_file,
     },
 };
@@ -26,11 +30,7 @@ const MIN_BUCKETS: i64 = 1_024;
 
 impl Guard {
     /// Builds and installs the filter for the closed days. No transaction may still add to them.
-    pub(crate) async fn build_filter(
-        mut self,
-        session: &mut Session,
-        oldest: Bound,
-    ) -> Result<(), DbError> {
+    pub(crate) async fn build_filter(mut self, session: &mut Session, oldest: Bound) -> Result<()> {
         let base = self.filter_to_copy(session).await?;
         let attached = self.parent.attached();
         let filter = Filter {
@@ -53,22 +53,15 @@ impl Guard {
         // Retention counts from this time, so a clock that is behind must not decide it.
         let now = catalog::server_state(session).await?.now.max(clock::now());
         statements.extend(self.save(self.state.clone().use_filter(filter, now, oldest)));
-        session.execute(&self.scan(statements)).await
+        self.scan(session, statements).await
     }
 
     /// Drops the filters before the current one. One that a dump uses stays until the next time.
-    pub(crate) async fn drop_old_filters(&self, session: &mut Session) -> Result<(), DbError> {
-        let current = self
-            .state
-            .filter
-            .as_ref()
-            .map(|filter| self.names.filter(filter.number));
-        for old in self
-            .parent
-            .filters()
-            .map(|filter| &filter.name)
-            .filter(|name| Some(*name) != current.as_ref())
-        {
+    pub(crate) async fn drop_old_filters(&self, session: &mut Session) -> Result<()> {
+        let current = self.state.filter.as_ref();
+        let current = current.map(|filter| self.names.filter(filter.number));
+        let names = self.parent.filters().map(|filter| &filter.name);
+        for old in names.filter(|name| Some(*name) != current.as_ref()) {
             let lock_parent = self.has_filter_parent().then(|| {
                 let parent = self.names.filter_parent();
                 sql!(
@@ -77,7 +70,7 @@ impl Guard {
                 )
             });
             let drop = lock_parent.into_iter().chain(lock_limits::drop_table(old));
-            match self.execute(session, drop.collect()).await {
+            match session.execute_as(&self.parent.owner, drop.collect()).await {
                 Err(error) if error.kind != ErrorKind::Busy => return Err(error),
                 _ => {}
             }
@@ -147,27 +140,31 @@ impl Guard {
 
     /// Whether the parent of the filters exists, and is as we have made it.
     fn has_filter_parent(&self) -> bool {
-        let wanted = [
-            ("bucket", "bigint"),
-            ("fingerprints", "bytea"),
-            ("number", "integer"),
-        ];
-        self.parent.guard_relations().any(|found| {
-            let columns = found.columns.iter().map(|(name, kind)| (&*name.0, &**kind));
-            found.is_partitioned && found.is_marked() && columns.eq(wanted)
-        })
+        let is_parent = |found: &Relation| found.is_partitioned && found.is_marked();
+        let mut parents = self
+            .parent
+            .guard_relations()
+            .filter(|found| is_parent(found));
+        parents.any(|found| found.typed_columns().eq(FILTER_COLUMNS))
     }
 
     /// A filter, or the parent of the filters.
     fn create_table(&self, name: &QualifiedName, options: Sql) -> Vec<Sql> {
+        let column = |(name, kind)| {
+            sql!(
+                "{name} {kind} not null",
+                name = sql!(name),
+                kind = sql!(kind)
+            )
+        };
+        let columns = Vec::from(FILTER_COLUMNS.map(column));
         let comment = format!("{MARKER}: the fingerprints of past messages");
         let mut statements = vec![
             sql!(
-                "create table {name} (
-                   bucket bigint not null, fingerprints bytea not null, number integer not null
-                 ) {options}",
+                "create table {name} ({columns}) {options}",
                 name,
-                options,
+                columns,
+                options
             ),
             sql!("comment on table {name} is {comment}", name, comment),
         ];
@@ -188,7 +185,7 @@ impl Guard {
     }
 
     /// The last filter, if it is whole and has room for the messages since.
-    async fn filter_to_copy(&self, session: &mut Session) -> Result<Option<Filter>, DbError> {
+    async fn filter_to_copy(&self, session: &mut Session) -> Result<Option<Filter>> {
         let Some(last) = &self.state.filter else {
             return Ok(None);
         };
@@ -199,33 +196,21 @@ impl Guard {
             return Ok(None);
         }
         let query = sql!(
-            "select to_json(
-               count(*) = {buckets} and sum(octet_length(fingerprints)) / 4 + ({new}) <= {room}
-             ) from {filter}",
+            "select count(*) = {buckets} and sum(octet_length(fingerprints)) / 4 + ({new}) <= {room}
+             from {filter}",
             buckets = last.buckets,
             room = last.buckets * FULL_BUCKET_SIZE,
             new = self.count_messages(Some(last)),
             filter,
         );
-        let has_room: bool = session
-            .fetch_json(&self.role(), query, SCAN_TIMEOUT)
-            .await?;
+        let has_room: bool = self.scan_value(session, query).await?;
         Ok(has_room.then(|| last.clone()))
     }
 
-    async fn count_buckets(&self, session: &mut Session) -> Result<i64, DbError> {
-        let query = sql!(
-            "select to_json(({count}))",
-            count = self.count_messages(None)
-        );
-        let messages: i64 = session
-            .fetch_json(&self.role(), query, SCAN_TIMEOUT)
-            .await?;
-        Ok((messages / BUCKET_SIZE + 1)
-            .max(MIN_BUCKETS)
-            .unsigned_abs()
-            .next_power_of_two()
-            .cast_signed())
+    async fn count_buckets(&self, session: &mut Session) -> Result<i64> {
+        let messages: i64 = self.scan_value(session, self.count_messages(None)).await?;
+        let buckets = (messages / BUCKET_SIZE + 1).max(MIN_BUCKETS);
+        Ok(buckets.unsigned_abs().next_power_of_two().cast_signed())
     }
 
     /// Counts the closed messages that `base` does not have.
@@ -240,24 +225,36 @@ impl Guard {
 
     /// The end of a reset: the sequence covers all rows before the guard relies on it again.
     /// Returns the latest day after the first open one that has rows, or 0.
-    async fn recount_latest_day(&self, session: &mut Session) -> Result<i64, DbError> {
-        session
-            .execute(&self.scan(vec![self.raise_latest_day()]))
-            .await?;
+    async fn recount_latest_day(&self, session: &mut Session) -> Result<i64> {
+        self.scan(session, vec![self.raise_latest_day()]).await?;
         let query = sql!(
-            "select to_json(coalesce(max(inbox_day) - date 'epoch', 0))
+            "select coalesce(max(inbox_day) - date 'epoch', 0)
              from {inbox} where inbox_day >= {closed_before} + 1",
             inbox = self.parent.name,
             closed_before = self.state.closed_before,
         );
-        session.fetch_json(&self.role(), query, SCAN_TIMEOUT).await
+        self.scan_value(session, query).await
     }
 
-    fn scan(&self, statements: Vec<Sql>) -> Script {
-        Script {
-            statement_timeout: SCAN_TIMEOUT,
-            ..Script::transaction(self.role(), statements)
-        }
+    /// Executes statements that read whole days.
+    async fn scan(&self, session: &mut Session, statements: Vec<Sql>) -> Result<()> {
+        let script = Script::transaction(Role::owner(&self.parent.owner), statements);
+        session
+            .execute(&script.with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT))
+            .await
+    }
+
+    /// Returns the one value of a query that reads whole days.
+    async fn scan_value<T: DeserializeOwned>(
+        &self,
+        session: &mut Session,
+        query: Sql,
+    ) -> Result<T> {
+        let (role, query) = (
+            Role::owner(&self.parent.owner),
+            sql!("select to_json(({query}))", query),
+        );
+        session.fetch_json(&role, query, SCAN_TIMEOUT).await
     }
 }
 

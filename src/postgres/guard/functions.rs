@@ -1,11 +1,11 @@
 //! Writes the guard's functions, with its state compiled into them as constants.
 
 use crate::{
+    error::{Error, Result},
     inbox::{BYPASSED, GuardState, ObjectNames, PartitionMarker, QualifiedName, marker},
     inspect::{GuardDefect, Inbox, Key, Parent, body_checksum},
     postgres::{
-        DbError, Role, Script, Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog,
-        key_sql, sql, sql_file,
+        Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog, key_sql, sql, sql_file,
     },
 };
 
@@ -38,42 +38,25 @@ impl Guard {
     }
 
     /// Reads the guard as it is now. Earlier steps of a run may have changed it.
-    pub(crate) async fn load(
-        session: &mut Session,
-        inbox: &QualifiedName,
-    ) -> Result<Self, DbError> {
+    pub(crate) async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self> {
         let table = catalog::table(session, inbox).await?;
-        match (&table.objects, Key::of(&table), table.guard_state()) {
-            // Only a repair may change the hash, because it waits for the holders of older locks.
-            (_, _, Some(state)) if state.is_outdated() => Err(DbError::refused(
-                GuardDefect::Outdated.to_string(),
-                "Run `inboxd run`",
-            )),
-            (Some(objects), Some(key), Some(state)) => Ok(Self {
-                names: objects.names.clone(),
-                parent: table,
-                key,
-                state,
-            }),
-            _ => Err(DbError::refused(
-                GuardDefect::Triggers.to_string(),
-                "Run `inboxd run`",
-            )),
+        let refuse =
+            |defect: GuardDefect| Err(Error::refused(defect.to_string(), "Run `inboxd run`"));
+        let (Some(objects), Some(key), Some(state)) =
+            (&table.objects, Key::of(&table), table.guard_state())
+        else {
+            return refuse(GuardDefect::Triggers);
+        };
+        // Only a repair may change the hash, because it waits for the holders of older locks.
+        if state.is_outdated() {
+            return refuse(GuardDefect::Outdated);
         }
-    }
-
-    pub(crate) fn role(&self) -> Role {
-        Role::owner(&self.parent.owner)
-    }
-
-    /// Executes statements in one transaction, as the owner.
-    pub(crate) async fn execute(
-        &self,
-        session: &mut Session,
-        statements: Vec<Sql>,
-    ) -> Result<(), DbError> {
-        let script = Script::transaction(self.role(), statements);
-        session.execute(&script).await
+        Ok(Self {
+            names: objects.names.clone(),
+            parent: table,
+            key,
+            state,
+        })
     }
 
     /// Applies a transition, unless it changes nothing.
@@ -81,13 +64,13 @@ impl Guard {
         &mut self,
         session: &mut Session,
         transition: impl FnOnce(GuardState) -> GuardState,
-    ) -> Result<(), DbError> {
+    ) -> Result<()> {
         let state = transition(self.state.clone());
         if state == self.state {
             return Ok(());
         }
         let statements = self.save(state);
-        self.execute(session, statements).await
+        session.execute_as(&self.parent.owner, statements).await
     }
 
     /// The statements that install a state. Open transactions may go on with the older functions.

@@ -6,7 +6,10 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::Guard;
-use crate::postgres::{DbError, ErrorKind, Session, sql_file};
+use crate::{
+    error::{Error, ErrorKind, Result},
+    postgres::{Session, sql_file},
+};
 
 /// The next run goes on waiting for the same transactions, and not for newer ones.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -23,7 +26,7 @@ struct Lock {
 }
 
 impl Guard {
-    pub(crate) async fn wait_for_writers(&mut self, session: &mut Session) -> Result<(), DbError> {
+    pub(crate) async fn wait_for_writers(&mut self, session: &mut Session) -> Result<()> {
         let old = self.old_transactions(session).await?;
         self.wait_for(session, old, |lock| lock.is_writer).await?;
         // `prepare transaction` changes the id of a transaction.
@@ -32,22 +35,18 @@ impl Guard {
             .await
     }
 
-    pub(crate) async fn wait_for_active_sessions(
-        &mut self,
-        session: &mut Session,
-    ) -> Result<(), DbError> {
+    pub(crate) async fn wait_for_active_sessions(&mut self, session: &mut Session) -> Result<()> {
         let old = self.old_transactions(session).await?;
         self.wait_for(session, old, |lock| lock.is_active).await
     }
 
     /// The transactions that were open at the first call after the last change.
-    async fn old_transactions(
-        &mut self,
-        session: &mut Session,
-    ) -> Result<BTreeSet<String>, DbError> {
+    async fn old_transactions(&mut self, session: &mut Session) -> Result<BTreeSet<String>> {
         if self.state.old_transactions.is_none() {
             self.state.old_transactions = Some(self.transactions(session, |_| true).await?);
-            self.execute(session, vec![self.comment()]).await?;
+            session
+                .execute_as(&self.parent.owner, vec![self.comment()])
+                .await?;
         }
         Ok(self.state.old_transactions.clone().unwrap_or_default())
     }
@@ -57,13 +56,13 @@ impl Guard {
         session: &mut Session,
         ids: BTreeSet<String>,
         matters: fn(&Lock) -> bool,
-    ) -> Result<(), DbError> {
+    ) -> Result<()> {
         let deadline = Instant::now() + MAX_WAIT;
         while !ids.is_empty() && !ids.is_disjoint(&self.transactions(session, matters).await?) {
             if Instant::now() > deadline {
                 let message = "a transaction that uses the inbox is still open";
                 return Err(
-                    DbError::new(ErrorKind::Busy, message).with_hint("The next run tries again")
+                    Error::new(ErrorKind::Busy, message).with_hint("The next run tries again")
                 );
             }
             sleep(POLL_INTERVAL).await;
@@ -75,7 +74,7 @@ impl Guard {
         &self,
         session: &mut Session,
         matters: fn(&Lock) -> bool,
-    ) -> Result<BTreeSet<String>, DbError> {
+    ) -> Result<BTreeSet<String>> {
         let table = [("table", self.parent.oid.to_string())];
         let mut locks = session
             .read_catalog(sql_file!("catalog/writers"), &table)

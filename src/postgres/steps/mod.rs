@@ -30,8 +30,8 @@ use self::{
         match_parent, repair_guard, repair_triggers, reset_guard, restore_key, set_privileges,
     },
 };
-use super::{DbError, Session, retries::Attempts};
-use crate::{inspect::Inbox, plan::Action};
+use super::{Session, retries::Attempts};
+use crate::{error::Result, inspect::Inbox, plan::Action};
 
 pub(crate) use self::{
     kind::{History, Kind},
@@ -59,11 +59,7 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
 }
 
 /// Applies a step, with the retries of its kind.
-pub(crate) async fn apply(
-    session: &mut Session,
-    action: &Action,
-    inbox: &Inbox,
-) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     let Kind {
         retries, waits_for, ..
     } = kind(action, inbox);
@@ -81,7 +77,7 @@ pub(crate) async fn apply(
     }
 }
 
-async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<(), DbError> {
+async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     match action {
         Action::StorePolicy => store_policy::apply(session, inbox).await,
         Action::Create(day) => create::apply(session, inbox, day).await,

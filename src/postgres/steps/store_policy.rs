@@ -3,10 +3,11 @@
 
 use super::{History, Kind};
 use crate::{
+    error::Result,
     inbox::StoredPolicy,
     inspect::Inbox,
     postgres::{
-        DbError, Part, Session,
+        Part, Session,
         catalog::blockers::WaitsFor,
         ddl::{comments, lock_limits},
     },
@@ -28,7 +29,7 @@ pub(super) fn kind(inbox: &Inbox) -> Kind {
     }
 }
 
-pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     lock_limits::execute(
         session,
         &inbox.parent,

@@ -6,15 +6,16 @@ use strum::Display;
 use utoipa::ToSchema;
 
 use crate::{
+    error::Result,
     inbox::QualifiedName,
-    postgres::{DbError, Sql, Store, sql},
+    postgres::{Sql, Store, sql},
 };
 
 /// How long events and runs are kept.
 const HISTORY_DAYS: u32 = 90;
 
 /// Something that happened.
-#[derive(Debug, Clone, Deserialize, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Event {
     pub(crate) id: i64,
     pub(crate) at: DateTime<Utc>,
@@ -34,7 +35,7 @@ pub(crate) struct Event {
     pub(crate) run: Option<i64>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum EventKind {
@@ -45,6 +46,7 @@ pub(crate) enum EventKind {
     Exposure,
     Run,
     Policy,
+    #[default]
     Command,
 }
 
@@ -77,19 +79,6 @@ impl Default for Audit {
     }
 }
 
-/// An [`Event`] before it is stored.
-pub(crate) struct NewEvent {
-    /// `None` for now.
-    pub(crate) at: Option<DateTime<Utc>>,
-    pub(crate) kind: EventKind,
-    pub(crate) level: Level,
-    pub(crate) inboxes: Vec<QualifiedName>,
-    pub(crate) description: String,
-    pub(crate) detail: String,
-    pub(crate) audit: Audit,
-    pub(crate) run: Option<i64>,
-}
-
 impl Store<'_> {
     /// The newest event comes first. Those of the whole database are among the events of any inbox.
     pub(crate) async fn events(
@@ -97,7 +86,7 @@ impl Store<'_> {
         inbox: Option<&QualifiedName>,
         before: Option<i64>,
         limit: u32,
-    ) -> Result<Vec<Event>, DbError> {
+    ) -> Result<Vec<Event>> {
         self.read(sql!(
             "select id, at, kind, level, inboxes, description, detail, actor, reason, run
              from inboxd.events
@@ -113,19 +102,9 @@ impl Store<'_> {
 }
 
 impl Event {
-    /// `by alice: “audit”`. `None` if inboxd has acted by itself.
-    pub(crate) fn attribution(&self) -> Option<String> {
-        match &self.reason {
-            Some(reason) => Some(format!("by {}: “{reason}”", self.actor)),
-            None => (self.actor != Audit::default().actor).then(|| format!("by {}", self.actor)),
-        }
-    }
-}
-
-impl NewEvent {
+    /// An event by inboxd itself. It gets its id, and unless `at` is set its time, when it is stored.
     pub(crate) fn new(kind: EventKind, inbox: Option<&QualifiedName>, description: String) -> Self {
         Self {
-            at: None,
             kind,
             level: match kind {
                 EventKind::Exposure => Level::Error,
@@ -134,36 +113,34 @@ impl NewEvent {
             },
             inboxes: Vec::from_iter(inbox.cloned()),
             description,
-            detail: String::new(),
-            audit: Audit::default(),
-            run: None,
+            actor: Audit::default().actor,
+            ..Self::default()
         }
     }
 
-    pub(crate) fn by(self, audit: &Audit) -> Self {
-        Self {
-            audit: audit.clone(),
-            ..self
-        }
+    pub(crate) fn by(mut self, audit: &Audit) -> Self {
+        self.actor.clone_from(&audit.actor);
+        self.reason = Some(audit.reason.clone()).filter(|reason| !reason.is_empty());
+        self
     }
 
-    /// The statement that stores it. A `from` clause can be appended to make it conditional.
+    /// The statement that stores it. A `where` clause can be appended to make it conditional.
     pub(crate) fn insert(&self) -> Sql {
         sql!(
-            "insert into inboxd.events
-               (at, kind, level, inboxes, description, detail, actor, reason, run)
-             select coalesce({at}, clock_timestamp()), {kind}, {level}, array[{inboxes}]::text[],
-               {description}, nullif({detail}, ''), {actor}, nullif({reason}, ''), {run}::bigint",
-            at = self.at,
-            kind = self.kind.to_string(),
-            level = self.level.to_string(),
-            inboxes = Vec::from_iter(self.inboxes.iter().map(ToString::to_string)),
-            description = self.description,
-            detail = self.detail,
-            actor = self.audit.actor,
-            reason = self.audit.reason,
-            run = self.run,
+            "insert into inboxd.events (at, {columns})
+             select coalesce(nullif(at, 'epoch'), clock_timestamp()), {columns}
+             from json_populate_record(null::inboxd.events, {event})",
+            columns = sql!("kind, level, inboxes, description, detail, actor, reason, run"),
+            event = Sql::json(self),
         )
+    }
+
+    /// `by alice: “audit”`. `None` if inboxd has acted by itself.
+    pub(crate) fn attribution(&self) -> Option<String> {
+        match &self.reason {
+            Some(reason) => Some(format!("by {}: “{reason}”", self.actor)),
+            None => (self.actor != Audit::default().actor).then(|| format!("by {}", self.actor)),
+        }
     }
 }
 

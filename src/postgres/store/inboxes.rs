@@ -5,8 +5,9 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::{
+    error::Result,
     inbox::{Policy, QualifiedName, StoredPolicy},
-    postgres::{DbError, Sql, Store, sql},
+    postgres::{Sql, Store, sql},
 };
 
 #[derive(Deserialize)]
@@ -16,7 +17,7 @@ struct Row {
 
 impl Store<'_> {
     /// When a run last saw each inbox refuse all duplicates.
-    pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>, DbError> {
+    pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>> {
         let query = sql!(
             "select json_agg(json_build_array(id, exact_at)) from inboxd.inboxes
              where isfinite(exact_at)"
@@ -25,7 +26,7 @@ impl Store<'_> {
         Ok(times.unwrap_or_default())
     }
 
-    pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>, DbError> {
+    pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>> {
         let mut rows: Vec<Row> = self.read(sql!("select policy from inboxd.inboxes")).await?;
         // A name from a control table must not reach a statement.
         for Row { policy: stored } in &mut rows {

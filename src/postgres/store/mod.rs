@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{DbError, ErrorKind, Part, Role, Script, Session, Sql, sql};
+use super::{Part, Role, Script, Session, Sql, sql};
+use crate::error::{ErrorKind, Result};
 
 /// A session that has found the control schema complete, and acts as its owner if it can.
 pub(crate) struct Store<'a> {
@@ -26,14 +27,14 @@ pub(crate) struct Store<'a> {
 
 impl Store<'_> {
     /// Executes statements of these modules in one transaction.
-    pub(crate) async fn write(&mut self, statements: Vec<Sql>) -> Result<(), DbError> {
+    pub(crate) async fn write(&mut self, statements: Vec<Sql>) -> Result<()> {
         self.session
             .execute(&Script::transaction(self.role.clone(), statements))
             .await
     }
 
     /// Whether a commit with the server's usual durability returns within this time.
-    pub(crate) async fn can_commit(&mut self, limit: Duration) -> Result<bool, DbError> {
+    pub(crate) async fn can_commit(&mut self, limit: Duration) -> Result<bool> {
         // The row lock is written to the WAL, and blocks nobody. statement_timeout does not apply
         // to an ordinary commit. Within a `do` block it does, and ends the wait with a warning.
         let write = sql!(
@@ -55,7 +56,7 @@ impl Store<'_> {
     }
 
     /// Leaves out rows that inboxd cannot have written, so that they do not stop maintenance.
-    async fn read<T: DeserializeOwned>(&mut self, query: Sql) -> Result<Vec<T>, DbError> {
+    async fn read<T: DeserializeOwned>(&mut self, query: Sql) -> Result<Vec<T>> {
         let rows: Vec<Value> = self.session.fetch_all(&self.role, query).await?;
         Ok(rows
             .into_iter()

@@ -7,10 +7,11 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::{
+    error::Result,
     inbox::{Partition, PartitionRow, QualifiedName, Stage},
     inspect::Inbox,
     plan::expiry,
-    postgres::{DbError, Sql, Store, sql},
+    postgres::{Sql, Store, sql},
 };
 
 #[derive(Deserialize)]
@@ -21,7 +22,7 @@ struct Row {
 }
 
 impl Store<'_> {
-    pub(crate) async fn partitions(&mut self) -> Result<HashMap<Uuid, Vec<PartitionRow>>, DbError> {
+    pub(crate) async fn partitions(&mut self) -> Result<HashMap<Uuid, Vec<PartitionRow>>> {
         let query = sql!(
             "select inbox, name, table_oid, range, expiry, is_removing from inboxd.partitions"
         );

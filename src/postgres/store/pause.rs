@@ -4,7 +4,10 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::postgres::{DbError, Sql, Store, advisory_locks::PAUSE_LOCK, sql};
+use crate::{
+    error::Result,
+    postgres::{Sql, Store, advisory_locks::PAUSE_LOCK, sql},
+};
 
 /// A pause of the maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -16,7 +19,7 @@ pub(crate) struct Pause {
 
 impl Store<'_> {
     /// `None` if there is no pause, or if it is over.
-    pub(crate) async fn pause(&mut self) -> Result<Option<Pause>, DbError> {
+    pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {
         let query = sql!("select until, reason from inboxd.pause where until > now()");
         Ok(self.read(query).await?.pop())
     }

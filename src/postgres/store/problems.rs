@@ -6,11 +6,11 @@
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::events::{Level, NewEvent};
 use crate::{
+    error::Result,
     inbox::QualifiedName,
     inspect::Inbox,
-    postgres::{DbError, Sql, Store, sql},
+    postgres::{Event, Level, Sql, Store, sql},
 };
 
 const EXPOSURE: &str = "exposure/";
@@ -62,7 +62,7 @@ pub(crate) fn exposure_key(inbox: &Inbox) -> String {
 }
 
 impl Store<'_> {
-    pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>, DbError> {
+    pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>> {
         self.read(sql!(
             "select key, inbox, title, since from inboxd.problems order by since, title"
         ))
@@ -70,7 +70,7 @@ impl Store<'_> {
     }
 }
 
-pub(crate) fn begin(problems: &[OpenProblem], event: Option<&NewEvent>) -> Sql {
+pub(crate) fn begin(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     let insert = sql!(
         "insert into inboxd.problems (key, inbox, title, since)
          select key, inbox, title, since from json_populate_recordset(null::inboxd.problems, {rows})
@@ -80,7 +80,7 @@ pub(crate) fn begin(problems: &[OpenProblem], event: Option<&NewEvent>) -> Sql {
     with_event(insert, event)
 }
 
-pub(crate) fn end(problems: &[OpenProblem], event: Option<&NewEvent>) -> Sql {
+pub(crate) fn end(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     let keys = Vec::from_iter(problems.iter().map(|problem| &problem.key));
     with_event(
         sql!("delete from inboxd.problems where key in ({keys})", keys),
@@ -89,12 +89,12 @@ pub(crate) fn end(problems: &[OpenProblem], event: Option<&NewEvent>) -> Sql {
 }
 
 /// Inserts the event too, if the statement changes a row.
-fn with_event(change: Sql, event: Option<&NewEvent>) -> Sql {
-    let Some(event) = event.map(NewEvent::insert) else {
+fn with_event(change: Sql, event: Option<&Event>) -> Sql {
+    let Some(event) = event.map(Event::insert) else {
         return change;
     };
     sql!(
-        "with changed as ({change} returning 1) {event} from changed limit 1",
+        "with changed as ({change} returning 1) {event} where exists (table changed)",
         change,
         event
     )

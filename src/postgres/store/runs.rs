@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
+    error::{Error, Result},
     plan::Step,
-    postgres::{DbError, Sql, Store, sql},
+    postgres::{Sql, Store, sql},
 };
 
 const COLUMNS: &str = "id, started_at, finished_at, steps, error, case
@@ -28,7 +29,7 @@ pub(crate) struct RunRecord {
     pub(crate) steps: Vec<StepRecord>,
     /// The error that ended the run early.
     #[schema(value_type = Option<Object>)]
-    pub(crate) error: Option<DbError>,
+    pub(crate) error: Option<Error>,
 }
 
 #[derive(Debug, Clone, Deserialize, Serialize)]
@@ -54,11 +55,11 @@ pub(crate) struct Retry {
 pub(crate) enum StepOutcome {
     Done,
     /// A later run tries it again.
-    Failed(DbError),
+    Failed(Error),
 }
 
 impl StepRecord {
-    pub(crate) fn error(&self) -> Option<&DbError> {
+    pub(crate) fn error(&self) -> Option<&Error> {
         match &self.outcome {
             StepOutcome::Done => None,
             StepOutcome::Failed(error) => Some(error),
@@ -67,7 +68,7 @@ impl StepRecord {
 }
 
 impl Store<'_> {
-    pub(crate) async fn begin_run(&mut self) -> Result<i64, DbError> {
+    pub(crate) async fn begin_run(&mut self) -> Result<i64> {
         let insert = sql!("insert into inboxd.runs default values returning id");
         self.session.fetch_value(&self.role, insert).await
     }
@@ -76,8 +77,8 @@ impl Store<'_> {
         &mut self,
         id: i64,
         steps: &[StepRecord],
-        error: Option<&DbError>,
-    ) -> Result<RunRecord, DbError> {
+        error: Option<&Error>,
+    ) -> Result<RunRecord> {
         let update = sql!(
             "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps},
              error = {error}
@@ -90,11 +91,11 @@ impl Store<'_> {
         self.session.fetch_one(&self.role, update).await
     }
 
-    pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>, DbError> {
+    pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>> {
         Ok(self.runs_where(sql!("id = {id}", id), 1).await?.pop())
     }
 
-    pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>, DbError> {
+    pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>> {
         Ok(self
             .runs_where(sql!("finished_at is not null"), 1)
             .await?
@@ -102,11 +103,7 @@ impl Store<'_> {
     }
 
     /// The latest runs before an id, newest first, without those that had nothing to do.
-    pub(crate) async fn runs(
-        &mut self,
-        before: Option<i64>,
-        limit: u32,
-    ) -> Result<Vec<RunRecord>, DbError> {
+    pub(crate) async fn runs(&mut self, before: Option<i64>, limit: u32) -> Result<Vec<RunRecord>> {
         let condition = sql!(
             "id < {before} and (steps <> '[]' or error is not null or finished_at is null)",
             before = before.unwrap_or(i64::MAX),
@@ -114,7 +111,7 @@ impl Store<'_> {
         self.runs_where(condition, limit).await
     }
 
-    async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>, DbError> {
+    async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>> {
         self.read(sql!(
             "select {columns} from inboxd.runs where {condition} order by id desc limit {limit}",
             columns = sql!(COLUMNS),

@@ -8,10 +8,11 @@ use serde::Deserialize;
 use sqlx::migrate::Migrator;
 
 use crate::{
+    error::{Error, ErrorKind, Result},
     inbox::{Identifier, MARKER},
     inspect::{Owner, Parent},
     postgres::{
-        DbError, ErrorKind, Role, Session, Store,
+        Role, Session, Store,
         ddl::{grants, schemas},
         sql, sql_file,
     },
@@ -38,16 +39,16 @@ struct ControlSchema {
 }
 
 impl ControlSchema {
-    async fn read(session: &mut Session) -> Result<Option<Self>, DbError> {
+    async fn read(session: &mut Session) -> Result<Option<Self>> {
         let file = sql_file!("catalog/control_schema");
         match session.read_catalog::<Self>(file, &[]).await?.pop() {
-            Some(schema) if schema.version > Some(latest_version()) => Err(DbError::refused(
+            Some(schema) if schema.version > Some(latest_version()) => Err(Error::refused(
                 "a newer inboxd has upgraded this database",
                 "Use the newest version",
             )),
             // Any row or object that we added now would make the rest of the restore fail.
             Some(schema) if !schema.has_keys && TABLES.iter().any(|table| schema.has(table)) => {
-                Err(DbError::refused(
+                Err(Error::refused(
                     "the database is being restored: the schema inboxd has no primary keys yet",
                     "Let the restore finish",
                 ))
@@ -70,7 +71,7 @@ fn latest_version() -> i64 {
 }
 
 impl<'a> Store<'a> {
-    pub(crate) async fn open(session: &'a mut Session) -> Result<Self, DbError> {
+    pub(crate) async fn open(session: &'a mut Session) -> Result<Self> {
         let message = match ControlSchema::read(session).await? {
             Some(schema) if schema.is_complete() => {
                 return Ok(Self {
@@ -81,12 +82,12 @@ impl<'a> Store<'a> {
             Some(_) => "the schema inboxd is incomplete, or that of an older version",
             None => "the schema inboxd does not exist",
         };
-        Err(DbError::new(ErrorKind::NotInitialized, message)
+        Err(Error::new(ErrorKind::NotInitialized, message)
             .with_hint("Run `inboxd init` on this database"))
     }
 
     /// Creates what is missing for these inboxes. A new schema belongs to the owner of the first.
-    pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<(), DbError> {
+    pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<()> {
         match (ControlSchema::read(session).await?, inboxes.first()) {
             (Some(schema), _) if !schema.is_complete() => migrate(session, &schema.owner).await?,
             (None, Some(first)) => migrate(session, &first.owner).await?,
@@ -104,7 +105,7 @@ impl<'a> Store<'a> {
     }
 
     /// Lets the owners of these inboxes use the control schema, and their backup roles read it.
-    pub(crate) async fn share_with(&mut self, inboxes: &[&Parent]) -> Result<(), DbError> {
+    pub(crate) async fn share_with(&mut self, inboxes: &[&Parent]) -> Result<()> {
         let Some(owner) = self.owner() else {
             return Ok(());
         };
@@ -129,7 +130,7 @@ impl<'a> Store<'a> {
     }
 }
 
-async fn migrate(session: &mut Session, owner: &Owner) -> Result<(), DbError> {
+async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> {
     if let Some(create) =
         schemas::create(session, &Identifier("inboxd".into()), &owner.name).await?
     {

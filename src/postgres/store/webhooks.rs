@@ -1,10 +1,13 @@
 //! `inboxd.webhooks`: the verdict that each webhook got last.
 
-use crate::postgres::{DbError, Sql, Store, sql};
+use crate::{
+    error::Result,
+    postgres::{Sql, Store, sql},
+};
 
 impl Store<'_> {
     /// `None` if nothing was ever posted.
-    pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>, DbError> {
+    pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>> {
         let query = sql!("select verdict from inboxd.webhooks where id = {id}", id);
         self.session.fetch_value(&self.role, query).await
     }

@@ -18,21 +18,14 @@ use headers::{
 use secrecy::{ExposeSecret, SecretString};
 use subtle::ConstantTimeEq;
 
-use super::error::ApiError;
-use crate::{config::Token, postgres::store::events::Audit};
+use super::error::{Answer, ApiError};
+use crate::{config::Token, server::managed_database::ManagedDatabase};
 
-/// The name of the token that a request came with, for the audit log.
-#[derive(Clone)]
-pub(super) struct Actor(pub(super) String);
+/// Makes a browser ask for a password, which is the token.
+const CHALLENGE: &str = "Basic realm=\"inboxd: the password is a token\", Bearer";
 
-impl Actor {
-    pub(super) fn audit(self, reason: impl Into<String>) -> Audit {
-        Audit {
-            actor: self.0,
-            reason: reason.into(),
-        }
-    }
-}
+/// The database for a request that has access. Its commands are recorded under the request's token.
+pub(super) type Authorized = axum::Extension<ManagedDatabase>;
 
 /// The most privileged token with this secret. Every token is compared, so that the time does
 /// not depend on which one matches.
@@ -44,17 +37,12 @@ fn find<'a>(tokens: &'a [Token], secret: &SecretString) -> Option<&'a Token> {
         .max_by_key(|token| token.may_change)
 }
 
-/// Decides whether a request is allowed, by these rules:
+/// Returns the name under which the history records a request, or refuses it. The rules:
 ///
 /// 1. Another web site may change nothing.
 /// 2. Without tokens, a direct request from this host may do everything, and others nothing.
 /// 3. With tokens, every request needs one, and a change needs an admin token.
-fn decide(
-    tokens: &[Token],
-    peer: IpAddr,
-    method: &Method,
-    headers: &HeaderMap,
-) -> Result<Actor, ApiError> {
+fn decide(tokens: &[Token], peer: IpAddr, method: &Method, headers: &HeaderMap) -> Answer<String> {
     let changes = !method.is_safe();
     let forbidden = |kind, detail: &str| Err(ApiError::new(StatusCode::FORBIDDEN, kind, detail));
     if changes && !is_same_origin(headers) {
@@ -65,7 +53,7 @@ fn decide(
             && is_local_host(headers)
             && !is_forwarded(headers)
         {
-            Ok(Actor("local".into()))
+            Ok("local".into())
         } else {
             forbidden(
                 "no-tokens",
@@ -82,49 +70,36 @@ fn decide(
         Some(token) if changes && !token.may_change => {
             forbidden("read-only", "This token may only read")
         }
-        Some(token) => Ok(Actor(token.name.clone())),
+        Some(token) => Ok(token.name.clone()),
     }
 }
 
-/// Refuses requests without access, and adds the [`Actor`] to the others.
+/// Refuses requests without access. The others get the database, with their token as the author.
 pub(super) async fn check(
-    State(tokens): State<Arc<Vec<Token>>>,
+    State((tokens, mut database)): State<(Arc<Vec<Token>>, ManagedDatabase)>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     mut request: Request,
     next: Next,
 ) -> Response {
     match decide(&tokens, peer.ip(), request.method(), request.headers()) {
         Ok(actor) => {
-            request.extensions_mut().insert(actor);
+            database.context.audit.actor = actor;
+            request.extensions_mut().insert(database);
             next.run(request).await
         }
-        Err(error) => {
-            let mut response = error.into_response();
-            if response.status() == StatusCode::UNAUTHORIZED {
-                // A browser asks for a password, which is the token.
-                let challenge = HeaderValue::from_static(
-                    "Basic realm=\"inboxd: the password is a token\", Bearer",
-                );
-                response
-                    .headers_mut()
-                    .insert(header::WWW_AUTHENTICATE, challenge);
-            }
-            response
+        Err(error) if error.status() == StatusCode::UNAUTHORIZED => {
+            ([(header::WWW_AUTHENTICATE, CHALLENGE)], error).into_response()
         }
+        Err(error) => error.into_response(),
     }
 }
 
 /// The token of `Authorization: Bearer`, or the password that a browser sends.
 fn secret(headers: &HeaderMap) -> Option<SecretString> {
-    match headers.typed_get::<Authorization<Bearer>>() {
-        Some(bearer) => Some(bearer.token().into()),
-        None => Some(
-            headers
-                .typed_get::<Authorization<Basic>>()?
-                .password()
-                .into(),
-        ),
-    }
+    let bearer = headers.typed_get::<Authorization<Bearer>>();
+    let basic = headers.typed_get::<Authorization<Basic>>();
+    let password = basic.map(|basic| basic.password().into());
+    bearer.map(|bearer| bearer.token().into()).or(password)
 }
 
 /// A reverse proxy on this host connects over loopback, but its clients are anywhere.

@@ -8,10 +8,9 @@ use axum::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{
-    postgres::{DbError, ErrorKind},
-    run::CommandError,
-};
+use crate::error::{Error, ErrorKind};
+
+pub(super) type Answer<T> = Result<T, ApiError>;
 
 /// An error, as `application/problem+json`.
 #[derive(Debug, Serialize, ToSchema)]
@@ -78,27 +77,16 @@ impl IntoResponse for ApiError {
     }
 }
 
-impl From<DbError> for ApiError {
-    fn from(error: DbError) -> Self {
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
         let detail = error.to_string();
         match error.kind {
             ErrorKind::Busy => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail),
+            ErrorKind::InProgress => Self::new(StatusCode::CONFLICT, "in-progress", detail),
+            ErrorKind::NotFound => Self::not_found(detail),
             ErrorKind::InvalidData => Self::invalid(detail),
             ErrorKind::Unreachable | ErrorKind::NotInitialized => Self::unavailable(detail),
             _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "database", detail),
-        }
-    }
-}
-
-impl From<CommandError> for ApiError {
-    fn from(error: CommandError) -> Self {
-        match error {
-            CommandError::NotFound(detail) => Self::not_found(detail),
-            CommandError::Invalid(detail) => Self::invalid(detail),
-            CommandError::InProgress => {
-                Self::new(StatusCode::CONFLICT, "in-progress", error.to_string())
-            }
-            CommandError::Database(error) => error.into(),
         }
     }
 }

@@ -1,14 +1,11 @@
 //! The history.
 
-use axum::{Json, extract::State};
+use axum::Json;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{error::ApiError, extract::Query};
-use crate::{
-    commands::history, inbox::QualifiedName, postgres::store::events::Event,
-    server::managed_database::ManagedDatabase,
-};
+use super::{access::Authorized, error::Answer, extract::Query};
+use crate::{commands::history, inbox::QualifiedName, postgres::Event};
 
 const EVENTS_PER_PAGE: u8 = 100;
 
@@ -33,10 +30,10 @@ pub(super) struct EventQuery {
 /// The history of problems, repairs, runs, policies and commands, newest first.
 #[utoipa::path(get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events)))]
 pub(super) async fn events(
-    State(database): State<ManagedDatabase>,
+    database: Authorized,
     Query(EventQuery { inbox, before }): Query<EventQuery>,
-) -> Result<Json<Events>, ApiError> {
-    let context = database.context.clone().limited_to(inbox);
+) -> Answer<Json<Events>> {
+    let context = database.context(inbox, "");
     let items = database
         .request(history::events(&context, before, EVENTS_PER_PAGE.into()))
         .await?;

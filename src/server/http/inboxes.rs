@@ -2,23 +2,19 @@
 
 use std::sync::Arc;
 
-use axum::{Extension, Json, extract::State, http::StatusCode};
+use axum::{Json, http::StatusCode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    access::Actor,
-    error::ApiError,
+    access::Authorized,
+    error::{Answer, ApiError},
     extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::{
     commands::{acknowledge, hold, policy, unmanage},
-    health::{
-        Snapshot,
-        snapshot::{InboxView, PartitionView},
-    },
+    health::{InboxView, PartitionView, Snapshot},
     inbox::{Day, Identifier, Policy, QualifiedName, Settings},
-    server::managed_database::ManagedDatabase,
 };
 
 /// A list.
@@ -35,17 +31,13 @@ pub(super) struct Reason {
 
 /// The state of everything.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
-pub(super) async fn status(
-    State(database): State<ManagedDatabase>,
-) -> Result<Json<Arc<Snapshot>>, ApiError> {
+pub(super) async fn status(database: Authorized) -> Answer<Json<Arc<Snapshot>>> {
     Ok(Json(database.snapshot().await?))
 }
 
 /// All inboxes.
 #[utoipa::path(get, path = "/v1/inboxes", responses((status = 200, body = Items<InboxView>)))]
-pub(super) async fn list(
-    State(database): State<ManagedDatabase>,
-) -> Result<Json<Items<InboxView>>, ApiError> {
+pub(super) async fn list(database: Authorized) -> Answer<Json<Items<InboxView>>> {
     let items = database.snapshot().await?.inboxes.clone();
     Ok(Json(Items { items }))
 }
@@ -56,9 +48,9 @@ pub(super) async fn list(
     responses((status = 200, body = InboxView))
 )]
 pub(super) async fn read(
-    State(database): State<ManagedDatabase>,
+    database: Authorized,
     Path(name): Path<QualifiedName>,
-) -> Result<Json<InboxView>, ApiError> {
+) -> Answer<Json<InboxView>> {
     let snapshot = database.snapshot().await?;
     let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == name);
     inbox
@@ -73,9 +65,9 @@ pub(super) async fn read(
     responses((status = 200, body = Items<PartitionView>))
 )]
 pub(super) async fn partitions(
-    database: State<ManagedDatabase>,
+    database: Authorized,
     name: Path<QualifiedName>,
-) -> Result<Json<Items<PartitionView>>, ApiError> {
+) -> Answer<Json<Items<PartitionView>>> {
     let Json(inbox) = read(database, name).await?;
     Ok(Json(Items {
         items: inbox.partitions,
@@ -89,12 +81,11 @@ pub(super) async fn partitions(
     request_body = Reason, responses((status = 200, body = Reason))
 )]
 pub(super) async fn hold_day(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Body(body): Body<Reason>,
-) -> Result<Json<Reason>, ApiError> {
-    let context = database.context(Some(name), actor.audit(&body.reason));
+) -> Answer<Json<Reason>> {
+    let context = database.context(Some(name), &body.reason);
     database.change(hold::hold(&context, day)).await?;
     Ok(Json(body))
 }
@@ -105,12 +96,11 @@ pub(super) async fn hold_day(
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery), responses((status = 204))
 )]
 pub(super) async fn release_day(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Query(query): Query<ReasonQuery>,
-) -> Result<StatusCode, ApiError> {
-    let context = database.context(Some(name), actor.audit(query.reason));
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), query.reason);
     database.change(hold::release(&context, day)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -122,12 +112,11 @@ pub(super) async fn release_day(
     request_body = Reason, responses((status = 204))
 )]
 pub(super) async fn acknowledge_day(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Body(body): Body<Reason>,
-) -> Result<StatusCode, ApiError> {
-    let context = database.context(Some(name), actor.audit(body.reason));
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), body.reason);
     database
         .change(acknowledge::lost_days(&context, &[day]))
         .await?;
@@ -141,12 +130,11 @@ pub(super) async fn acknowledge_day(
     request_body = Reason, responses((status = 204))
 )]
 pub(super) async fn acknowledge_publication(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Path((name, publication)): Path<(QualifiedName, Identifier)>,
     Body(body): Body<Reason>,
-) -> Result<StatusCode, ApiError> {
-    let context = database.context(Some(name), actor.audit(body.reason));
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), body.reason);
     database
         .change(acknowledge::publication(&context, &publication))
         .await?;
@@ -159,12 +147,11 @@ pub(super) async fn acknowledge_publication(
     request_body = Object, responses((status = 200, body = Object))
 )]
 pub(super) async fn change_policy(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
-) -> Result<Json<Policy>, ApiError> {
+) -> Answer<Json<Policy>> {
     // A token must not be enough to run any SQL as the owner.
     if settings
         .keep_while
@@ -183,7 +170,7 @@ pub(super) async fn change_policy(
             "table, partition_by and partition_schema cannot be changed",
         ));
     }
-    let context = database.context(Some(name), actor.audit(query.reason));
+    let context = database.context(Some(name), query.reason);
     Ok(Json(
         database.change(policy::change(&context, settings)).await?,
     ))
@@ -195,12 +182,11 @@ pub(super) async fn change_policy(
     responses((status = 204))
 )]
 pub(super) async fn unmanage_inbox(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
-) -> Result<StatusCode, ApiError> {
-    let context = database.context(Some(name), actor.audit(query.reason));
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), query.reason);
     database.change(unmanage::unmanage(&context)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

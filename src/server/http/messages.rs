@@ -1,12 +1,14 @@
 //! Finds and forgets a message, by the key of its own table.
 
-use axum::{Extension, Json, extract::State, http::StatusCode};
+use axum::{Json, http::StatusCode};
 
-use super::{access::Actor, error::ApiError, extract::Query, inboxes::Items};
-use crate::{
-    commands::message, inbox::QualifiedName, postgres::messages::Message,
-    server::managed_database::ManagedDatabase,
+use super::{
+    access::Authorized,
+    error::{Answer, ApiError},
+    extract::Query,
+    inboxes::Items,
 };
+use crate::{commands::message, inbox::QualifiedName, postgres::messages::Message};
 
 /// A query in which a name may be repeated.
 pub(super) type Pairs = Vec<(String, String)>;
@@ -18,10 +20,10 @@ pub(super) type Pairs = Vec<(String, String)>;
     responses((status = 200, body = Items<Message>))
 )]
 pub(super) async fn find_message(
-    State(database): State<ManagedDatabase>,
+    database: Authorized,
     Query(query): Query<Pairs>,
-) -> Result<Json<Items<Message>>, ApiError> {
-    let context = database.context.clone().limited_to(inbox(&query)?);
+) -> Answer<Json<Items<Message>>> {
+    let context = database.context(inbox(&query)?, "");
     let items = database
         .request(message::find(&context, &values(&query, "key")))
         .await?;
@@ -37,20 +39,19 @@ pub(super) async fn find_message(
     responses((status = 204))
 )]
 pub(super) async fn forget_message(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Query(query): Query<Pairs>,
-) -> Result<StatusCode, ApiError> {
+) -> Answer<StatusCode> {
     let reason = values(&query, "reason").pop();
     let reason = reason.ok_or_else(|| ApiError::invalid("Add a reason"))?;
-    let context = database.context(inbox(&query)?, actor.audit(reason));
+    let context = database.context(inbox(&query)?, reason);
     database
         .change(message::forget(&context, &values(&query, "key")))
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) fn inbox(query: &Pairs) -> Result<Option<QualifiedName>, ApiError> {
+pub(super) fn inbox(query: &Pairs) -> Answer<Option<QualifiedName>> {
     let name = values(query, "inbox")
         .pop()
         .map(|name| name.parse::<QualifiedName>());

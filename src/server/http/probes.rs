@@ -6,22 +6,16 @@ use axum::{
     http::{StatusCode, header},
     response::IntoResponse,
 };
-use serde::Serialize;
+use serde_json::json;
 
-use super::error::ApiError;
+use super::error::{Answer, ApiError};
 use crate::{
     health::Status,
     server::{managed_database::ManagedDatabase, metrics, watchdog::Watchdog},
 };
 
-#[derive(Serialize)]
-struct Health<'a> {
-    status: Status,
-    problems: Vec<&'a str>,
-}
-
 /// Fails only if a restart would help. The page must stay reachable while the database is away.
-pub(super) async fn alive(State(watchdog): State<Watchdog>) -> Result<&'static str, ApiError> {
+pub(super) async fn alive(State(watchdog): State<Watchdog>) -> Answer<&'static str> {
     match watchdog.stuck_task() {
         None => Ok("ok"),
         Some(task) => Err(ApiError::unavailable(format!(
@@ -31,30 +25,22 @@ pub(super) async fn alive(State(watchdog): State<Watchdog>) -> Result<&'static s
 }
 
 /// The verdict: 200 if messages are processed once, else 503.
-pub(super) async fn health(
-    State(database): State<ManagedDatabase>,
-) -> Result<impl IntoResponse, ApiError> {
+pub(super) async fn health(State(database): State<ManagedDatabase>) -> Answer<impl IntoResponse> {
     let snapshot = database.snapshot().await?;
     let code = if snapshot.status == Status::Failing {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
         StatusCode::OK
     };
-    let health = Health {
-        status: snapshot.status,
-        problems: snapshot
-            .problems
-            .iter()
-            .map(|problem| problem.title.as_str())
-            .collect(),
-    };
-    Ok((code, Json(health)).into_response())
+    let titles = Vec::from_iter(snapshot.problems.iter().map(|problem| &problem.title));
+    Ok((
+        code,
+        Json(json!({ "status": snapshot.status, "problems": titles })),
+    ))
 }
 
 /// The snapshot in Prometheus' text format.
-pub(super) async fn metrics(
-    State(database): State<ManagedDatabase>,
-) -> Result<impl IntoResponse, ApiError> {
+pub(super) async fn metrics(State(database): State<ManagedDatabase>) -> Answer<impl IntoResponse> {
     let content_type = [(
         header::CONTENT_TYPE,
         "text/plain; version=0.0.4; charset=utf-8",
@@ -78,9 +64,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn liveness_fails_for_a_stuck_scheduler_and_not_for_an_absent_database() {
-        let watchdog = Watchdog::new();
-        let database = Database::new(ConnectionString::parse("host=/nowhere", |_| None).unwrap());
-        let database = database.with_heartbeat(&watchdog.scheduler);
+        let watchdog = Watchdog::default();
+        let mut database =
+            Database::new(ConnectionString::parse("host=/nowhere", |_| None).unwrap());
+        database.heartbeat = watchdog.scheduler.clone();
         let context = Context::new(database, Scope::default(), CancellationToken::new());
         let task = tokio::spawn(Scheduler::new(context).0.run(Default::default()));
         for expected in [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE] {

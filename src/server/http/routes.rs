@@ -77,7 +77,7 @@ pub(crate) fn router(database: ManagedDatabase, tokens: Vec<Token>) -> Router {
         .route("/history", get(views::history))
         .route("/run", get(views::run))
         .layer(middleware::from_fn_with_state(
-            Arc::new(tokens),
+            (Arc::new(tokens), database.clone()),
             access::check,
         ));
     describe_errors(&mut document);

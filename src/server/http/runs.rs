@@ -1,16 +1,15 @@
 //! The plan, the runs, repairs and the pause.
 
 use axum::{
-    Extension, Json,
-    extract::State,
+    Json,
     http::{HeaderName, StatusCode, header},
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    access::Actor,
-    error::ApiError,
+    access::Authorized,
+    error::{Answer, ApiError},
     extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::{
@@ -21,8 +20,7 @@ use crate::{
     },
     inbox::QualifiedName,
     plan::MAX_FORECAST_DAYS,
-    postgres::store::{pause::Pause, runs::RunRecord},
-    server::managed_database::ManagedDatabase,
+    postgres::{Pause, RunRecord},
 };
 
 const RUNS_PER_PAGE: u8 = 50;
@@ -45,9 +43,9 @@ pub(super) struct Horizon {
 /// What a run would do now, or within some days.
 #[utoipa::path(get, path = "/v1/plan", params(Horizon), responses((status = 200, body = Plan)))]
 pub(super) async fn plan(
-    State(database): State<ManagedDatabase>,
+    database: Authorized,
     Query(Horizon { days }): Query<Horizon>,
-) -> Result<Json<Plan>, ApiError> {
+) -> Answer<Json<Plan>> {
     if days > MAX_FORECAST_DAYS {
         return Err(ApiError::invalid(format!(
             "days: use 0 to {MAX_FORECAST_DAYS}"
@@ -77,9 +75,9 @@ pub(super) struct Cursor {
 /// The runs that had something to do, newest first.
 #[utoipa::path(get, path = "/v1/runs", params(Cursor), responses((status = 200, body = RunList)))]
 pub(super) async fn runs(
-    State(database): State<ManagedDatabase>,
+    database: Authorized,
     Query(Cursor { before }): Query<Cursor>,
-) -> Result<Json<RunList>, ApiError> {
+) -> Answer<Json<RunList>> {
     let items = history::runs(&database.context, before, RUNS_PER_PAGE.into());
     let items = database.request(items).await?;
     let next_cursor = items.get(usize::from(RUNS_PER_PAGE) - 1).map(|run| run.id);
@@ -88,12 +86,9 @@ pub(super) async fn runs(
 
 /// Starts a run. If one works already, that one is returned.
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
-pub(super) async fn start_run(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
-) -> Result<Started, ApiError> {
+pub(super) async fn start_run(database: Authorized) -> Answer<Started> {
     let id = database.runs.clone().request().await?;
-    let context = database.context(None, actor.audit(""));
+    let context = database.context(None, "");
     database
         .request(history::record(&context, format!("start run {id}")))
         .await?;
@@ -106,12 +101,11 @@ pub(super) async fn start_run(
     responses((status = 202, headers(("location" = String))))
 )]
 pub(super) async fn repair(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
-) -> Result<Started, ApiError> {
-    let context = database.context(Some(name), actor.audit(query.reason));
+) -> Answer<Started> {
+    let context = database.context(Some(name), query.reason);
     database.request(repair::repair(&context)).await?;
     Ok(started(database.runs.clone().request().await?))
 }
@@ -128,10 +122,7 @@ fn started(run: i64) -> Started {
     get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
     responses((status = 200, body = RunRecord))
 )]
-pub(super) async fn read_run(
-    State(database): State<ManagedDatabase>,
-    Path(id): Path<i64>,
-) -> Result<Json<RunRecord>, ApiError> {
+pub(super) async fn read_run(database: Authorized, Path(id): Path<i64>) -> Answer<Json<RunRecord>> {
     Ok(Json(
         database
             .request(history::run(&database.context, id))
@@ -143,12 +134,8 @@ pub(super) async fn read_run(
 #[utoipa::path(
     put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Pause))
 )]
-pub(super) async fn pause(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
-    Body(pause): Body<Pause>,
-) -> Result<Json<Pause>, ApiError> {
-    let context = database.context(None, actor.audit(&pause.reason));
+pub(super) async fn pause(database: Authorized, Body(pause): Body<Pause>) -> Answer<Json<Pause>> {
+    let context = database.context(None, &pause.reason);
     database
         .change(pause::pause(&context, |_| pause.until))
         .await?;
@@ -158,11 +145,10 @@ pub(super) async fn pause(
 /// Ends the pause.
 #[utoipa::path(delete, path = "/v1/pause", params(ReasonQuery), responses((status = 204)))]
 pub(super) async fn resume(
-    State(database): State<ManagedDatabase>,
-    Extension(actor): Extension<Actor>,
+    database: Authorized,
     Query(query): Query<ReasonQuery>,
-) -> Result<StatusCode, ApiError> {
-    let context = database.context(None, actor.audit(query.reason));
+) -> Answer<StatusCode> {
+    let context = database.context(None, query.reason);
     if !database.change(pause::resume(&context)).await? {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }

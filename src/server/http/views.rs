@@ -3,14 +3,14 @@
 use askama::Template;
 use axum::{
     Json,
-    extract::State,
     http::{StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
 use serde::Deserialize;
 
 use super::{
-    error::ApiError,
+    access::Authorized,
+    error::{Answer, ApiError},
     events,
     extract::{Path, Query},
     inboxes, messages, runs,
@@ -29,10 +29,10 @@ use crate::{
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     connect-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-type View = Result<Response, ApiError>;
+type View = Answer<Response>;
 
 /// The query of a view. An invalid one is shown as a page too.
-type Input<T> = Result<Query<T>, ApiError>;
+type Input<T> = Answer<Query<T>>;
 
 #[derive(Deserialize)]
 pub(super) struct ByName {
@@ -44,12 +44,12 @@ pub(super) struct ById {
     id: i64,
 }
 
-pub(super) async fn overview(database: State<ManagedDatabase>) -> View {
+pub(super) async fn overview(database: Authorized) -> View {
     let frame = &frame(&database).await?;
     show(frame, Ok(OverviewPage { frame }))
 }
 
-pub(super) async fn inbox(database: State<ManagedDatabase>, input: Input<ByName>) -> View {
+pub(super) async fn inbox(database: Authorized, input: Input<ByName>) -> View {
     let frame = &frame(&database).await?;
     let page = async {
         let Json(inbox) = inboxes::read(database, Path(input?.0.name)).await?;
@@ -60,7 +60,7 @@ pub(super) async fn inbox(database: State<ManagedDatabase>, input: Input<ByName>
 
 /// A search that fails keeps its form.
 pub(super) async fn message(
-    database: State<ManagedDatabase>,
+    database: Authorized,
     Query(mut query): Query<messages::Pairs>,
 ) -> View {
     // The form has as many fields as the longest key, so a shorter key leaves some empty.
@@ -86,10 +86,7 @@ pub(super) async fn message(
     )
 }
 
-pub(super) async fn history(
-    database: State<ManagedDatabase>,
-    input: Input<events::EventQuery>,
-) -> View {
+pub(super) async fn history(database: Authorized, input: Input<events::EventQuery>) -> View {
     let frame = &frame(&database).await?;
     let page = async {
         let filter = input?;
@@ -105,7 +102,7 @@ pub(super) async fn history(
     show(frame, page.await)
 }
 
-pub(super) async fn run(database: State<ManagedDatabase>, input: Input<ById>) -> View {
+pub(super) async fn run(database: Authorized, input: Input<ById>) -> View {
     let frame = &frame(&database).await?;
     let page = async {
         let Json(run) = runs::read_run(database, Path(input?.0.id)).await?;
@@ -114,14 +111,14 @@ pub(super) async fn run(database: State<ManagedDatabase>, input: Input<ById>) ->
     show(frame, page.await)
 }
 
-async fn frame(database: &ManagedDatabase) -> Result<Frame, ApiError> {
+async fn frame(database: &ManagedDatabase) -> Answer<Frame> {
     Ok(Frame {
         snapshot: database.snapshot().await?,
         database: database.context.database.to_string(),
     })
 }
 
-fn show(frame: &Frame, page: Result<impl Template, ApiError>) -> View {
+fn show(frame: &Frame, page: Answer<impl Template>) -> View {
     match page {
         Ok(page) => render(StatusCode::OK, &page),
         Err(error) => show_error(frame, &error),

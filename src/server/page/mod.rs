@@ -15,15 +15,9 @@ use self::{
     tiles::{Tile, tiles},
 };
 use crate::{
-    health::{
-        Problem, Snapshot, Status,
-        snapshot::{InboxView, PartitionState, PartitionView},
-    },
+    health::{InboxView, PartitionState, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
-    postgres::{
-        messages::Message,
-        store::{events::Event, runs::RunRecord},
-    },
+    postgres::{Event, RunRecord, messages::Message},
 };
 
 pub(super) const STYLE: &str = include_str!("page.css");

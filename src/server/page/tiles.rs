@@ -5,7 +5,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::text::{number, size};
 use crate::{
     format::{self, date},
-    health::snapshot::{InboxView, Measure, PartitionState, PartitionView},
+    health::{InboxView, Measure, PartitionState, PartitionView},
     inbox::Day,
 };
 

@@ -4,11 +4,12 @@
 //! It locks the detached table, which no insert uses, and fails at once if that is in use.
 
 use crate::{
+    error::Result,
     inbox::Partition,
     inspect::Inbox,
     plan::Target,
     postgres::{
-        DbError, Part, Session, Sql,
+        Part, Session, Sql,
         catalog::blockers::WaitsFor,
         ddl::{lock_limits, partitions},
         sql,
@@ -32,11 +33,7 @@ pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
     }
 }
 
-pub(crate) async fn apply(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: &Target,
-) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     after(
         session,
         inbox,
@@ -52,7 +49,7 @@ pub(super) async fn after(
     inbox: &Inbox,
     day: &Target,
     mut statements: Vec<Sql>,
-) -> Result<(), DbError> {
+) -> Result<()> {
     // The guard would trust its filter for this day, and the filter may lack the day's messages.
     let filter = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
     if filter.is_some_and(|filter| filter.covers(day.range)) {

@@ -5,10 +5,11 @@
 //! further row arrive, so that the filter is complete. It takes no lock that blocks an insert.
 
 use crate::{
+    error::Result,
     inbox::{Bound, Day, GuardState},
     inspect::Inbox,
     postgres::{
-        DbError, Session,
+        Session,
         catalog::blockers::WaitsFor,
         guard::Guard,
         steps::{History, Kind},
@@ -22,7 +23,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Summary("built the filter of"),
 };
 
-pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Result<()> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     guard
         .change(session, |state| state.move_default_to(day))

@@ -4,10 +4,11 @@
 
 use super::attach;
 use crate::{
+    error::Result,
     inspect::Inbox,
     plan::Target,
     postgres::{
-        DbError, Session,
+        Session,
         catalog::blockers::WaitsFor,
         ddl::partitions,
         steps::{History, Kind},
@@ -21,10 +22,6 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Summary("created"),
 };
 
-pub(crate) async fn apply(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: &Target,
-) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     attach::after(session, inbox, day, partitions::create(day, inbox)).await
 }

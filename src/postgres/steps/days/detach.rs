@@ -3,11 +3,12 @@
 //! A concurrent detach waits for the transactions that use the inbox, and blocks no insert.
 
 use crate::{
+    error::Result,
     inbox::{QualifiedName, marker},
     inspect::Inbox,
     plan::Target,
     postgres::{
-        DbError, Part, Session, Sql,
+        Part, Session, Sql,
         advisory_locks::PAUSE_LOCK,
         catalog::blockers::WaitsFor,
         ddl::{
@@ -35,11 +36,7 @@ pub(crate) const FINALIZE: Kind = Kind {
     history: History::Routine,
 };
 
-pub(crate) async fn apply(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: &Target,
-) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let (partition, parent) = (&day.partition, &inbox.parent);
     let mut checks = vec![lock_limits::yield_to_dump(partition, &parent.name)];
     checks.extend(check_removal(partition, inbox, true));
@@ -56,11 +53,7 @@ pub(crate) async fn apply(
 
 /// `finalize` locks the partition, and then waits for all older snapshots. A transaction that still
 /// sees the partition would queue behind that lock, so the wait is short while there can be one.
-pub(crate) async fn finalize(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: &Target,
-) -> Result<(), DbError> {
+pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let limit_wait = sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
          from pg_inherits, pg_stat_activity

@@ -4,10 +4,11 @@
 
 use super::{attach, detach};
 use crate::{
+    error::{ErrorKind, Result},
     inspect::Inbox,
     plan::Target,
     postgres::{
-        DbError, ErrorKind, Part, Session, Sql,
+        Part, Session, Sql,
         catalog::blockers::WaitsFor,
         ddl::{change_trigger, comments, lock_limits},
         steps::{History, Kind},
@@ -27,21 +28,13 @@ pub(crate) const KEEP: Kind = Kind {
     ..DROP
 };
 
-pub(crate) async fn drop_day(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: &Target,
-) -> Result<(), DbError> {
+pub(crate) async fn drop_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let mut statements = lock_limits::drop_table(&day.partition);
     statements.push(partitions::delete(inbox, &day.partition));
     check_and_execute(session, inbox, day, statements).await
 }
 
-pub(crate) async fn keep_day(
-    session: &mut Session,
-    inbox: &Inbox,
-    day: &Target,
-) -> Result<(), DbError> {
+pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let table = &day.partition;
     let mut statements = lock_limits::lock_if_unused(table);
     statements.extend([change_trigger::drop_from(table), comments::unmark(table)]);
@@ -53,7 +46,7 @@ async fn check_and_execute(
     inbox: &Inbox,
     day: &Target,
     statements: Vec<Sql>,
-) -> Result<(), DbError> {
+) -> Result<()> {
     let all = [
         detach::check_removal(&day.partition, inbox, false),
         statements,

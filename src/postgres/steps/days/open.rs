@@ -5,10 +5,11 @@
 //! use the inbox, and then invalidates all caches. It takes no lock that blocks an insert.
 
 use crate::{
+    error::{Error, ErrorKind, Result},
     inbox::OpenDays,
     inspect::Inbox,
     postgres::{
-        DbError, ErrorKind, Session,
+        Session,
         catalog::{self, blockers::WaitsFor},
         guard::Guard,
         sql,
@@ -24,11 +25,7 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 /// Opens the days that are attached now. It is an error if some of the planned ones are missing.
-pub(crate) async fn apply(
-    session: &mut Session,
-    inbox: &Inbox,
-    planned: OpenDays,
-) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDays) -> Result<()> {
     let today = catalog::today(session).await?;
     let mut guard = Guard::load(session, inbox.name()).await?;
     let attached = guard.parent.attached_days();
@@ -45,7 +42,7 @@ pub(crate) async fn apply(
     )];
     statements.extend(guard.save(guard.state.clone().with_open(days)));
     statements.push(guard.raise_latest_day());
-    guard.execute(session, statements).await?;
+    session.execute_as(&guard.parent.owner, statements).await?;
 
     let current = days.current(today);
     let message = if days.last_day < planned.last_day {
@@ -55,5 +52,5 @@ pub(crate) async fn apply(
     } else {
         return Ok(());
     };
-    Err(DbError::new(ErrorKind::Refused, message))
+    Err(Error::new(ErrorKind::Refused, message))
 }

@@ -3,10 +3,11 @@
 //! It reads no row. Inserts wait for up to 100 ms, and it gives way to a dump.
 
 use crate::{
+    error::Result,
     inbox::QualifiedName,
     inspect::Inbox,
     postgres::{
-        DbError, Part, Session,
+        Part, Session,
         catalog::blockers::WaitsFor,
         ddl::{alter, lock_limits},
         steps::{History, Kind},
@@ -24,7 +25,7 @@ pub(crate) async fn apply(
     session: &mut Session,
     inbox: &Inbox,
     table: &QualifiedName,
-) -> Result<(), DbError> {
+) -> Result<()> {
     let mut statements = vec![lock_limits::yield_to_dump(table, inbox.name())];
     statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
     for change in inbox

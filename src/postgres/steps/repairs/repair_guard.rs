@@ -3,10 +3,11 @@
 //! Inserts wait for up to 100 ms if a trigger, the default or the sequence must be changed.
 
 use crate::{
+    error::Result,
     inbox::{Day, GuardState, marker},
     inspect::{GuardDefect, Inbox},
     postgres::{
-        DbError, Script, Session, Sql,
+        Role, Script, Session, Sql,
         catalog::{self, blockers::WaitsFor},
         ddl::{lock_limits, schemas},
         guard::{self, Guard},
@@ -22,7 +23,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Repair,
 };
 
-pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
     let today = catalog::today(session).await?;
     session.execute(&guard_repair_script(inbox, today)).await
@@ -71,7 +72,10 @@ pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
     } else if !locked.is_empty() {
         statements.extend(lock_limits::lock_briefly(table, "share row exclusive"));
     }
-    Script::transaction(guard.role(), [statements, locked].concat())
+    Script::transaction(
+        Role::owner(&inbox.parent.owner),
+        [statements, locked].concat(),
+    )
 }
 
 /// The next closing gives the sequence its value again.

@@ -2,9 +2,10 @@
 //! day, and the check for `ctid` on the parent. Inserts wait for up to 100 ms for each table.
 
 use crate::{
+    error::Result,
     inspect::Inbox,
     postgres::{
-        DbError, Part, Session,
+        Part, Session,
         catalog::blockers::WaitsFor,
         ddl::{change_trigger, ctid_check, lock_limits, schemas},
         steps::{History, Kind},
@@ -18,7 +19,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Repair,
 };
 
-pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
     let function = Part::Transaction(change_trigger::create_function(inbox));
     lock_limits::execute(session, &inbox.parent, function).await?;
@@ -30,7 +31,7 @@ pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<(), 
     Ok(())
 }
 
-pub(crate) async fn on_parent(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+pub(crate) async fn on_parent(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
     let mut statements = lock_limits::lock_briefly(inbox.name(), "share row exclusive");
     statements.extend(ctid_check::create(inbox));

@@ -3,10 +3,11 @@
 //! It waits for the writers that may still trust the old filter, and blocks no insert.
 
 use crate::{
+    error::Result,
     inbox::{Day, GuardState, OpenDays, QualifiedName},
     inspect::Inbox,
     postgres::{
-        DbError, Session,
+        Session,
         catalog::blockers::WaitsFor,
         guard::Guard,
         sql,
@@ -22,11 +23,7 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 /// `reopen` is today, if a clock that was ahead has closed today. The guard then accepts it again.
-pub(crate) async fn apply(
-    session: &mut Session,
-    inbox: &Inbox,
-    reopen: Option<Day>,
-) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<Day>) -> Result<()> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     let attached = guard.parent.attached_days();
     guard
@@ -55,14 +52,11 @@ pub(crate) async fn apply(
         day = state.closed_before.number()
     );
     let statements = [guard.save(state), vec![lower]].concat();
-    guard.execute(session, statements).await
+    session.execute_as(&guard.parent.owner, statements).await
 }
 
 /// Lets the next run build a filter, even if maintenance is paused.
-pub(crate) async fn request_filter(
-    session: &mut Session,
-    inbox: &QualifiedName,
-) -> Result<(), DbError> {
+pub(crate) async fn request_filter(session: &mut Session, inbox: &QualifiedName) -> Result<()> {
     let request = |state| GuardState {
         is_filter_requested: true,
         ..state

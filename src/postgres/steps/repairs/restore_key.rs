@@ -4,11 +4,12 @@
 //! operator may remove. Inserts then wait for up to 100 ms, while the index becomes the primary key.
 
 use crate::{
+    error::Result,
     inbox::Identifier,
     inspect::Inbox,
     plan::Target,
     postgres::{
-        DbError, Part, Role, Script, Session,
+        Part, Role, Script, Session,
         catalog::blockers::WaitsFor,
         ddl::lock_limits,
         retries,
@@ -28,11 +29,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Repair,
 };
 
-pub(crate) async fn apply(
-    session: &mut Session,
-    inbox: &Inbox,
-    target: &Target,
-) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target) -> Result<()> {
     let (day, parent) = (&target.partition, &inbox.parent);
     let script = |parts| {
         Script::new(Role::owner(&parent.owner), parts).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT)

@@ -2,9 +2,10 @@
 //! privilege on our objects away from roles other than the owner. It blocks no insert.
 
 use crate::{
+    error::Result,
     inspect::{Inbox, Relation},
     postgres::{
-        DbError, Part, Session,
+        Part, Session,
         catalog::blockers::WaitsFor,
         ddl::{grants, lock_limits},
         sql,
@@ -19,7 +20,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Routine,
 };
 
-pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<(), DbError> {
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let (parent, mut statements) = (&inbox.parent, Vec::new());
     let (wrong, owner) = (parent.relations_with_wrong_privileges(), &parent.owner.name);
     for Relation { name, .. } in wrong.iter().filter(|found| found.owner_lacks_rights) {

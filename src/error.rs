@@ -1,12 +1,15 @@
-//! A database error with its kind, detail and hint. The service matches SQLSTATEs only here.
+//! The error of the service: its kind, and the detail and hint that the server or inboxd has added.
+//! SQLSTATEs are matched only here.
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use sqlx::postgres::PgDatabaseError;
 
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct DbError {
+pub(crate) struct Error {
     pub(crate) kind: ErrorKind,
     pub(crate) message: String,
     pub(crate) detail: Option<String>,
@@ -24,7 +27,11 @@ pub(crate) enum ErrorKind {
     Busy,
     /// The control schema or one of its tables does not exist.
     NotInitialized,
-    /// A value breaks a rule of its type or of its table.
+    /// A transaction is processing the message that an operator wants to forget.
+    InProgress,
+    /// An operator has named something that does not exist.
+    NotFound,
+    /// An operator's input is wrong, or a value breaks a rule of its type or of its table.
     InvalidData,
     /// A later attempt fails too, until somebody removes the cause.
     Refused,
@@ -33,7 +40,7 @@ pub(crate) enum ErrorKind {
     Unreachable,
 }
 
-impl DbError {
+impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -46,6 +53,14 @@ impl DbError {
 
     pub(crate) fn refused(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(ErrorKind::Refused, message).with_hint(hint)
+    }
+
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::NotFound, message)
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidData, message)
     }
 
     pub(crate) fn no_answer(within: Duration) -> Self {
@@ -71,7 +86,7 @@ impl DbError {
     }
 }
 
-impl From<sqlx::Error> for DbError {
+impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
         let server = error
             .as_database_error()
@@ -108,7 +123,7 @@ impl From<sqlx::Error> for DbError {
 }
 
 /// Whether a connection without TLS may succeed: the handshake failed, or pg_hba.conf has no line.
-pub(super) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
+pub(crate) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Database(error) => error.code().as_deref() == Some("28000"),
         sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::InvalidData,
@@ -116,7 +131,7 @@ pub(super) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
     }
 }
 
-impl fmt::Display for DbError {
+impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
         if let Some(sqlstate) = &self.sqlstate {
@@ -127,4 +142,4 @@ impl fmt::Display for DbError {
     }
 }
 
-impl std::error::Error for DbError {}
+impl std::error::Error for Error {}
