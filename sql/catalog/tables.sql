@@ -213,9 +213,9 @@ relations as materialized (
       array(select facts from granted where oid = member.oid and relacl is not null) as grants,
       -- Its place in the parent.
       pg_get_expr(relpartbound, 0) as bound,
-      format('%s:%s/%s', inhrelid, pg_inherits.xmin, (
-        select xmin from pg_trigger where tgrelid = member.oid and tgname = 'inboxd_guard'
-      )) as attachment,
+      format('%s:%s', inhrelid, pg_inherits.xmin) as attach_version,
+      (select xmin from pg_trigger where tgrelid = member.oid and tgname = 'inboxd_guard')
+        as guard_version,
       coalesce(inhdetachpending, false) as is_detach_pending,
       relkind = 'p' as is_partitioned,
       relpersistence = 'u' as is_unlogged,
@@ -279,10 +279,11 @@ facts as (
       where relname = 'inboxes' and relnamespace = to_regnamespace('inboxd')
         and has_table_privilege(parent.relowner, oid, 'insert')
     ) as owner_may_use_control_schema,
+    current_database() as database,
     (
-      select json_build_object('name', datname, 'is_closed', not datallowconn or datconnlimit = 0)
+      select not datallowconn or datconnlimit = 0
       from pg_database where datname = current_database()
-    ) as database,
+    ) as is_database_closed,
     -- The columns.
     (select attname from pg_attribute where attrelid = oid and attnum = range_column)
       as range_column,

@@ -1,6 +1,6 @@
 -- session: the same settings everywhere, whatever the role or the database prescribes.
-set statement_timeout = {statement_timeout};
-set lock_timeout = {lock_timeout};
+set statement_timeout = {STATEMENT_TIMEOUT};
+set lock_timeout = {LOCK_TIMEOUT};
 set search_path = pg_catalog, pg_temp;
 set default_transaction_isolation = 'read committed';
 set standard_conforming_strings = on;

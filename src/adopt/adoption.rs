@@ -19,17 +19,19 @@ use crate::{
     inbox::{Bound, Identifier, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy},
     inspect::{Inbox, Key, Parent, Relation, fit},
     postgres::{
-        Audit, Event, EventKind, Part, Role, Session, Store, advisory_locks, catalog,
+        Part, Role, Session, Store, advisory_locks, catalog,
         ddl::{comments, keep_while, schemas},
         retries, sql,
-        store::inboxes,
+        store::{self, inboxes},
     },
+    run::Context,
 };
 
 /// Inserts wait together with an exclusive lock, so each wait is short and repeated.
 const LOCK_RETRIES: usize = 50;
 
 pub(crate) struct Adoption {
+    pub(crate) context: Context,
     pub(crate) name: QualifiedName,
     /// Empty if the key is to be read from the table.
     pub(crate) key: Vec<Identifier>,
@@ -38,7 +40,6 @@ pub(crate) struct Adoption {
     pub(crate) lock_timeout: Duration,
     /// Whether the operator has confirmed that the subscribers of the table are prepared.
     pub(crate) are_subscribers_ready: bool,
-    pub(crate) audit: Audit,
 }
 
 #[derive(Default, Serialize)]
@@ -59,9 +60,9 @@ impl Adoption {
     /// Decides, and changes nothing. The error has all reasons for a refusal.
     pub(crate) async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.name).await?;
-        if let Ok((partition_by, key)) = fit(&table, self.settings.partition_by) {
-            let key = self.key_of_partitioned(&table, partition_by, key)?;
-            return self.plan_to_manage(session, table, partition_by, key).await;
+        if let Ok(key) = fit(&table, self.settings.partition_by) {
+            let key = self.key_of_partitioned(&table, key)?;
+            return self.plan_to_manage(session, table, key).await;
         }
         let source = Source::read(session, &table).await?;
         let worth = worth::assess(session, &table, &source, &self.settings).await?;
@@ -122,10 +123,8 @@ impl Adoption {
 
     async fn record(&self, session: &mut Session, verb: &str) -> Result<()> {
         let text = format!("{verb} {}", self.name);
-        let event = Event::new(EventKind::Command, Some(&self.name), text)
-            .by(&self.audit)
-            .insert();
-        Store::open(session).await?.write(vec![event]).await
+        let event = self.context.event(Some(&self.name), text);
+        store::write(session, vec![event]).await
     }
 
     /// Waits for other adoptions, also for a statement of one that was killed, and then for runs.
@@ -140,17 +139,12 @@ impl Adoption {
 
     /// The key of a table that is partitioned as an inbox is. `--key` can choose another one only
     /// for a UUIDv7 table that is not an inbox yet, and never a narrower one than the table has.
-    fn key_of_partitioned(
-        &self,
-        table: &Parent,
-        partition_by: PartitionBy,
-        found: Key,
-    ) -> Result<Key> {
+    fn key_of_partitioned(&self, table: &Parent, found: Key) -> Result<Key> {
         let wanted = Key::new(table, &self.key);
         if self.key.is_empty() || wanted.as_ref().is_some_and(|key| key.is_same(&found)) {
             return Ok(found);
         }
-        let can_choose = partition_by == PartitionBy::MessageId && !table.is_managed();
+        let can_choose = !table.is_guarded() && !table.is_managed();
         let mut own = Key::all_with_id(table).into_iter();
         let chosen = wanted.and_then(|wanted| own.find(|key| key.is_same(&wanted)));
         chosen.filter(|_| can_choose).ok_or_else(|| {
@@ -197,11 +191,8 @@ impl Adoption {
             ..table.clone()
         };
         let mut inbox = Inbox::planned(parent, key, stored, settings);
-        let range_column = inbox
-            .parent
-            .range_column
-            .as_ref()
-            .and_then(|name| table.column(name));
+        let name = inbox.parent.range_column.clone().unwrap_or_default();
+        let range_column = table.column(&name);
         inbox.parent.policy_comment = range_column.and_then(|column| column.comment.clone());
 
         let old = source.as_partition();
@@ -216,7 +207,6 @@ impl Adoption {
         &self,
         session: &mut Session,
         table: Parent,
-        partition_by: PartitionBy,
         key: Key,
     ) -> Result<AdoptionPlan> {
         let mut plan = AdoptionPlan {
@@ -235,22 +225,19 @@ impl Adoption {
         };
         let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
         stored.other_keys = key.count_other_keys(&table);
-        if partition_by == PartitionBy::MessageId {
+        if !table.is_guarded() {
             // A past day without a partition may have been removed.
             let today = catalog::today(session).await?;
             stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
         }
         let settings = Settings {
-            partition_by: Some(partition_by),
+            partition_by: table.partition_by(),
             ..self.settings.clone()
         };
         let inbox = Inbox::planned(table, key, stored, settings);
         let mut statements = comments::store_policy(&inbox);
-        let days = inbox
-            .parent
-            .partitions
-            .iter()
-            .filter(|day| day.range().is_some());
+        let days = inbox.parent.partitions.iter();
+        let days = days.filter(|day| day.range().is_some());
         statements.extend(days.map(|day| comments::mark(&day.name)));
         statements.extend([inboxes::delete(&self.name), inboxes::save(&inbox.stored)]);
         plan.warnings = vec![

@@ -113,11 +113,8 @@ fn contains(all: &[Identifier], some: &[Identifier]) -> bool {
 pub(super) fn is_filled_by_database(index: &Index, table: &Parent) -> bool {
     let columns = || index.columns.iter().filter_map(|name| table.column(name));
     let calls = |column: &Column, parts: &[&str]| {
-        let default = column
-            .default
-            .as_deref()
-            .filter(|text| !text.starts_with('\''));
-        default.is_some_and(|text| parts.iter().any(|part| text.contains(part)))
+        let text = column.default.as_deref().unwrap_or_default();
+        !text.starts_with('\'') && parts.iter().any(|part| text.contains(part))
     };
     columns().any(|column| {
         column.is_identity || calls(column, &["nextval(", "random", "uuid_generate", "uuidv"])

@@ -119,16 +119,13 @@ impl Source {
 
     /// The table as the only partition of an inbox, with the unique indexes of its newest leaf.
     pub(super) fn as_partition(&self) -> Relation {
-        let newest = self
-            .leaves
-            .last()
-            .into_iter()
-            .flat_map(|leaf| &leaf.indexes);
-        let unique = newest.filter(|index| self.unique_indexes.contains(index));
+        let mut unique = self.unique_indexes.clone();
+        let newest = self.leaves.last();
+        unique.retain(|index| newest.is_some_and(|leaf| leaf.indexes.contains(index)));
         Relation {
             bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
             is_partitioned: self.is_partitioned,
-            unique_indexes: unique.cloned().collect(),
+            unique_indexes: unique,
             ..Relation::default()
         }
     }

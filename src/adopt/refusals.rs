@@ -57,11 +57,8 @@ pub(super) fn of_publication(table: &Parent, key: &Key, source: &Source) -> Opti
     let has_identity =
         !key.is_nullable() && source.leaves.iter().all(|leaf| leaf.has_replica_identity);
     let has_generated = table.columns.iter().any(|column| column.is_generated);
-    let publication = source
-        .publications
-        .first()
-        .filter(|_| has_generated && !has_identity)?;
-    Some(format!(
+    let publication = source.publications.first()?;
+    (has_generated && !has_identity).then_some(format!(
         "with a generated column, the publication {publication} needs a replica identity. Make \
          {key} the primary key"
     ))

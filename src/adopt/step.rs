@@ -24,15 +24,10 @@ pub(crate) struct AdoptionStep {
 impl AdoptionStep {
     pub(super) fn online(title: impl Into<String>, table: &Parent, part: Part) -> Self {
         let script = Script::new(Role::owner(&table.owner), vec![part]);
-        let script = Script {
-            lock_timeout: ONLINE_TIMEOUT,
-            statement_timeout: ONLINE_TIMEOUT,
-            ..script
-        };
         Self {
             title: title.into(),
             is_exclusive: false,
-            script,
+            script: script.with_timeouts(ONLINE_TIMEOUT, ONLINE_TIMEOUT),
         }
     }
 

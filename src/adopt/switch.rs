@@ -16,7 +16,7 @@ use crate::{
     plan::Target,
     postgres::{
         Part, Sql,
-        ddl::{alter, change_trigger, comments, ctid_check, grants, partitions},
+        ddl::{alter, comments, grants, partitions, triggers},
         guard, sql, sql_file,
         store::inboxes,
     },
@@ -39,21 +39,14 @@ pub(super) struct Switch<'a> {
 impl Switch<'_> {
     /// The steps that are left.
     pub(super) fn steps(&self) -> Vec<AdoptionStep> {
-        let mut steps: Vec<_> = self
-            .source
-            .leaves
-            .iter()
-            .flat_map(|leaf| self.index(leaf))
-            .collect();
-        if self.is_guarded() && self.source.progress.is_none() {
+        let Source {
+            leaves, progress, ..
+        } = self.source;
+        let mut steps = Vec::from_iter(leaves.iter().flat_map(|leaf| self.index(leaf)));
+        if self.is_guarded() && progress.is_none() {
             steps.push(self.add_column());
         }
-        if self.is_guarded()
-            && self
-                .source
-                .progress
-                .is_none_or(|progress| !progress.is_validated)
-        {
+        if self.is_guarded() && progress.is_none_or(|progress| !progress.is_validated) {
             let validate = sql!(
                 "alter table {table} validate constraint inboxd_adopt",
                 table = self.table.name
@@ -84,13 +77,9 @@ impl Switch<'_> {
     fn index(&self, leaf: &Leaf) -> Vec<AdoptionStep> {
         let key = &self.inbox.key;
         let on_key = leaf.indexes.iter().filter(|index| {
-            !index.has_other_equality
-                && !index.is_partial
-                && !index.has_expressions
-                && index
-                    .columns
-                    .get(..key.columns.len())
-                    .is_some_and(|first| key.is_within(first))
+            let first = index.columns.get(..key.columns.len()).unwrap_or_default();
+            key.is_within(first)
+                && !(index.has_other_equality || index.is_partial || index.has_expressions)
         });
         if on_key.clone().any(|index| index.is_valid) {
             return Vec::new();
@@ -147,11 +136,11 @@ impl Switch<'_> {
             self.attach(&old, old_end),
             statements(&self.definitions.properties),
             comments::store_policy(inbox),
-            ctid_check::create(inbox),
+            triggers::create_ctid_check(inbox),
         ]
         .concat();
-        before.extend(change_trigger::create_function(inbox));
-        locked.extend(change_trigger::create_on_day(inbox, &old));
+        before.extend(triggers::create_change_function(inbox));
+        locked.extend(triggers::create_on_day(inbox, &old));
         if self.is_guarded() {
             before.extend(guard::create(inbox, first_open));
             locked.push(sql!(
@@ -189,14 +178,12 @@ impl Switch<'_> {
     fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
         let (table, in_transit) = (&self.table.name, self.table.name.sibling(IN_TRANSIT));
         // Logical replication sees a move as a delete, for which it needs an identity.
-        let without_identity = self
-            .source
-            .leaves
-            .iter()
-            .filter(|leaf| !leaf.has_replica_identity);
-        let mut statements: Vec<_> = without_identity
-            .map(|leaf| alter::replica_identity(&leaf.name, ReplicaIdentity::Full))
-            .collect();
+        let leaves = self.source.leaves.iter();
+        let without_identity = leaves.filter(|leaf| !leaf.has_replica_identity);
+        let make_full = |leaf: &Leaf| alter::replica_identity(&leaf.name, ReplicaIdentity::Full);
+        let mut statements = Vec::from_iter(without_identity.map(make_full));
+        let tablespace = self.table.tablespace.as_ref();
+        let tablespace = tablespace.map(|name| sql!(" tablespace {name}", name));
         statements.extend([
             rename(table, &in_transit),
             sql!(
@@ -206,12 +193,7 @@ impl Switch<'_> {
                 table,
                 in_transit,
                 column = self.inbox.parent.range_column,
-                tablespace = self
-                    .table
-                    .tablespace
-                    .as_ref()
-                    .map(|name| sql!(" tablespace {name}", name))
-                    .unwrap_or_default(),
+                tablespace = tablespace.unwrap_or_default(),
             ),
             alter::replica_identity(table, self.table.replica_identity),
             grants::revoke_all_on_relations(&[table]),

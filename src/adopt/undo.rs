@@ -13,7 +13,7 @@ use crate::{
     inspect::{Parent, Relation, ReplicaIdentity},
     postgres::{
         Part, Session, Sql,
-        ddl::{alter, change_trigger, grants, keep_while},
+        ddl::{alter, grants, keep_while, triggers},
         sql,
         store::inboxes,
     },
@@ -107,7 +107,7 @@ fn restore(facts: &Parent, old: &Relation, definitions: &Definitions) -> Vec<Sql
     // The old table's indexes have the same names.
     locked.extend(statements(&definitions.drop_indexes));
     locked.extend([
-        change_trigger::drop_from(&old.name),
+        triggers::drop_from(&old.name),
         rename(&old.name, &in_transit),
         move_sequences(table, &in_transit),
         sql!("drop table {table}", table),

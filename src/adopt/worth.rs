@@ -55,12 +55,9 @@ pub(super) async fn assess(
         return Ok(None);
     }
     let usage = session.describe(sql_file!("catalog/usage"), table).await?;
-    let retention = Policy::default()
-        .with(settings)
-        .retention
-        .unwrap_or_default();
-    let days = retention.as_secs().div_ceil(86_400).max(1).cast_signed();
-    Ok(Some(weigh(usage, days)))
+    let retention = Policy::default().with(settings).retention;
+    let days = retention.map_or(1, |time| time.as_secs().div_ceil(86_400));
+    Ok(Some(weigh(usage, days.cast_signed())))
 }
 
 /// An adoption is worth it with many rows a day, or with many rows within the retention. Older

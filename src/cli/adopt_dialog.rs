@@ -80,7 +80,7 @@ async fn adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
         key: options.key.clone(),
         lock_timeout: options.lock_timeout,
         are_subscribers_ready: options.subscribers_ready,
-        audit: context.audit.clone(),
+        context: context.clone(),
     })
 }
 

@@ -45,7 +45,14 @@ pub(super) enum Command {
     #[command(after_help = "Examples:
   inboxd init
   inboxd init --inbox billing_inbox --retention 30d")]
-    Init(Init),
+    Init {
+        /// Print the SQL. Changes nothing.
+        #[arg(long)]
+        dry_run: bool,
+
+        #[command(flatten)]
+        settings: Settings,
+    },
     /// Keep the partitions on schedule, and serve the page, the HTTP API and metrics.
     Serve(Serve),
     /// Create missing partitions and remove expired ones, once.
@@ -56,7 +63,19 @@ pub(super) enum Command {
     /// Show what a run would do with these settings. Changes nothing.
     #[command(after_help = "Example:
   inboxd plan --days 30 --retention 14d")]
-    Plan(Plan),
+    Plan {
+        // Accepted only so that the error can name its replacement.
+        #[arg(long, hide = true)]
+        sql: bool,
+
+        /// Include the next days.
+        #[arg(long, default_value_t = 0, value_name = "N",
+            value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_FORECAST_DAYS)))]
+        days: u16,
+
+        #[command(flatten)]
+        settings: Settings,
+    },
     /// Show the inboxes and their problems.
     ///
     /// The exit code is 0 if they are healthy, 1 for a warning, 2 if inserts fail or messages can
@@ -65,7 +84,15 @@ pub(super) enum Command {
     /// Show what happened: problems, repairs, runs, changes of policy, and operators' commands.
     #[command(after_help = "Example:
   inboxd history --inbox orders --limit 200")]
-    History(History),
+    History {
+        /// Only the events of this inbox, and those of the whole database.
+        #[arg(long, value_name = "TABLE")]
+        inbox: Option<QualifiedName>,
+
+        /// The number of events. The history has those of the last 90 days.
+        #[arg(long, default_value_t = 50, value_name = "N")]
+        limit: u32,
+    },
     /// Keep the partition of a day, even if it has expired.
     ///
     /// A message that is delivered again moves to today, and so leaves the held day.
@@ -92,7 +119,11 @@ pub(super) enum Command {
     /// Pause maintenance. Inserts go on.
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
-    Pause(Pause),
+    Pause {
+        /// The length of the pause, such as 30m or 2h.
+        #[arg(long = "for", value_name = "DURATION", value_parser = duration::parse)]
+        length: Duration,
+    },
     /// End the pause.
     Resume,
     /// Show whether a message was processed, or forget it. Searches all inboxes unless one is
@@ -103,7 +134,18 @@ pub(super) enum Command {
   inboxd message evt_1042
   inboxd message billing evt_1042    a key of two columns
   inboxd message evt_1042 --forget --reason \"replay from the dead-letter queue\"")]
-    Message(Message),
+    Message {
+        /// A value for each column of the key, in their order.
+        #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
+        key: Vec<String>,
+
+        /// Forget it, so that its next delivery is processed again. Needs --reason.
+        #[arg(long, requires = "reason")]
+        forget: bool,
+
+        #[command(flatten)]
+        choice: Choice,
+    },
     /// Turn a table that is in use into an inbox. Consumers keep inserting.
     ///
     /// Shows what will change, and asks first. Can be interrupted and run again.
@@ -129,16 +171,6 @@ pub(super) enum Command {
         /// The folder for the pages. It is created if it is missing.
         folder: PathBuf,
     },
-}
-
-#[derive(Args)]
-pub(super) struct Init {
-    /// Print the SQL. Changes nothing.
-    #[arg(long)]
-    pub(super) dry_run: bool,
-
-    #[command(flatten)]
-    settings: Settings,
 }
 
 #[derive(Args)]
@@ -195,25 +227,10 @@ pub(super) struct Serve {
 }
 
 #[derive(Args)]
-pub(super) struct Plan {
-    // Accepted only so that the error can name its replacement.
-    #[arg(long, hide = true)]
-    pub(super) sql: bool,
-
-    /// Include the next days.
-    #[arg(long, default_value_t = 0, value_name = "N",
-        value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_FORECAST_DAYS)))]
-    pub(super) days: u16,
-
-    #[command(flatten)]
-    settings: Settings,
-}
-
-#[derive(Args)]
 pub(super) struct Choice {
     /// The inbox. Not needed if the database has only one.
     #[arg(long, value_name = "TABLE")]
-    pub(super) inbox: Option<QualifiedName>,
+    inbox: Option<QualifiedName>,
 }
 
 #[derive(Args)]
@@ -223,7 +240,7 @@ pub(super) struct OnDay {
     pub(super) day: Day,
 
     #[command(flatten)]
-    pub(super) choice: Choice,
+    choice: Choice,
 }
 
 #[derive(Args)]
@@ -237,49 +254,17 @@ pub(super) struct Acknowledge {
     pub(super) publication: Option<String>,
 
     #[command(flatten)]
-    pub(super) choice: Choice,
-}
-
-#[derive(Args)]
-pub(super) struct History {
-    /// Only the events of this inbox, and those of the whole database.
-    #[arg(long, value_name = "TABLE")]
-    pub(super) inbox: Option<QualifiedName>,
-
-    /// The number of events. The history has those of the last 90 days.
-    #[arg(long, default_value_t = 50, value_name = "N")]
-    pub(super) limit: u32,
-}
-
-#[derive(Args)]
-pub(super) struct Pause {
-    /// The length of the pause, such as 30m or 2h.
-    #[arg(long = "for", value_name = "DURATION", value_parser = duration::parse)]
-    pub(super) length: Duration,
-}
-
-#[derive(Args)]
-pub(super) struct Message {
-    /// A value for each column of the key, in their order.
-    #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
-    pub(super) key: Vec<String>,
-
-    /// Forget it, so that its next delivery is processed again. Needs --reason.
-    #[arg(long, requires = "reason")]
-    pub(super) forget: bool,
-
-    #[command(flatten)]
-    pub(super) choice: Choice,
+    choice: Choice,
 }
 
 impl Command {
     /// The settings from flags and environment variables, for a command that takes any.
     pub(super) fn settings(&self) -> Settings {
         match self {
-            Self::Init(Init { settings, .. })
+            Self::Init { settings, .. }
             | Self::Run(settings)
             | Self::Serve(Serve { settings, .. })
-            | Self::Plan(Plan { settings, .. })
+            | Self::Plan { settings, .. }
             | Self::Adopt(Adopt { settings, .. }) => settings.clone(),
             _ => Settings::default(),
         }
@@ -289,11 +274,11 @@ impl Command {
     pub(super) fn inbox(&self) -> Option<QualifiedName> {
         match self {
             Self::Serve(_) => None,
-            Self::History(History { inbox, .. }) => inbox.clone(),
+            Self::History { inbox, .. } => inbox.clone(),
             Self::Hold(OnDay { choice, .. })
             | Self::Release(OnDay { choice, .. })
             | Self::Acknowledge(Acknowledge { choice, .. })
-            | Self::Message(Message { choice, .. })
+            | Self::Message { choice, .. }
             | Self::Repair(choice)
             | Self::Unmanage(choice) => choice.inbox.clone(),
             _ => self.settings().table,

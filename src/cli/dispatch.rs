@@ -29,7 +29,7 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
         Command::Serve(options) => serve(load_config(arguments)?, options, stop).await?,
         _ => {
             let config = load_config(arguments)?;
-            let url = config.database.clone().context(NO_DATABASE)?;
+            let url = config.connection.clone().context(NO_DATABASE)?;
             let mut context = new_context(url, &config, stop).limited_to(command.inbox());
             let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
             context.audit = Audit {
@@ -80,7 +80,11 @@ async fn serve(config: Config, options: &Serve, stop: &CancellationToken) -> Res
         let result = result.await;
         return postgres.stop().await.and(result);
     }
-    let context = new_context(config.database.clone().context(NO_DATABASE)?, &config, stop);
+    let context = new_context(
+        config.connection.clone().context(NO_DATABASE)?,
+        &config,
+        stop,
+    );
     if options.init {
         first_start::init_and_serve(&config, context).await
     } else {

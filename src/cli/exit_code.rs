@@ -30,13 +30,10 @@ pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     let mut failed = run.steps.iter().filter(|record| record.error().is_some());
     let now = snapshot.observed_at.unwrap_or_default();
     let needed_seconds = (Day::containing(now).plus(1).end() - now).num_seconds();
-    let mut runways = snapshot
-        .inboxes
-        .iter()
-        .filter_map(|inbox| inbox.runway_seconds);
+    let runways = snapshot.inboxes.iter().map(|inbox| inbox.runway_seconds);
     if failed.any(|record| record.step.action == Action::StorePolicy)
         || snapshot.status == Status::Failing
-        || runways.any(|runway| runway < needed_seconds)
+        || runways.flatten().any(|runway| runway < needed_seconds)
     {
         return ERROR;
     }

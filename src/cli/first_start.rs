@@ -46,11 +46,8 @@ pub(super) async fn init_and_serve(config: &Config, mut context: Context) -> Res
 
 /// An attempt can fail after it has created the control schema. `has_begun` makes the next go on.
 async fn init_if_needed(context: &Context, has_begun: &mut bool) -> Result<(), Error> {
-    let Some(session) = context
-        .stop
-        .run_until_cancelled(context.database.connect())
-        .await
-    else {
+    let connect = context.database.connect();
+    let Some(session) = context.stop.run_until_cancelled(connect).await else {
         return Ok(());
     };
     match Store::open(&mut session?).await {
@@ -73,11 +70,8 @@ pub(super) async fn serve_embedded(
 ) -> Result<()> {
     init::init(&context).await?;
     run::run(&context).await?;
-    let inbox = context
-        .scope
-        .named_tables()
-        .pop()
-        .unwrap_or_else(QualifiedName::default_inbox);
+    let named = context.scope.named_tables().pop();
+    let inbox = named.unwrap_or_else(QualifiedName::default_inbox);
     print_note(texts::first_look(postgres, &inbox, config.http.listen));
     tokio::select! {
         result = server::serve(config, context.clone()) => result,

@@ -1,6 +1,6 @@
 //! The commands that work on a database and then end. Each returns its result as JSON and as text.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::json;
 
@@ -25,11 +25,11 @@ const NO_SCRIPT: &str = "plan --sql was removed, because its script needed a run
 
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
     match &arguments.command {
-        Command::Init(options) if options.dry_run => {
+        Command::Init { dry_run: true, .. } => {
             let setups = init::plan(&mut context.database.connect().await?, context).await?;
             Output::new(&setups, texts::setups(&setups))
         }
-        Command::Init(_) => {
+        Command::Init { .. } => {
             let created = init::init(context).await?;
             let mut output = run_and_check(context, exit_code::of_run).await?;
             output.text.extend(created.first().map(texts::first_insert));
@@ -57,13 +57,13 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
             output.exit_code = exit_code::of_status(snapshot.status);
             Ok(output)
         }
-        Command::History(options) => {
-            let events = history::events(context, None, options.limit).await?;
+        Command::History { limit, .. } => {
+            let events = history::events(context, None, *limit).await?;
             Output::new(&events, texts::history(&events))
         }
-        Command::Plan(options) => {
-            ensure!(!options.sql, NO_SCRIPT);
-            let steps = preview::preview(context, options.days).await?;
+        Command::Plan { sql: true, .. } => bail!(NO_SCRIPT),
+        Command::Plan { days, .. } => {
+            let steps = preview::preview(context, *days).await?;
             Output::new(&steps, texts::plan(&steps))
         }
         Command::Hold(OnDay { day, .. }) => {
@@ -79,8 +79,8 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
             Output::new(&json!({ "inbox": inbox, "day": day }), text)
         }
         Command::Acknowledge(options) => accept(context, options).await,
-        Command::Pause(options) => {
-            let length = TimeDelta::from_std(options.length).unwrap_or(TimeDelta::MAX);
+        Command::Pause { length } => {
+            let length = TimeDelta::from_std(*length).unwrap_or(TimeDelta::MAX);
             let end = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
             let until = pause::pause(context, end).await?;
             let text = format!(
@@ -98,14 +98,16 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
             };
             Output::new(&json!({ "was_paused": was_paused }), text)
         }
-        Command::Message(options) if options.forget => {
-            let inbox = message::forget(context, &options.key).await?;
+        Command::Message {
+            key, forget: true, ..
+        } => {
+            let inbox = message::forget(context, key).await?;
             let text =
                 format!("{inbox} has forgotten the message: its next delivery is processed.");
-            Output::new(&json!({ "inbox": inbox, "forgotten": options.key }), text)
+            Output::new(&json!({ "inbox": inbox, "forgotten": key }), text)
         }
-        Command::Message(options) => {
-            let messages = message::find(context, &options.key).await?;
+        Command::Message { key, .. } => {
+            let messages = message::find(context, key).await?;
             Output::new(
                 &messages,
                 String::from_iter(messages.iter().map(texts::message)),

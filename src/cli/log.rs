@@ -39,7 +39,7 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
         event.target().starts_with("inboxd")
             || *event.level() <= LevelFilter::WARN && event.fields().field("line").is_none()
     });
-    if arguments.json || config.log_format == LogFormat::Json {
+    if arguments.json || config.log.format == LogFormat::Json {
         log.json().finish().with(no_secrets).init();
     } else {
         log.with_target(false).finish().with(no_secrets).init();

@@ -56,10 +56,7 @@ fn parse_arguments() -> Result<Arguments, clap::Error> {
 
 /// Prints the help, or what is wrong with the arguments.
 fn show_usage(mut error: clap::Error) -> ExitCode {
-    let context: Vec<_> = error
-        .context()
-        .map(|(kind, value)| (kind, value.clone()))
-        .collect();
+    let context = Vec::from_iter(error.context().map(|(kind, value)| (kind, value.clone())));
     for (kind, value) in context {
         match value {
             ContextValue::String(input) => {
@@ -91,7 +88,7 @@ async fn run(arguments: &Arguments) -> Result<u8> {
     let command = dispatch::execute(arguments, &stop);
     if matches!(
         arguments.command,
-        Command::Init(_) | Command::Run(_) | Command::Serve(_)
+        Command::Init { .. } | Command::Run(_) | Command::Serve(_)
     ) {
         // These end by themselves after the statement in progress.
         return command.await;

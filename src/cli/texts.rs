@@ -111,10 +111,7 @@ pub(super) fn history(events: &[Event]) -> String {
     let mut text = String::new();
     for event in events.iter().rev() {
         let (at, level) = (format::timestamp(event.at), event.level);
-        let by = event
-            .attribution()
-            .map(|by| format!(" ({by})"))
-            .unwrap_or_default();
+        let by = String::from_iter(event.attribution().map(|by| format!(" ({by})")));
         let _ = writeln!(text, "{at}  {level:7}  {}{by}", event.description);
         for line in event.detail.iter().flat_map(|detail| detail.lines()) {
             let _ = writeln!(text, "    {line}");
@@ -153,11 +150,12 @@ fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
 
 fn problem(problem: &Problem) -> String {
     let severity = problem.severity.to_string().to_uppercase();
-    let details = problem
-        .detail
-        .lines()
-        .chain(problem.remedy.iter().flat_map(|remedy| remedy.lines()));
-    let details: String = details.map(|line| format!("  {line}\n")).collect();
+    let details = String::from_iter(
+        problem
+            .explanation()
+            .lines()
+            .map(|line| format!("  {line}\n")),
+    );
     format!("{severity} {}\n{details}\n", problem.title)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     error::{Error, Result},
-    postgres::{Event, RunRecord, Store},
+    postgres::{Event, RunRecord, Store, store},
     run::Context,
 };
 
@@ -19,14 +19,10 @@ pub(crate) async fn events(
         .await
 }
 
-/// Up to `limit` runs whose ids are below `before`, without those that had nothing to do.
-pub(crate) async fn runs(
-    context: &Context,
-    before: Option<i64>,
-    limit: u32,
-) -> Result<Vec<RunRecord>> {
+/// The last 50 runs that had something to do. The history has an event for each older one.
+pub(crate) async fn runs(context: &Context) -> Result<Vec<RunRecord>> {
     let mut session = context.database.connect().await?;
-    Store::open(&mut session).await?.runs(before, limit).await
+    Store::open(&mut session).await?.runs(50).await
 }
 
 pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
@@ -38,8 +34,5 @@ pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
 /// Records a command that changes nothing in the database itself.
 pub(crate) async fn record(context: &Context, description: String) -> Result<()> {
     let mut session = context.database.connect().await?;
-    Store::open(&mut session)
-        .await?
-        .write(vec![context.event(None, description)])
-        .await
+    store::write(&mut session, vec![context.event(None, description)]).await
 }

@@ -13,7 +13,7 @@ use crate::{
         Role, Script, Session, Store, advisory_locks, catalog, citus,
         ddl::{default_table, grants, schemas},
         retries, steps,
-        store::inboxes,
+        store::{self, inboxes},
     },
     run::{Context, control_schema},
 };
@@ -48,10 +48,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>> {
         if setup.is_new {
             let name = inbox.name();
             let event = context.event(Some(name), format!("init {name}"));
-            Store::open(session)
-                .await?
-                .write(vec![inboxes::save(&inbox.stored), event])
-                .await?;
+            store::write(session, vec![inboxes::save(&inbox.stored), event]).await?;
             created.push(inbox.name().clone());
         }
     }
@@ -186,7 +183,7 @@ async fn describe_new(
         Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,
         _ => session.backend.login.default_role.clone(),
     };
-    let mut inbox = default_table::describe(stored, scope.settings_for(&name), owner);
+    let mut inbox = Inbox::with_default_table(stored, scope.settings_for(&name), owner);
     inbox.parent.citus = citus::of_new_table(session);
     inbox.parent.publications = catalog::tables(session, &[]).await?.publications;
     let lost = Partition::gone(inbox.object_names().partition(today), today.into());

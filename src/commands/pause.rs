@@ -6,7 +6,10 @@ use crate::{
     error::{Error, Result},
     format,
     inbox::PartitionBy,
-    postgres::{Pause, Store, store::pause},
+    postgres::{
+        Pause, Store,
+        store::{self, pause},
+    },
     run::{Context, Observation},
 };
 
@@ -37,7 +40,7 @@ pub(crate) async fn pause(
         pause::save(&Pause { until, reason }),
         context.event(None, format!("pause until {}", format::time(until))),
     ];
-    Store::open(&mut session).await?.write(statements).await?;
+    store::write(&mut session, statements).await?;
     Ok(until)
 }
 

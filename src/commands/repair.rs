@@ -6,7 +6,7 @@
 use crate::{
     error::Result,
     plan::Action,
-    postgres::{Store, advisory_locks, steps},
+    postgres::{advisory_locks, steps, store},
     run::{Context, control_schema, record},
 };
 
@@ -29,7 +29,7 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
             steps::request_filter(session, name).await?;
         }
         let event = context.event(Some(name), format!("repair {name}"));
-        Store::open(session).await?.write(vec![event]).await?;
+        store::write(session, vec![event]).await?;
     }
     Ok(())
 }

@@ -4,7 +4,11 @@
 use crate::{
     error::{Error, Result},
     inbox::QualifiedName,
-    postgres::{Store, advisory_locks, catalog, ddl::comments, store::inboxes},
+    postgres::{
+        advisory_locks, catalog,
+        ddl::comments,
+        store::{self, inboxes},
+    },
     run::Context,
 };
 
@@ -23,7 +27,7 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
             .await?
             .is_some_and(|table| table.is_managed())
     {
-        Store::open(session).await?.write(unregister(name)).await?;
+        store::write(session, unregister(name)).await?;
         return Ok(name.clone());
     }
 

@@ -1,12 +1,10 @@
 //! Cron patterns in UTC, with five fields or with seconds in front.
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use croner::parser::{CronParser, Seconds};
 use serde::Deserialize;
-
-use crate::inbox::Day;
 
 /// A cron pattern in UTC. One that never fires is invalid.
 #[derive(Debug, Clone, Deserialize)]
@@ -25,20 +23,6 @@ impl Cron {
     /// The next time after an instant.
     pub(crate) fn next_after(&self, instant: DateTime<Utc>) -> Option<DateTime<Utc>> {
         self.cron.find_next_occurrence(&instant, false).ok()
-    }
-
-    /// The longest time between two runs. A gap of a day or more contains a midnight, so a year's
-    /// midnights find it.
-    pub(crate) fn longest_gap(&self) -> Duration {
-        let first = Day::containing(DateTime::UNIX_EPOCH).plus(20_454); // 2026-01-01
-        let gap_at = |midnight: DateTime<Utc>| {
-            let before = self.cron.find_previous_occurrence(&midnight, true).ok()?;
-            Some(self.next_after(midnight)? - before)
-        };
-        let gaps = (0..366).map(|day| gap_at(first.plus(day).start()).unwrap_or(TimeDelta::MAX));
-        gaps.max()
-            .and_then(|gap| gap.to_std().ok())
-            .unwrap_or_default()
     }
 }
 

@@ -9,45 +9,58 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::{Cron, tokens::Http};
+use crate::{inbox::Settings, postgres::ConnectionString};
 
 /// The environment variables that are not empty.
 pub(crate) type Variables = BTreeMap<String, String>;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct File {
+pub(crate) struct Config {
     pub(super) database: UrlSection,
     pub(super) inbox: Vec<Map<String, Value>>,
-    pub(super) schedule: Schedule,
-    pub(super) observer: Observer,
-    pub(super) log: Log,
-    pub(super) http: Http,
-    pub(super) webhook: UrlSection,
+    pub(crate) schedule: Schedule,
+    pub(crate) observer: Observer,
+    pub(crate) log: Log,
+    pub(crate) http: Http,
+    pub(crate) webhook: UrlSection,
+    /// From `DATABASE_URL`, or else from `database.url`.
+    #[serde(skip)]
+    pub(crate) connection: Option<ConnectionString>,
+    /// The settings of inboxes: those of the sections `[[inbox]]`, and last the flags and variables.
+    #[serde(skip)]
+    pub(crate) settings: Vec<Settings>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a section with `url = …`")]
-pub(super) struct UrlSection {
-    pub(super) url: Option<SecretString>,
+pub(crate) struct UrlSection {
+    pub(crate) url: Option<SecretString>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a section with `cron = …`")]
-pub(super) struct Schedule {
-    pub(super) cron: Cron,
+pub(crate) struct Schedule {
+    pub(crate) cron: Cron,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "the section [observer]")]
-pub(super) struct Observer {
+pub(crate) struct Observer {
     #[serde(with = "crate::duration")]
-    pub(super) interval: Option<Duration>,
+    interval: Option<Duration>,
+}
+
+impl Observer {
+    pub(crate) fn interval(&self) -> Duration {
+        self.interval.unwrap_or(Duration::from_secs(5))
+    }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "the section [log]")]
-pub(super) struct Log {
-    pub(super) format: LogFormat,
+pub(crate) struct Log {
+    pub(crate) format: LogFormat,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -58,7 +71,7 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-impl File {
+impl Config {
     pub(super) fn read(path: Option<&Path>, variables: &Variables) -> Result<Self> {
         let mut tree = match path {
             Some(path) => read_toml(path).context(redact(&path.to_string_lossy()).to_owned())?,

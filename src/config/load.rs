@@ -1,34 +1,16 @@
 //! Loads the configuration, and checks the settings against each other.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Map, Value};
 
-use super::{
-    Cron, LogFormat, Variables,
-    file::{self, File},
-    tokens::Http,
-};
+use super::{Config, Variables, file};
 use crate::{
-    inbox::{Policy, QualifiedName, Settings},
+    inbox::{QualifiedName, Settings},
     postgres::ConnectionString,
 };
-
-const DEFAULT_OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
-
-#[derive(Debug)]
-pub(crate) struct Config {
-    pub(crate) database: Option<ConnectionString>,
-    /// The settings of inboxes: those of the file, and last those of variables and flags.
-    pub(crate) settings: Vec<Settings>,
-    pub(crate) cron: Cron,
-    pub(crate) observer_interval: Duration,
-    pub(crate) log_format: LogFormat,
-    pub(crate) http: Http,
-    pub(crate) webhook_url: Option<SecretString>,
-}
 
 impl Config {
     pub(crate) fn load(
@@ -36,67 +18,41 @@ impl Config {
         variables: &Variables,
         flags: Settings,
     ) -> Result<Self> {
-        let file = File::read(path, variables)?;
-        let mut errors = Vec::new();
-        let mut settings = inbox_sections(file.inbox, &mut errors);
+        let (mut config, mut errors) = (Self::read(path, variables)?, Vec::new());
+        config.settings = inbox_sections(std::mem::take(&mut config.inbox), &mut errors);
         for (key, error) in flags.errors() {
-            let flag = key.replace("table", "inbox").replace('_', "-");
+            let (flag, variable) = (key.replace("table", "inbox"), key.to_uppercase());
             errors.push(format!(
-                "--{flag} or INBOXD_{}: {error}",
-                key.to_uppercase()
+                "--{} or INBOXD_{variable}: {error}",
+                flag.replace('_', "-")
             ));
         }
-        settings.push(flags);
+        config.settings.push(flags);
 
-        let url = match variables.get("DATABASE_URL") {
-            Some(url) => Some(("DATABASE_URL", url.as_str().into())),
-            None => file.database.url.map(|url| ("database.url", url)),
+        let (key, url) = match variables.get("DATABASE_URL") {
+            Some(url) => ("DATABASE_URL", Some(url.as_str().into())),
+            None => ("database.url", config.database.url.take()),
         };
-        let database = url.and_then(|(key, url)| {
-            let parsed =
-                ConnectionString::parse(url.expose_secret(), |name| variables.get(name).cloned());
-            parsed
-                .map_err(|error| errors.push(format!("{key}: {error}")))
-                .ok()
-        });
-        let config = Self {
-            database,
-            settings,
-            cron: file.schedule.cron,
-            observer_interval: file.observer.interval.unwrap_or(DEFAULT_OBSERVER_INTERVAL),
-            log_format: file.log.format,
-            http: file.http,
-            webhook_url: file.webhook.url,
-        };
-        errors.extend(config.errors());
+        let variable = |name: &str| variables.get(name).cloned();
+        match url
+            .map(|url| ConnectionString::parse(url.expose_secret(), variable))
+            .transpose()
+        {
+            Ok(connection) => config.connection = connection,
+            Err(error) => errors.push(format!("{key}: {error}")),
+        }
+        if !(100..=60_000).contains(&config.observer.interval().as_millis()) {
+            errors.push("observer.interval: use 100ms to 60s".into());
+        }
+        if !config.webhook.url.iter().all(is_web_url) {
+            errors.push("webhook.url: expected a URL that begins with https:// or http://".into());
+        }
         ensure!(
             errors.is_empty(),
             "the configuration is invalid:\n  {}",
             errors.join("\n  ")
         );
         Ok(config)
-    }
-
-    fn errors(&self) -> Vec<String> {
-        let mut errors = Vec::new();
-        let ahead = self.settings.iter().filter_map(|one| one.ahead).min();
-        let days = self.cron.longest_gap().as_secs().div_ceil(86_400);
-        if days > ahead.unwrap_or(Policy::default().ahead).max(1).into() {
-            errors.push(format!(
-                "schedule.cron: it pauses for up to {days} days: run more often, or set ahead to \
-                 at least {days}"
-            ));
-        }
-        if !(100..=60_000).contains(&self.observer_interval.as_millis()) {
-            errors.push("observer.interval: use 100ms to 60s".into());
-        }
-        if let Some(url) = &self.webhook_url
-            && !reqwest::Url::parse(url.expose_secret())
-                .is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
-        {
-            errors.push("webhook.url: expected a URL that begins with https:// or http://".into());
-        }
-        errors
     }
 }
 
@@ -124,4 +80,9 @@ fn inbox_sections(sections: Vec<Map<String, Value>>, errors: &mut Vec<String>) -
         all.push(settings);
     }
     all
+}
+
+fn is_web_url(url: &SecretString) -> bool {
+    let parsed = reqwest::Url::parse(url.expose_secret());
+    parsed.is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
 }

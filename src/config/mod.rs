@@ -11,7 +11,6 @@ mod tokens;
 
 pub(crate) use self::{
     cron::Cron,
-    file::{LogFormat, Variables, redact},
-    load::Config,
+    file::{Config, LogFormat, Variables, redact},
     tokens::Token,
 };

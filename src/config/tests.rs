@@ -29,10 +29,10 @@ fn a_variable_outranks_the_file() {
     ];
     let config = read(file, &variables).unwrap();
     assert_eq!(
-        config.database.unwrap().to_string(),
+        config.connection.unwrap().to_string(),
         "database variable at h:5432"
     );
-    assert_eq!(config.cron.to_string(), "5 * * * *");
+    assert_eq!(config.schedule.cron.to_string(), "5 * * * *");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
         ),
         ("\nwebhook.url = secret", "line 2"),
     ] {
-        let error = format!("{:#}", read(file, &[]).unwrap_err());
+        let error = format!("{:#}", read(file, &[]).err().unwrap());
         assert!(
             error.contains(expected) && !error.contains("secret"),
             "{error}"
@@ -72,19 +72,12 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
 }
 
 #[test]
-fn a_schedule_must_fire_before_the_partitions_run_out() {
+fn a_schedule_has_five_or_six_fields_and_must_fire() {
     let schedule = |cron| read(&format!("schedule.cron = '{cron}'"), &[]);
-    for accepted in ["*/10 * * * *", "30 */10 * * * *", "0 3 * * *", "0 3 * * 1"] {
+    for accepted in ["*/10 * * * *", "30 */10 * * * *", "0 3 1 * *"] {
         schedule(accepted).unwrap();
     }
-    for refused in [
-        "0 3 1 * *",
-        "0 3 1,8,15,22 * *",
-        "0 0 29 2 *",
-        "0 0 31 2 *",
-        "61 * * * *",
-        "hourly",
-    ] {
+    for refused in ["0 0 31 2 *", "61 * * * *", "hourly"] {
         assert!(schedule(refused).is_err(), "{refused}");
     }
 }
@@ -98,6 +91,6 @@ fn the_example_in_deploy_changes_nothing_and_shows_the_defaults() {
         .lines()
         .map(|line| line.strip_prefix("# ").filter(is_setting).unwrap_or(line));
     let config = read(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
-    assert!(config.database.is_some() && config.webhook_url.is_some());
+    assert!(config.connection.is_some() && config.webhook.url.is_some());
     assert_eq!(policy(config), Policy::default());
 }

@@ -29,15 +29,6 @@ pub struct InvalidId {
     reason: &'static str,
 }
 
-impl InvalidId {
-    fn new(value: impl ToString, reason: &'static str) -> Self {
-        Self {
-            value: value.to_string(),
-            reason,
-        }
-    }
-}
-
 impl MessageId {
     /// The namespace of [`MessageId::uuid`], for producers and consumers in other languages.
     pub const NAMESPACE: Uuid = Uuid::from_u128(0xde7b9259_5b8a_5ce0_bfae_af4a6534c58d);
@@ -49,10 +40,8 @@ impl MessageId {
     pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
         let id = id.to_string();
         if id.trim().is_empty() || Uuid::try_parse(&id).is_ok_and(|id| id.is_nil() || id.is_max()) {
-            return Err(InvalidId::new(
-                id,
-                "every message without an id would share it",
-            ));
+            let reason = "every message without an id would share it";
+            return Err(InvalidId { value: id, reason });
         }
         Ok(Self(id))
     }
@@ -67,8 +56,9 @@ impl MessageId {
     /// If the name is empty, or if the time is before 1970.
     pub fn from_event(created_at: DateTime<Utc>, name: &str) -> Result<Self, InvalidId> {
         let name = Uuid::new_v5(&Self::NAMESPACE, Self::new(name)?.0.as_bytes());
-        let millis = u64::try_from(created_at.timestamp_millis())
-            .map_err(|_| InvalidId::new(created_at, "a UUIDv7 begins in 1970"))?;
+        let (value, reason) = (created_at.to_string(), "a UUIDv7 begins in 1970");
+        let millis = u64::try_from(created_at.timestamp_millis());
+        let millis = millis.map_err(|_| InvalidId { value, reason })?;
         Ok(Self::with_time(name, millis))
     }
 
@@ -77,12 +67,9 @@ impl MessageId {
     #[must_use]
     pub fn for_consumer(&self, consumer: &str) -> Self {
         let derived = Uuid::new_v5(&self.uuid(), consumer.as_bytes());
-        match self
-            .created_at()
-            .map(|time| u64::try_from(time.timestamp_millis()))
-        {
-            Some(Ok(millis)) => Self::with_time(derived, millis),
-            _ => Self(derived.to_string()),
+        match self.created_at() {
+            Some(time) => Self::with_time(derived, time.timestamp_millis().cast_unsigned()),
+            None => Self(derived.to_string()),
         }
     }
 

@@ -109,10 +109,8 @@ impl Checker {
             .for_each(|problem| problem.backdate(&open_problems));
 
         let observation = evidence.observation;
-        let untested = observation
-            .inboxes
-            .iter()
-            .filter(|inbox| !may_test(&self.session, inbox));
+        let inboxes = observation.inboxes.iter();
+        let untested = inboxes.filter(|inbox| !may_test(&self.session, inbox));
         let snapshot = Snapshot {
             untested: untested.map(|inbox| inbox.name().clone()).collect(),
             status: Status::of(&problems),
@@ -121,7 +119,6 @@ impl Checker {
             inboxes: InboxView::all(&observation, &self.statistics, &problems),
             problems,
             last_run: evidence.last_run,
-            next_run_at: None,
             paused: observation.pause.clone(),
             events,
         };

@@ -59,12 +59,9 @@ impl<'a> DueSteps<'a> {
                 .lost(self.observation.now)
                 .any(|lost| lost.stage != Stage::Gone && lost.name == day.partition)
         };
-        let mut days: Vec<_> = self
-            .due(Phase::Provide)
-            .filter_map(Step::target)
-            .filter(|day| !is_detached(day))
-            .filter_map(|day| day.range.day())
-            .collect();
+        let targets = self.due(Phase::Provide).filter_map(Step::target);
+        let missing = targets.filter(|day| !is_detached(day));
+        let mut days = Vec::from_iter(missing.filter_map(|day| day.range.day()));
         days.dedup();
         days
     }
@@ -79,7 +76,7 @@ impl<'a> DueSteps<'a> {
         if is_just_due && !self.has_failed(Phase::Provide) {
             return None;
         }
-        let kind = ProblemKind::MissingPartition;
+        let (kind, last_open_day) = (ProblemKind::MissingPartition, self.inbox.last_open_day());
         let summary = match days.len() {
             1 => format!("no partition for {}", date(first)),
             count => format!(
@@ -89,12 +86,7 @@ impl<'a> DueSteps<'a> {
         };
         let problem = if !self.inbox.accepts_messages(now) {
             Problem::failing(kind, "no partition for today").detail("Inserts fail.")
-        } else if self
-            .inbox
-            .guard
-            .as_ref()
-            .is_some_and(|guard| guard.open.last_day.end() <= first)
-        {
+        } else if last_open_day.is_some_and(|last| last.end() <= first) {
             Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
         } else if first > now {
             Problem::warning(kind, summary).detail(format!(
@@ -112,7 +104,7 @@ impl<'a> DueSteps<'a> {
         let Action::Open(days) = &self.due(Phase::Open).next()?.action else {
             return None;
         };
-        let last = self.inbox.guard.as_ref()?.open.last_day;
+        let last = self.inbox.last_open_day()?;
         (last.plus(1) < days.last_day || last.end() <= self.observation.now).then(|| {
             let summary = format!("the days after {} are not open", date(last.start()));
             let problem =
@@ -124,11 +116,8 @@ impl<'a> DueSteps<'a> {
     /// This happens if both clocks were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
         let is_due = self.due(Phase::Provide).next().is_some();
-        let is_detached = self
-            .inbox
-            .partitions
-            .iter()
-            .any(Partition::is_detached_and_unmarked);
+        let mut days = self.inbox.partitions.iter();
+        let is_detached = days.any(Partition::is_detached_and_unmarked);
         (!is_due && !is_detached && !self.inbox.accepts_messages(self.observation.now)).then(|| {
             Problem::failing(ProblemKind::MissingPartition, "no partition for today")
                 .detail("Inserts fail. This day was removed, and is not created again.")

@@ -12,12 +12,7 @@ pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
     inbox.guard.as_ref()?;
     let days =
         (policy.retention? + policy.removal_delay).as_secs() / 86_400 + u64::from(policy.ahead) + 1;
-    let indexes = inbox
-        .parent
-        .partitions
-        .iter()
-        .map(|day| day.index_count)
-        .max()?;
+    let indexes = inbox.parent.attached().map(|day| day.index_count).max()?;
     let locks = days * (1 + indexes);
     let needed = locks.div_ceil(CONNECTIONS_PER_DUPLICATE);
     (server.locks_per_connection < needed).then(|| {

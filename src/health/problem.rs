@@ -116,11 +116,8 @@ pub(crate) struct Problem {
 
 impl Status {
     pub(crate) fn of<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Self {
-        problems
-            .into_iter()
-            .map(|problem| problem.severity)
-            .max()
-            .unwrap_or_default()
+        let severities = problems.into_iter().map(|problem| problem.severity);
+        severities.max().unwrap_or_default()
     }
 }
 
@@ -190,9 +187,14 @@ impl Problem {
         }
     }
 
+    /// The detail, followed by the remedy.
+    pub(crate) fn explanation(&self) -> String {
+        let remedy = self.remedy.as_deref().unwrap_or_default();
+        format!("{}\n{remedy}", self.detail).trim().into()
+    }
+
     /// Its rows in `inboxd.problems`: one for each of its inboxes, or one for the database.
     pub(crate) fn rows(&self) -> Vec<OpenProblem> {
-        let remedy = self.remedy.as_deref().unwrap_or_default();
         let row = |inbox: Option<&QualifiedName>| OpenProblem {
             key: key(self.kind, self.severity, inbox),
             inbox: inbox.cloned(),
@@ -203,7 +205,7 @@ impl Problem {
             } else {
                 Level::Warning
             },
-            detail: format!("{}\n{remedy}", self.detail).trim().into(),
+            detail: self.explanation(),
         };
         match &self.inboxes[..] {
             [] => vec![row(None)],

@@ -14,7 +14,7 @@ use crate::{
     format::{self, date},
     history::Findings,
     inbox::{Day, Partition, PartitionBy, Policy, QualifiedName, Scope, Stage},
-    inspect::Inbox,
+    inspect::{Inbox, Relation},
     plan::{Action, Target, plan, removal_at},
     postgres::{Event, Pause, RunRecord, catalog::statistics::StatisticsByTable},
     run::Observation,
@@ -51,8 +51,6 @@ pub(crate) struct Snapshot {
     pub(crate) untested: Vec<QualifiedName>,
     /// The last run that has finished.
     pub(crate) last_run: Option<RunRecord>,
-    /// When the schedule starts the next run. `None` without a service.
-    pub(crate) next_run_at: Option<DateTime<Utc>>,
     /// The pause of the maintenance.
     pub(crate) paused: Option<Pause>,
     /// The latest events of the history, newest first.
@@ -211,10 +209,7 @@ impl PartitionView {
         };
         let measured = statistics.get(&partition.oid);
         let counted = measured.filter(|_| observation.server.counts_rows);
-        let reasons = partition
-            .marker
-            .iter()
-            .flat_map(|marker| marker.holds.values().cloned());
+        let reasons = partition.marker.iter().flat_map(|ours| ours.holds.values());
         Self {
             state,
             rows_estimate: counted.map(|table| table.rows),
@@ -222,7 +217,9 @@ impl PartitionView {
             vacuums: counted.map(|table| table.vacuums),
             bytes: measured.and_then(|table| table.bytes),
             removal_at: removal_at(partition, inbox, now),
-            hold: reasons.reduce(|all, reason| format!("{all}; {reason}")),
+            hold: reasons
+                .cloned()
+                .reduce(|all, reason| format!("{all}; {reason}")),
             ..Self::missing(partition.into())
         }
     }
@@ -261,51 +258,35 @@ impl InboxView {
         statistics: &StatisticsByTable,
         problems: &[Problem],
     ) -> Vec<Self> {
-        let inboxes = observation
-            .inboxes
-            .iter()
-            .map(|inbox| Self::new(inbox, statistics, observation));
+        let view = |inbox| Self::new(inbox, statistics, observation);
+        let unknown = |measure: &Measure| (*measure, "The table is not a working inbox.");
         let unusable_tables = observation.unusable_tables.iter().map(|unusable| Self {
             name: unusable.name.clone(),
-            unknown: Measure::VARIANTS
-                .iter()
-                .map(|measure| (*measure, "The table is not a working inbox."))
-                .collect(),
+            unknown: Measure::VARIANTS.iter().map(unknown).collect(),
             ..Self::default()
         });
-        let with_status = |view: Self| Self {
-            status: Status::of(
-                problems
-                    .iter()
-                    .filter(|problem| problem.inboxes.contains(&view.name)),
-            ),
-            ..view
-        };
-        inboxes.chain(unusable_tables).map(with_status).collect()
+        let mut views = Vec::from_iter(observation.inboxes.iter().map(view).chain(unusable_tables));
+        for view in &mut views {
+            let is_own = |problem: &&Problem| problem.inboxes.contains(&view.name);
+            view.status = Status::of(problems.iter().filter(is_own));
+        }
+        views
     }
 
     fn new(inbox: &Inbox, statistics: &StatisticsByTable, observation: &Observation) -> Self {
         let now = observation.now;
         let view = |day| PartitionView::new(day, inbox, statistics, observation);
         let mut partitions = Vec::from_iter(inbox.attached().map(view));
-        let filters = inbox
-            .parent
-            .filters()
-            .filter_map(|filter| statistics.get(&filter.oid));
-        let sizes = partitions
-            .iter()
-            .map(|day| day.bytes)
-            .chain(filters.map(|filter| filter.bytes));
+        let size = |filter: &Relation| Some(statistics.get(&filter.oid)?.bytes);
+        let sizes = partitions.iter().map(|day| day.bytes);
+        let sizes = sizes.chain(inbox.parent.filters().filter_map(size));
         let markers = inbox.partitions.iter().filter_map(|day| day.marker.clone());
         let mut this = Self {
             name: inbox.name().clone(),
             partition_by: inbox.partition_by,
             key: inbox.key.names().into_iter().map(|name| name.0).collect(),
             policy: Some(inbox.policy().clone()),
-            retention_days: inbox
-                .policy()
-                .retention
-                .map(|retention| retention.as_secs() / 86_400),
+            retention_days: inbox.policy().retention.map(|time| time.as_secs() / 86_400),
             runway_seconds: inbox.runway_end(now).map(|end| (end - now).num_seconds()),
             bytes: sizes.sum(),
             dead_rows: partitions.iter().map(|day| day.dead_rows).sum(),

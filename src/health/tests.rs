@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind},
-    inbox::{Day, Identifier, Partition, Policy, Stage},
-    inspect::{Defect, GuardDefect, Inbox, TableObject},
+    inbox::{Day, Partition, Policy, Stage},
+    inspect::{Defect, Inbox},
     plan::plan,
     postgres::{RunRecord, StepRecord, store::runs::StepOutcome},
 };
@@ -172,36 +172,6 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
     assert_eq!(
         kinds(|inbox| drop(inbox.partitions.remove(3))),
         [ProblemKind::MissingPartition]
-    );
-}
-
-#[test]
-fn what_can_lose_or_double_messages_is_failing_and_named() {
-    let index = TableObject::new(&Default::default(), &Identifier("topic_key".into()));
-    for (name, defect) in [
-        (
-            "today",
-            Defect::MissingKey {
-                key: Default::default(),
-                tables: vec!["today".parse().unwrap()],
-            },
-        ),
-        ("inboxd run", Defect::Guard(GuardDefect::Triggers)),
-        ("topic_key", Defect::OtherUniqueIndexes(vec![index])),
-        (
-            "mine",
-            Defect::BeforeTriggers(vec![TableObject::new(
-                &Default::default(),
-                &Identifier("mine".into()),
-            )]),
-        ),
-    ] {
-        let problem = only_problem(&inboxes(1, |inbox| inbox.defects.push(defect.clone())));
-        assert!(problem.severity == Status::Failing && problem.remedy.unwrap().contains(name));
-    }
-    let lost = only_problem(&inboxes(1, |inbox| add_day(inbox, -2, Stage::Gone)));
-    assert!(
-        lost.severity == Status::Failing && lost.remedy.unwrap().contains("acknowledge 2026-12-20")
     );
 }
 

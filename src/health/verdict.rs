@@ -57,10 +57,7 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
             problem.add_to(&mut problems, inbox.name());
         }
     }
-    let run_error = evidence
-        .last_run
-        .as_ref()
-        .and_then(|run| run.error.as_ref());
+    let run_error = evidence.last_run.iter().find_map(|run| run.error.as_ref());
     let is_reported = |error| problems.iter().any(|problem| problem.is_caused_by(error));
     if let Some(error) = run_error.filter(|error| !is_reported(error)) {
         problems.push(
@@ -130,16 +127,10 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
 }
 
 fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
-    let blocker = evidence
-        .blockers
-        .iter()
-        .find(|blocker| blocker.locks(&inbox.parent))?;
-    let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock");
-    Some(
-        problem
-            .detail(format!("{blocker}."))
-            .remedy("They go on once that transaction ends."),
-    )
+    let mut blockers = evidence.blockers.iter();
+    let cause = format!("{}.", blockers.find(|one| one.locks(&inbox.parent))?);
+    let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock").detail(cause);
+    Some(problem.remedy("They go on once that transaction ends."))
 }
 
 fn failed_insert(inbox: &Inbox, error: &Error) -> Problem {

@@ -15,7 +15,7 @@ use super::{Bound, Day, Range, marker};
 /// is beyond all days.
 pub(crate) const BYPASSED: i32 = 1_000_000;
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct GuardState {
     /// See [`marker::VERSION`]. An older guard has other hashes in its locks and its filter.
     #[serde(default)]
@@ -44,7 +44,7 @@ pub(crate) struct GuardState {
     pub(crate) old_transactions: Option<BTreeSet<String>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct OpenDays {
     pub(crate) first_open: Day,
     pub(crate) last_day: Day,
@@ -67,8 +67,6 @@ impl GuardState {
     pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
             version: marker::VERSION,
-            signature: String::new(),
-            checksum: String::new(),
             seed,
             open: OpenDays {
                 first_open: day,
@@ -76,10 +74,7 @@ impl GuardState {
             },
             closed_before: day,
             known_days: [day].into(),
-            filter: None,
-            is_filter_requested: false,
-            closings: BTreeMap::new(),
-            old_transactions: None,
+            ..Self::default()
         }
     }
 
@@ -110,61 +105,40 @@ impl GuardState {
         }
     }
 
-    /// Opening days, step 1: the guard accepts them, and trial inserts visit them.
-    pub(crate) fn accept_days(mut self, attached: &BTreeSet<Day>) -> Self {
+    /// Makes the guard accept rows for these days, and search them for duplicates. This must come
+    /// before the default of `inbox_day` may choose them.
+    pub(crate) fn accept_days(&mut self, attached: &BTreeSet<Day>) {
         if !attached.is_subset(&self.known_days) {
             self.known_days.retain(|day| *day >= self.closed_before);
             self.known_days.extend(attached);
         }
-        self
     }
 
-    /// Opening days, step 2: the default can choose them.
-    pub(crate) fn with_open(self, open: OpenDays) -> Self {
-        Self { open, ..self }
-    }
-
-    /// Closing days, step 1: the default no longer chooses them.
-    pub(crate) fn move_default_to(mut self, day: Day) -> Self {
+    /// Closing, part 1: the default of `inbox_day` no longer chooses the days before `day`.
+    pub(crate) fn move_default_to(&mut self, day: Day) {
         self.open.first_open = self.open.current(day);
-        self
     }
 
-    /// Closing days, step 2: the guard refuses them.
-    pub(crate) fn refuse_past_days(self) -> Self {
-        Self {
-            closed_before: self.open.first_open,
-            ..self
-        }
+    /// Closing, part 2: the guard refuses rows for the days that the default no longer chooses.
+    pub(crate) fn refuse_past_days(&mut self) {
+        self.closed_before = self.open.first_open;
     }
 
-    /// Closing days, step 3. Closings of the time before `oldest` are forgotten.
-    pub(crate) fn use_filter(mut self, filter: Filter, now: DateTime<Utc>, oldest: Bound) -> Self {
+    /// Closing, part 3: the guard trusts a filter of the closed days. `oldest` is the start of the
+    /// oldest partition. Earlier closings are no longer needed.
+    pub(crate) fn use_filter(&mut self, filter: Filter, now: DateTime<Utc>, oldest: Bound) {
         self.closings.entry(filter.until).or_insert(now);
         self.closings
-            .retain(|before, _| Bound::At(before.start()) > oldest);
-        Self {
-            filter: Some(filter),
-            is_filter_requested: false,
-            ..self
-        }
+            .retain(|day, _| Bound::At(day.start()) > oldest);
+        (self.filter, self.is_filter_requested) = (Some(filter), false);
     }
 
-    /// Reset, step 1. The next closing builds a filter from scratch.
-    pub(crate) fn search_everywhere(self) -> Self {
-        Self {
-            filter: None,
-            ..self
-        }
-    }
-
-    /// Reset after a clock that was ahead, step 2: the guard accepts the days again.
-    pub(crate) fn accept_from(mut self, day: Day) -> Self {
+    /// Makes the guard accept rows from `day` on again, after a clock that was ahead has closed it.
+    pub(crate) fn accept_from(&mut self, day: Day) {
         self.closed_before = self.closed_before.min(day);
         if let Some((_, at)) = self.closings.split_off(&day).pop_first() {
             self.closings.insert(day, at);
         }
-        self
     }
 }
 
@@ -205,7 +179,10 @@ mod tests {
                 let (today, closed_before) = (start.plus(offset), state.closed_before);
                 attached.extend((0..created).map(|ahead| today.plus(ahead)));
                 let open = state.days_to_open(&attached, today);
-                state = state.accept_days(&attached).with_open(open).move_default_to(today).refuse_past_days();
+                state.accept_days(&attached);
+                state.open = open;
+                state.move_default_to(today);
+                state.refuse_past_days();
 
                 prop_assert!(state.closed_before >= closed_before);
                 for clock in (-50..70).map(|offset| start.plus(offset)) {

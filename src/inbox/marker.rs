@@ -44,11 +44,8 @@ fn json(comment: &str) -> Option<&str> {
 
 /// The lines of a comment that are not ours.
 pub(crate) fn users_lines(comment: Option<&str>) -> Vec<&str> {
-    comment
-        .unwrap_or_default()
-        .lines()
-        .filter(|line| !line.starts_with(MARKER))
-        .collect()
+    let lines = comment.unwrap_or_default().lines();
+    lines.filter(|line| !line.starts_with(MARKER)).collect()
 }
 
 /// The comment of a partition that inboxd has created or adopted.

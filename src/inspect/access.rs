@@ -40,12 +40,7 @@ pub(super) fn logins(table: &Parent, stored: &StoredPolicy) -> BTreeMap<Identifi
         let same = working.clone().find(|name| Some(*name) == last);
         Some((group.clone(), same.or(working.next()).or(last)?.clone()))
     };
-    stored
-        .policy
-        .consumer_roles
-        .iter()
-        .filter_map(login_of)
-        .collect()
+    BTreeMap::from_iter(stored.policy.consumer_roles.iter().filter_map(login_of))
 }
 
 /// What the owner and the consumer roles lack for inserts.
@@ -152,7 +147,7 @@ fn lacks_of_login(table: &Parent, login: &Identifier, group: &Identifier) -> Vec
     };
     let lacks = [
         (!role.can_log_in).then_some(MissingAccess::Login),
-        (!role.may_connect).then(|| MissingAccess::Connect(table.database.name.clone())),
+        (!role.may_connect).then(|| MissingAccess::Connect(table.database.clone())),
         (!role.is_in(group)).then(|| MissingAccess::Membership(group.clone())),
     ];
     lacks.into_iter().flatten().collect()

@@ -97,11 +97,8 @@ impl Defect {
     }
 }
 
-/// How a table is partitioned and its key, or why it does not fit at all.
-pub(crate) fn fit(
-    table: &Parent,
-    wanted: Option<PartitionBy>,
-) -> Result<(PartitionBy, Key), Defect> {
+/// The key of a table that has the shape of an inbox, or the reason why it does not have that shape.
+pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
     let state = table
         .guard_function()
         .and_then(|guard| guard.comment.as_deref());
@@ -116,7 +113,7 @@ pub(crate) fn fit(
     };
     match wanted {
         Some(wanted) if found != wanted => Err(Defect::OtherPartitionKey(wanted)),
-        _ => Ok((found, Key::of(table).ok_or(Defect::UnknownKey)?)),
+        _ => Key::of(table).ok_or(Defect::UnknownKey),
     }
 }
 
@@ -168,12 +165,8 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
     // A change of owner also takes privileges away. That is not reported twice.
     if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
         defects.extend(non_empty(access::missing(table, stored)).map(Defect::NoAccess));
-        let database = &table.database;
-        defects.extend(
-            database
-                .is_closed
-                .then(|| Defect::ClosedDatabase(database.name.clone())),
-        );
+        let closed = Defect::ClosedDatabase(table.database.clone());
+        defects.extend(table.is_database_closed.then_some(closed));
         for setting in access::harmful_settings(table, stored) {
             defects.push(if setting.disables_triggers() {
                 Defect::TriggersOff(setting.clone())

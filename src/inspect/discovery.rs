@@ -61,17 +61,12 @@ pub(crate) fn discover(
             Some(_) => 1,
             None => 2,
         });
-    let ordinary = candidates
-        .tables
-        .iter()
-        .filter(|table| table.partition_by().is_none());
+    let tables = candidates.tables.iter();
+    let ordinary = tables.filter(|table| table.partition_by().is_none());
     let ordinary = Vec::from_iter(ordinary.map(|table| table.name.clone()));
     for table in candidates.tables {
-        let is_known = expected.contains(&table.name)
-            || remembered
-                .inboxes
-                .iter()
-                .any(|known| known.table == table.name);
+        let mut known = remembered.inboxes.iter().map(|known| &known.table);
+        let is_known = expected.contains(&table.name) || known.any(|name| *name == table.name);
         if !(is_known || table.is_managed() && table.owner_may_use_control_schema) {
             continue;
         }
@@ -148,7 +143,7 @@ fn assemble(
     now: DateTime<Utc>,
 ) -> Result<Inbox, Defect> {
     let settings = scope.settings_for(&table.name);
-    let (partition_by, key) = fit(&table, settings.partition_by)?;
+    let key = fit(&table, settings.partition_by)?;
     if !table.is_managed() {
         return Err(Defect::NotManaged);
     }
@@ -167,8 +162,8 @@ fn assemble(
         abandoned_days: given_up.map(|day| day.name.clone()).collect(),
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),
+        partition_by: table.partition_by().unwrap_or_default(),
         parent: table,
-        partition_by,
         key,
         stored,
         settings,

@@ -57,13 +57,10 @@ impl GuardDefect {
 impl Parent {
     /// Whether the default's function has other days than the guard's state.
     pub(crate) fn has_other_day_function(&self) -> bool {
-        let found = self
-            .objects
-            .as_ref()
-            .and_then(|ours| ours.function(&ours.names.day_function()));
-        found
-            .zip(self.guard_state())
-            .is_some_and(|(found, state)| found.checksum != day_checksum(state.open))
+        let objects = self.objects.as_ref();
+        let function = objects.and_then(|ours| ours.function(&ours.names.day_function()));
+        let both = function.zip(self.guard_state());
+        both.is_some_and(|(function, state)| function.checksum != day_checksum(state.open))
     }
 }
 
@@ -83,21 +80,15 @@ impl Filter {
     /// filter together with the days, so it is still right.
     pub(crate) fn is_restored(&self, table: &Parent) -> bool {
         let is_known = |day: &Relation| {
-            let attached = day
-                .attachment
-                .split_inclusive('/')
-                .next()
-                .unwrap_or_default();
-            self.attachments
-                .iter()
-                .any(|known| known.starts_with(attached))
+            let prefix = format!("{}/", day.attach_version);
+            self.attachments.iter().any(|old| old.starts_with(&prefix))
         };
         !table.partitions.iter().any(is_known)
     }
 
     /// Whether a partition may have rows that bypassed the guard since this filter was built.
     pub(crate) fn misses(&self, partition: &Relation) -> bool {
-        !self.attachments.contains(&partition.attachment)
+        !self.attachments.contains(&partition.attachment())
             && !partition.is_detach_pending
             && partition.range().is_none_or(|range| self.covers(range))
     }
@@ -118,10 +109,7 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
         (is_intact, GuardDefect::Function(name))
     };
     let signature = GuardState::signature(table, key, &names.prefix.schema);
-    let filter = state
-        .filter
-        .as_ref()
-        .filter(|filter| !filter.is_restored(table));
+    let filter = state.filter.as_ref().filter(|one| !one.is_restored(table));
     let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
     // The guard of version 0.3 lacks the newer triggers and their function, and is exact all the same.
@@ -191,10 +179,7 @@ fn has_privileges(objects: &OwnObjects) -> bool {
     let day = objects.function(&objects.names.day_function());
     let mut relations = objects.relations.iter().filter(|found| found.is_marked());
     day.is_none_or(|day| day.all_may_execute)
-        && objects
-            .functions
-            .iter()
-            .all(|found| found.owner_may_execute)
+        && objects.functions.iter().all(|one| one.owner_may_execute)
         && !relations.any(|found| found.owner_lacks_rights)
 }
 

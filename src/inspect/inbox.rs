@@ -2,10 +2,10 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{DAY_COLUMN, Defect, GuardDefect, Key, Parent};
+use super::{Column, DAY_COLUMN, Defect, GuardDefect, Key, Owner, Parent, ReplicaIdentity};
 use crate::inbox::{
-    Bound, Day, GuardState, Identifier, ObjectNames, Partition, PartitionBy, Policy, QualifiedName,
-    Settings, Stage, StoredPolicy, marker,
+    Bound, Day, Filter, GuardState, Identifier, ObjectNames, Partition, PartitionBy, Policy,
+    QualifiedName, Settings, Stage, StoredPolicy, marker,
 };
 
 /// Everything that the plan and the verdict know about one inbox at one moment.
@@ -54,6 +54,37 @@ impl Inbox {
         }
     }
 
+    /// The inbox that `inboxd init` is about to create.
+    pub(crate) fn with_default_table(
+        stored: StoredPolicy,
+        settings: Settings,
+        owner: Identifier,
+    ) -> Self {
+        let id = Column {
+            name: Identifier("message_id".into()),
+            base_type: QualifiedName {
+                schema: "pg_catalog".into(),
+                name: "uuid".into(),
+            },
+            is_not_null: true,
+            ..Column::default()
+        };
+        let table = Parent {
+            name: stored.table.clone(),
+            owner: Owner {
+                name: owner,
+                is_available: true,
+            },
+            ..Parent::default()
+        };
+        let mut inbox = Self::planned(table, Key { columns: vec![id] }, stored, settings);
+        if inbox.parent.is_guarded() {
+            // A subscriber needs this from the first duplicate on, and the rows are small.
+            inbox.parent.replica_identity = ReplicaIdentity::Full;
+        }
+        inbox
+    }
+
     pub(crate) fn name(&self) -> &QualifiedName {
         &self.parent.name
     }
@@ -63,14 +94,20 @@ impl Inbox {
     }
 
     pub(crate) fn object_names(&self) -> ObjectNames {
-        let prefix = QualifiedName {
-            schema: self.policy().partition_schema.0.clone(),
-            name: self.name().name.clone(),
-        };
-        self.parent
-            .objects
-            .as_ref()
-            .map_or(ObjectNames { prefix }, |ours| ours.names.clone())
+        let mut prefix = self.name().clone();
+        prefix.schema.clone_from(&self.policy().partition_schema.0);
+        let existing = self.parent.objects.as_ref().map(|ours| ours.names.clone());
+        existing.unwrap_or(ObjectNames { prefix })
+    }
+
+    /// The filter that the guard trusts. `None` if it searches all days, or if there is no guard.
+    pub(crate) fn filter(&self) -> Option<&Filter> {
+        self.guard.as_ref()?.filter.as_ref()
+    }
+
+    /// The last day that the default of `inbox_day` chooses. `None` for a UUIDv7 inbox.
+    pub(crate) fn last_open_day(&self) -> Option<Day> {
+        Some(self.guard.as_ref()?.open.last_day)
     }
 
     pub(crate) fn guard_defects(&self) -> impl Iterator<Item = &GuardDefect> {
@@ -90,10 +127,7 @@ impl Inbox {
 
     /// Why a stored message could be accepted again now. `None` if the inbox is exact.
     pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
-        let defect = self
-            .defects
-            .iter()
-            .find(|defect| defect.can_double_messages());
+        let defect = self.defects.iter().find(|one| one.can_double_messages());
         let lost = self.lost(now).next().map(|day| match day.stage {
             Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
             _ => format!(
@@ -108,10 +142,7 @@ impl Inbox {
     pub(crate) fn apply_closings(&mut self) {
         if self.partition_by == PartitionBy::InboxDay {
             for day in &mut self.partitions {
-                let closed_at = self
-                    .guard
-                    .as_ref()
-                    .and_then(|guard| guard.closed_at(day.range));
+                let closed_at = self.guard.as_ref().and_then(|one| one.closed_at(day.range));
                 day.retained_from =
                     closed_at.and_then(|at| day.range.to.max(Bound::At(at)).instant());
             }
@@ -158,11 +189,8 @@ impl Inbox {
                 end = end.max(partition.range.to);
             }
         }
-        let last = self
-            .guard
-            .as_ref()
-            .map_or(Bound::Max, |guard| Bound::At(guard.open.last_day.end()));
-        end.min(last).max(Bound::At(now)).instant()
+        let last = self.last_open_day().map(|day| Bound::At(day.end()));
+        end.min(last.unwrap_or(end)).max(Bound::At(now)).instant()
     }
 
     /// Whether a message of this moment has a partition.
@@ -183,31 +211,10 @@ impl Inbox {
     /// An inbox with a stored policy and these days, for tests of pure code.
     #[cfg(test)]
     pub(crate) fn example(name: &str, policy: Policy, days: impl IntoIterator<Item = Day>) -> Self {
-        use super::{Column, Owner};
-
-        let name: QualifiedName = name.parse().unwrap();
-        let stored = StoredPolicy::new(uuid::Uuid::nil(), name.clone(), policy);
-        let owner = Owner {
-            name: Identifier("app".into()),
-            is_available: true,
-        };
-        let table = Parent {
-            name,
-            owner,
-            owner_may_create: true,
-            ..Parent::default()
-        };
-        let id = Column {
-            name: Identifier("id".into()),
-            is_not_null: true,
-            ..Column::default()
-        };
-        let mut inbox = Self::planned(
-            table,
-            Key { columns: vec![id] },
-            stored,
-            Settings::default(),
-        );
+        let stored = StoredPolicy::new(uuid::Uuid::nil(), name.parse().unwrap(), policy);
+        let mut inbox =
+            Self::with_default_table(stored, Settings::default(), Identifier::default());
+        inbox.parent.owner_may_create = true;
         inbox.parent.policy_comment = Some(inbox.stored.to_comment(None));
         let names = inbox.object_names();
         inbox.partitions.extend(

@@ -13,13 +13,9 @@ pub(crate) struct Key {
 impl Key {
     /// `None` if the table lacks one of the columns.
     pub(crate) fn new(table: &Parent, names: &[Identifier]) -> Option<Self> {
-        let columns: Option<Vec<_>> = names
-            .iter()
-            .map(|name| table.column(name).cloned())
-            .collect();
-        columns
-            .filter(|columns| !columns.is_empty())
-            .map(|columns| Self { columns })
+        let found = names.iter().map(|name| table.column(name).cloned());
+        let columns = found.collect::<Option<Vec<_>>>()?;
+        (!columns.is_empty()).then_some(Self { columns })
     }
 
     /// The key of an inbox. The trigger's columns come first, because they follow a rename. They
@@ -32,11 +28,8 @@ impl Key {
                 let is_unique =
                     |key: &Self| table.partitions.iter().any(|day| key.is_unique_in(day));
                 let stored = || Self::new(table, &table.stored_policy()?.key);
-                of_trigger
-                    .clone()
-                    .filter(is_unique)
-                    .or_else(stored)
-                    .or(of_trigger)
+                let unique = of_trigger.clone().filter(is_unique);
+                unique.or_else(stored).or(of_trigger)
             }
         }
     }
@@ -89,10 +82,7 @@ impl Key {
     }
 
     pub(crate) fn names(&self) -> Vec<Identifier> {
-        self.columns
-            .iter()
-            .map(|column| column.name.clone())
-            .collect()
+        Vec::from_iter(self.columns.iter().map(|column| column.name.clone()))
     }
 
     pub(crate) fn is_nullable(&self) -> bool {

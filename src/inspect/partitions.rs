@@ -64,11 +64,7 @@ impl Partition {
             expiry,
             comment: relation.comment.clone(),
             oid: relation.oid,
-            columns: relation
-                .columns
-                .iter()
-                .map(|(name, _)| name.clone())
-                .collect(),
+            columns: Vec::from_iter(relation.columns.iter().map(|(name, _)| name.clone())),
             ..Self::new(relation.name.clone(), range)
         }
     }

@@ -9,20 +9,22 @@ impl Parent {
     /// The roles that can read every row. Row-level security does not apply to partitions.
     pub(crate) fn readers(&self) -> BTreeSet<&Identifier> {
         let sees_all = |grant: &&Grant| !self.has_row_security || grant.bypasses_row_security;
-        let reads = self
-            .grants
-            .iter()
-            .filter(|grant| grant.privilege == "SELECT");
-        reads.filter(sees_all).map(|grant| &grant.role).collect()
+        BTreeSet::from_iter(
+            self.granted("SELECT")
+                .filter(sees_all)
+                .map(|grant| &grant.role),
+        )
     }
 
     /// The readers that are not consumers. They may dump the control schema too.
     pub(crate) fn backup_roles(&self) -> BTreeSet<&Identifier> {
-        let inserts = self
-            .grants
+        &self.readers() - &self.granted("INSERT").map(|grant| &grant.role).collect()
+    }
+
+    fn granted(&self, privilege: &str) -> impl Iterator<Item = &Grant> {
+        self.grants
             .iter()
-            .filter(|grant| grant.privilege == "INSERT");
-        &self.readers() - &inserts.map(|grant| &grant.role).collect()
+            .filter(move |one| one.privilege == privilege)
     }
 
     /// Our functions that others could call with the owner's rights.
@@ -39,10 +41,7 @@ impl Parent {
     pub(crate) fn relations_with_wrong_privileges(&self) -> Vec<&Relation> {
         let readers = self.readers();
         let is_wrong = |relation: &&Relation| {
-            relation
-                .grants
-                .iter()
-                .any(|grant| grant.privilege != "SELECT")
+            relation.grants.iter().any(|one| one.privilege != "SELECT")
                 || relation.owner_lacks_rights
                 || readers != relation.grants.iter().map(|grant| &grant.role).collect()
         };

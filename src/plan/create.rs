@@ -21,12 +21,8 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
             || partition.is_detached_and_unmarked()
             || reason_to_attach(partition, inbox, conditions).is_some()
     };
-    let present: Vec<Range> = inbox
-        .partitions
-        .iter()
-        .filter(covers_its_range)
-        .map(|day| day.range)
-        .collect();
+    let present = inbox.partitions.iter().filter(covers_its_range);
+    let present = Vec::from_iter(present.map(|day| day.range));
     let mut steps = Vec::new();
     let mut next = first;
     while let Some(from) = next.instant().filter(|from| *from < end) {

@@ -66,9 +66,6 @@ pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let guard = inbox.guard.as_ref()?;
     let until = guard.open.current(Day::containing(now - CLOSE_AFTER));
     let reason = "new messages need no search in earlier days";
-    guard
-        .filter
-        .as_ref()
-        .is_none_or(|filter| filter.until < until)
-        .then(|| Step::new(inbox, Phase::Close, Action::Filter { until }, reason))
+    let is_due = inbox.filter().is_none_or(|filter| filter.until < until);
+    is_due.then(|| Step::new(inbox, Phase::Close, Action::Filter { until }, reason))
 }

@@ -83,11 +83,8 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
 /// `retention changes from "30days" to "7days"`
 fn changes(old: &Policy, new: &Policy) -> String {
     let (old, new) = (serde_json::json!(old), serde_json::json!(new));
-    let changed = new
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(key, new)| old[key] != **new);
+    let settings = new.as_object().into_iter().flatten();
+    let changed = settings.filter(|(key, new)| old[key] != **new);
     let texts = changed.map(|(key, new)| format!("{key} changes from {} to {new}", old[key]));
     texts.collect::<Vec<_>>().join(", ")
 }

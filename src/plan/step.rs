@@ -146,26 +146,24 @@ impl Action {
             }
             Self::Open(days) => {
                 let attached = inbox.attached().flat_map(|day| day.range.days()).collect();
-                inbox.guard = inbox
-                    .guard
-                    .take()
-                    .map(|guard| guard.accept_days(&attached).with_open(*days));
+                if let Some(guard) = &mut inbox.guard {
+                    guard.accept_days(&attached);
+                    guard.open = *days;
+                }
             }
             Self::Filter { until } => {
                 // A service closes a day right after midnight. The forecast has only hourly runs.
                 let is_on_time = now - until.start() < TimeDelta::hours(2);
                 let at = if is_on_time { until.start() } else { now };
-                inbox.guard = inbox.guard.take().map(|guard| {
-                    let closed = guard.move_default_to(*until).refuse_past_days();
-                    closed.use_filter(
-                        Filter {
-                            until: *until,
-                            ..Filter::default()
-                        },
-                        at,
-                        Bound::Min,
-                    )
-                });
+                if let Some(guard) = &mut inbox.guard {
+                    let filter = Filter {
+                        until: *until,
+                        ..Filter::default()
+                    };
+                    guard.move_default_to(*until);
+                    guard.refuse_past_days();
+                    guard.use_filter(filter, at, Bound::Min);
+                }
                 inbox.apply_closings();
             }
             // After the first run, the forecast assumes that all repairs have succeeded.

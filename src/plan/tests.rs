@@ -203,7 +203,8 @@ fn a_pause_allows_only_the_filter_that_a_repair_has_asked_for() {
         let mut inbox = guarded();
         inbox.guard = inbox.guard.map(|guard| GuardState {
             is_filter_requested,
-            ..guard.search_everywhere()
+            filter: None,
+            ..guard
         });
         let paused = Conditions {
             is_paused: true,

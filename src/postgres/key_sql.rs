@@ -8,10 +8,8 @@ use crate::{
 
 /// The key's columns of a row such as `new`.
 pub(super) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
-    key.columns
-        .iter()
-        .map(|column| sql!("{row}.{name}", row = sql!(row), name = column.name))
-        .collect()
+    let field = |column: &Column| sql!("{row}.{name}", row = sql!(row), name = column.name);
+    key.columns.iter().map(field).collect()
 }
 
 /// The hash of a key with these values for the filter, chained over its columns. It is null if a

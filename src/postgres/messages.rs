@@ -64,6 +64,8 @@ pub(crate) async fn delete(
     event: Sql,
 ) -> Result<Deletion> {
     let values = key_sql::literals(&inbox.key, texts);
+    let seed = inbox.guard.as_ref().map(|guard| guard.seed);
+    let hash = seed.map(|seed| key_sql::hash(&inbox.key, &values, seed));
     let statement = sql!(
         "with lock as materialized (
            select pg_try_advisory_xact_lock({hash}) is not false as is_ours
@@ -76,19 +78,12 @@ pub(crate) async fn delete(
            else 'not_found'
          end) from lock",
         inbox = inbox.name(),
-        hash = inbox
-            .guard
-            .as_ref()
-            .map(|guard| key_sql::hash(&inbox.key, &values, guard.seed))
-            .map(|hash| key_sql::lock(&inbox.key, &values, hash)),
+        hash = hash.map(|hash| key_sql::lock(&inbox.key, &values, hash)),
         matches = key_sql::matches(&inbox.key, &values),
         event,
     );
+    let role = Role::owner_or_login(&inbox.parent.owner);
     session
-        .fetch_json(
-            &Role::owner_or_login(&inbox.parent.owner),
-            statement,
-            STATEMENT_TIMEOUT,
-        )
+        .fetch_json(&role, statement, STATEMENT_TIMEOUT)
         .await
 }

@@ -18,9 +18,11 @@ mod template;
 pub(crate) mod test_insert;
 
 pub(crate) use self::{
+    catalog::blockers::WaitsFor,
     connection::{ConnectionString, Database, Heartbeat, Session},
     role::Role,
     script::{Part, Script},
+    steps::{History, Kind},
     store::{
         Store,
         events::{Audit, Event, EventKind, Level},

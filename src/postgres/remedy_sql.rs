@@ -74,13 +74,7 @@ pub(crate) fn add_missing_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
         )
     };
     let is_missing = |column: &&Column| !column.is_generated && !day.columns.contains(&column.name);
-    inbox
-        .parent
-        .columns
-        .iter()
-        .filter(is_missing)
-        .map(add)
-        .collect()
+    Vec::from_iter(inbox.parent.columns.iter().filter(is_missing).map(add))
 }
 
 fn add_key(table: &QualifiedName, key: &Key) -> Sql {

@@ -4,10 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::{
-    Script, Session,
-    catalog::blockers::{self, WaitsFor},
-};
+use super::{Script, Session, WaitsFor, catalog::blockers};
 use crate::{
     error::{Error, ErrorKind, Result},
     inspect::Parent,

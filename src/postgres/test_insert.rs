@@ -43,14 +43,11 @@ pub(crate) async fn test_insert(
     if inbox.parent.has_row_security && inbox.parent.forces_row_security {
         return Ok(TestOutcome::Passed);
     }
-    let script = Script {
-        lock_timeout: LOCK_TIMEOUT,
-        statement_timeout: STATEMENT_TIMEOUT,
-        ..Script::transaction(
-            Role::owner(&inbox.parent.owner),
-            vec![statement(inbox, now)],
-        )
-    };
+    let script = Script::transaction(
+        Role::owner(&inbox.parent.owner),
+        vec![statement(inbox, now)],
+    );
+    let script = script.with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
         Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
@@ -82,8 +79,7 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
         let report = guard::report_bypass(&inbox.object_names());
         sql!("do $body$ begin {report}; end $body$", report)
     }));
-    let script = Script::transaction(Role::owner(&inbox.parent.owner), statements);
-    match session.execute(&script).await {
+    match session.execute_as(&inbox.parent.owner, statements).await {
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
         // After any other error, the next test fails too and tries again.
         _ => Ok(()),

@@ -10,7 +10,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use crate::{
     error::{Error, ErrorKind},
     plan::Step,
-    postgres::{StepRecord, steps::Kind, store::runs::Retry},
+    postgres::{Kind, StepRecord, store::runs::Retry},
 };
 
 const FIRST_PAUSE: TimeDelta = TimeDelta::minutes(2);

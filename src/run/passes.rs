@@ -11,9 +11,8 @@ use crate::{
     inspect::Inbox,
     plan::{self, Phase, Step},
     postgres::{
-        Event, RunRecord, Session, StepRecord, Store, advisory_locks, catalog,
-        steps::{self, History},
-        store::runs::StepOutcome,
+        Event, History, RunRecord, Session, StepRecord, Store, advisory_locks, catalog, steps,
+        store::{self, runs::StepOutcome},
     },
 };
 
@@ -24,18 +23,17 @@ const MAX_PASSES: u32 = 6;
 /// A run that is recorded and has yet to do its work.
 pub(crate) struct Run {
     pub(crate) id: i64,
-    /// Whether it leaves out the steps whose pause after a failure has not ended.
-    pub(crate) is_automatic: bool,
     context: Context,
     session: Session,
     steps: Vec<StepRecord>,
+    is_automatic: bool,
     done: Vec<(Step, History)>,
     steps_of_last_run: Vec<StepRecord>,
 }
 
 /// Applies the steps that are due, for all inboxes in the scope.
 pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
-    Run::begin(context).await?.finish().await
+    Run::begin(context).await?.finish(false).await
 }
 
 impl Run {
@@ -44,27 +42,27 @@ impl Run {
         control_schema::restore(&mut session, &context.stop).await?;
         Ok(Self {
             id: Store::open(&mut session).await?.begin_run().await?,
-            is_automatic: false,
             context: context.clone(),
             session,
             steps: Vec::new(),
+            is_automatic: false,
             done: Vec::new(),
             steps_of_last_run: Vec::new(),
         })
     }
 
     /// Does the work and records it. A step that fails is in the record, and is not an error.
-    pub(crate) async fn finish(mut self) -> Result<RunRecord> {
+    /// An automatic run leaves out the steps whose pause after a costly failure has not ended.
+    pub(crate) async fn finish(mut self, is_automatic: bool) -> Result<RunRecord> {
+        self.is_automatic = is_automatic;
         let error = self.work().await.err();
         let recorded = async {
             if error.is_some() {
                 self.session = self.context.database.connect().await?;
             }
             self.record(record::of_run(self.id, &self.done)).await?;
-            Store::open(&mut self.session)
-                .await?
-                .finish_run(self.id, &self.steps, error.as_ref())
-                .await
+            let mut store = Store::open(&mut self.session).await?;
+            store.finish_run(self.id, &self.steps, error.as_ref()).await
         };
         let recorded = recorded.await;
         error.map_or(recorded, Err)
@@ -75,10 +73,7 @@ impl Run {
             return Ok(());
         }
         let mut store = Store::open(&mut self.session).await?;
-        self.steps_of_last_run = store
-            .last_finished_run()
-            .await?
-            .map_or(Vec::new(), |run| run.steps);
+        self.steps_of_last_run = store.last_finished_run().await?.unwrap_or_default().steps;
         for pass in 0..MAX_PASSES {
             let steps_before = self.steps.len();
             self.pass(pass == 0).await?;
@@ -155,9 +150,6 @@ impl Run {
             run: Some(self.id),
             ..event.by(&self.context.audit)
         };
-        Store::open(&mut self.session)
-            .await?
-            .write(vec![event.insert()])
-            .await
+        store::write(&mut self.session, vec![event.insert()]).await
     }
 }

@@ -9,8 +9,7 @@ use crate::{
     history::Findings,
     plan::Step,
     postgres::{
-        Event, EventKind, Session, Store,
-        steps::History,
+        Event, EventKind, History, Session, Store,
         store::{events, inboxes, partitions},
     },
 };

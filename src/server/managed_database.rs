@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     observer::{Observer, Snapshots},
-    scheduler::{Runs, Scheduler},
+    scheduler::{self, Runs},
     watchdog::Watchdog,
     webhook,
 };
@@ -45,18 +45,18 @@ impl ManagedDatabase {
             context.database.heartbeat = heartbeat.clone();
             context
         };
-        let (scheduler, runs) = Scheduler::new(watched(&watchdog.scheduler));
-        tasks.spawn(scheduler.run(config.cron.clone()));
+        let (runs, scheduler) = scheduler::new(watched(&watchdog.scheduler), &config.schedule.cron);
+        tasks.spawn(scheduler);
         let (observer, snapshots) = Observer::new(
             watched(&watchdog.observer),
-            config.cron.clone(),
+            config.schedule.cron.clone(),
             runs.clone(),
         );
         tasks.spawn(until(
             context.stop.clone(),
-            observer.run(config.observer_interval),
+            observer.run(config.observer.interval()),
         ));
-        if let Some(url) = config.webhook_url.clone() {
+        if let Some(url) = config.webhook.url.clone() {
             let webhook = webhook::run(url, context.database.clone(), snapshots.clone());
             tasks.spawn(until(context.stop.clone(), webhook));
         }

@@ -1,16 +1,38 @@
 //! The snapshot as Prometheus metrics. Each request gets a new recorder, so that the series of a
 //! removed inbox disappear.
 
-use metrics::{counter, describe_counter, describe_gauge, gauge, with_local_recorder};
+use metrics::{counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use strum::VariantArray;
 
 use crate::health::{InboxView, PartitionState, Snapshot, Status};
 
+/// Each line has the name of a metric and its description.
+const DESCRIPTIONS: &str = "\
+inboxd_build_info 1, with the version of inboxd.
+inboxd_status 1 for the current verdict: healthy, warning or failing.
+inboxd_problems Problems by severity.
+inboxd_database_up Whether the last check of the database succeeded.
+inboxd_observed_timestamp_seconds When the database was last read.
+inboxd_last_run_timestamp_seconds When the last maintenance run ended.
+inboxd_paused Whether maintenance is paused.
+inboxd_inbox_status 1 for the current verdict on an inbox.
+inboxd_runway_seconds Time until the last partition ends.
+inboxd_size_bytes Size of an inbox on disk.
+inboxd_dead_rows Dead rows in the days of an inbox.
+inboxd_vacuums Vacuums of the days that an inbox has now.
+inboxd_partitions Partitions by state.
+inboxd_messages_total Committed new messages since the start of this process.
+inboxd_duplicates_total Duplicates since the start of this process, without unique violations.";
+
 /// The metrics in Prometheus' text format.
 pub(super) fn render(snapshot: &Snapshot) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     with_local_recorder(&recorder, || {
+        for (name, text) in DESCRIPTIONS.lines().filter_map(|line| line.split_once(' ')) {
+            // The recorder keeps a description by its name, whatever the type of the metric is.
+            describe_gauge!(name, text);
+        }
         record(snapshot);
         snapshot.inboxes.iter().for_each(record_inbox);
     });
@@ -18,125 +40,50 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
 }
 
 fn record(snapshot: &Snapshot) {
-    let version = [("version", env!("CARGO_PKG_VERSION").into())];
-    set(
-        "inboxd_build_info",
-        &version,
-        Some(1),
-        "1, with the version of inboxd.",
-    );
+    gauge!("inboxd_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
     for status in Status::VARIANTS {
-        let (labels, is_current) = ([("status", status.to_string())], snapshot.status == *status);
-        let help = "1 for the current verdict: healthy, warning or failing.";
-        set("inboxd_status", &labels, Some(is_current.into()), help);
+        let is_current = u8::from(snapshot.status == *status);
+        gauge!("inboxd_status", "status" => status.to_string()).set(is_current);
     }
     for severity in [Status::Warning, Status::Failing] {
-        let problems = snapshot
-            .problems
-            .iter()
-            .filter(|one| one.severity == severity);
-        let (labels, count) = (
-            [("severity", severity.to_string())],
-            problems.count() as i64,
-        );
-        set(
-            "inboxd_problems",
-            &labels,
-            Some(count),
-            "Problems by severity.",
-        );
+        let severities = snapshot.problems.iter().map(|problem| problem.severity);
+        let count = severities.filter(|one| *one == severity).count();
+        gauge!("inboxd_problems", "severity" => severity.to_string()).set(count as f64);
     }
-    let help = "Whether the last check of the database succeeded.";
-    set(
-        "inboxd_database_up",
-        &[],
-        Some((!snapshot.stale).into()),
-        help,
-    );
-    let is_paused = Some(snapshot.paused.is_some().into());
-    set(
-        "inboxd_paused",
-        &[],
-        is_paused,
-        "Whether maintenance is paused.",
-    );
-    let (at, help) = (snapshot.observed_at, "When the database was last read.");
-    set(
-        "inboxd_observed_timestamp_seconds",
-        &[],
-        at.map(|at| at.timestamp()),
-        help,
-    );
-    let end = snapshot.last_run.as_ref().and_then(|run| run.finished_at);
-    let help = "When the last maintenance run ended.";
-    set(
-        "inboxd_last_run_timestamp_seconds",
-        &[],
-        end.map(|at| at.timestamp()),
-        help,
-    );
+    gauge!("inboxd_database_up").set(u8::from(!snapshot.stale));
+    gauge!("inboxd_paused").set(u8::from(snapshot.paused.is_some()));
+    if let Some(at) = snapshot.observed_at {
+        gauge!("inboxd_observed_timestamp_seconds").set(at.timestamp() as f64);
+    }
+    if let Some(at) = snapshot.last_run.as_ref().and_then(|run| run.finished_at) {
+        gauge!("inboxd_last_run_timestamp_seconds").set(at.timestamp() as f64);
+    }
 }
 
 fn record_inbox(inbox: &InboxView) {
-    let name = || ("inbox", inbox.name.to_string());
+    let name = || inbox.name.to_string();
     for status in Status::VARIANTS {
-        let labels = [name(), ("status", status.to_string())];
-        let help = "1 for the current verdict on an inbox.";
-        set(
-            "inboxd_inbox_status",
-            &labels,
-            Some((inbox.status == *status).into()),
-            help,
-        );
+        gauge!("inboxd_inbox_status", "inbox" => name(), "status" => status.to_string())
+            .set(u8::from(inbox.status == *status));
     }
-    let gauge = |metric, value, help| set(metric, &[name()], value, help);
-    gauge(
-        "inboxd_runway_seconds",
-        inbox.runway_seconds,
-        "Time until the last partition ends.",
-    );
-    gauge(
-        "inboxd_size_bytes",
-        inbox.bytes,
-        "Size of an inbox on disk.",
-    );
-    gauge(
-        "inboxd_dead_rows",
-        inbox.dead_rows,
-        "Dead rows in the days of an inbox.",
-    );
-    gauge(
-        "inboxd_vacuums",
-        inbox.vacuums,
-        "Vacuums of the days that an inbox has now.",
-    );
+    for (metric, value) in [
+        ("inboxd_runway_seconds", inbox.runway_seconds),
+        ("inboxd_size_bytes", inbox.bytes),
+        ("inboxd_dead_rows", inbox.dead_rows),
+        ("inboxd_vacuums", inbox.vacuums),
+    ] {
+        value.inspect(|value| gauge!(metric, "inbox" => name()).set(*value as f64));
+    }
     for state in PartitionState::VARIANTS {
         let days = inbox.partitions.iter().filter(|day| day.state == *state);
-        let (labels, count) = ([name(), ("state", state.to_string())], days.count() as i64);
-        set(
-            "inboxd_partitions",
-            &labels,
-            Some(count),
-            "Partitions by state.",
-        );
+        gauge!("inboxd_partitions", "inbox" => name(), "state" => state.to_string())
+            .set(days.count() as f64);
     }
-    let count = |metric: &'static str, value: Option<u64>, help: &'static str| {
-        describe_counter!(metric, help);
-        value.inspect(|value| counter!(metric, &[name()]).absolute(*value));
-    };
-    let help = "Committed new messages since the start of this process.";
-    count("inboxd_messages_total", inbox.messages, help);
-    let help = "Duplicates since the start of this process, without unique violations.";
-    count("inboxd_duplicates_total", inbox.duplicates, help);
-}
-
-/// Sets a gauge. One whose value is unknown is left out.
-fn set(
-    name: &'static str,
-    labels: &[(&'static str, String)],
-    value: Option<i64>,
-    help: &'static str,
-) {
-    describe_gauge!(name, help);
-    value.inspect(|value| gauge!(name, labels).set(*value as f64));
+    let count = |metric, value| counter!(metric, "inbox" => name()).absolute(value);
+    inbox
+        .messages
+        .inspect(|new| count("inboxd_messages_total", *new));
+    inbox
+        .duplicates
+        .inspect(|all| count("inboxd_duplicates_total", *all));
 }

@@ -17,7 +17,6 @@ use super::{
     watchdog,
 };
 use crate::{
-    clock,
     config::Cron,
     error::{Error, ErrorKind, Result},
     health::{
@@ -103,13 +102,14 @@ impl Observer {
         let mut waiters = Vec::new();
         loop {
             waiters.extend(std::iter::from_fn(|| self.refresh.try_recv().ok()));
+            let run_ended = self.runs.next_end();
             let snapshot = self.observe().await;
             self.sender.send_replace(Some(Arc::new(snapshot)));
             waiters.clear();
             tokio::select! {
                 () = sleep(interval) => {}
                 waiter = self.refresh.recv() => waiters.extend(waiter),
-                () = self.runs.run_ended() => {}
+                () = run_ended => {}
             }
         }
     }
@@ -134,7 +134,6 @@ impl Observer {
                 &error,
             ),
         };
-        snapshot.next_run_at = self.cron.next_after(clock::now());
         self.record(&mut snapshot, deadline).await;
         snapshot
     }

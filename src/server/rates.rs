@@ -88,12 +88,10 @@ impl Rates {
         let growth_of = |oid| Some(growth(self.before.get(oid)?, statistics.get(oid)?));
         let days = Vec::from_iter(inbox.attached().filter_map(|day| growth_of(&day.oid)));
         // A run reads the old filter when it builds a new one, so only the current one counts.
-        let current = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
-        let name = current.map(|filter| inbox.object_names().filter(filter.number));
-        let filter = inbox
-            .parent
-            .filters()
-            .find(|found| Some(&found.name) == name.as_ref());
+        let current = inbox
+            .filter()
+            .map(|one| inbox.object_names().filter(one.number));
+        let filter = current.and_then(|name| inbox.parent.guard_relation(&name));
         let calls = filter.and_then(|filter| growth_of(&filter.oid));
         count(&days, calls.unwrap_or_default().scans)
     }

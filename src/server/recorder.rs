@@ -45,10 +45,9 @@ impl Recorder {
     pub(super) fn note(&mut self, snapshot: &mut Snapshot) {
         let is_first = self.open.is_none();
         let open = self.open.get_or_insert_default();
-        snapshot
-            .problems
-            .iter_mut()
-            .for_each(|problem| problem.backdate(open));
+        for problem in &mut snapshot.problems {
+            problem.backdate(open);
+        }
         let findings = snapshot.findings(Scope::default());
         let changes = findings.changes(open);
         // Replicas may disagree, for example about the clock. If each wrote after every check, they
@@ -88,10 +87,8 @@ impl Recorder {
         if !has_news {
             return Ok(());
         }
-        let mut events = Store::open(session)
-            .await?
-            .events(None, None, MAX_NEW_EVENTS)
-            .await?;
+        let mut store = Store::open(session).await?;
+        let mut events = store.events(None, None, MAX_NEW_EVENTS).await?;
         let is_problem = |kind| matches!(kind, EventKind::ProblemBegan | EventKind::ProblemEnded);
         let new = events.iter().rev().filter(|event| self.is_new(event));
         new.filter(|event| !is_problem(event.kind)).for_each(log);

@@ -1,178 +1,146 @@
-//! Runs the maintenance: on schedule, at the start, and on request. One worker does one run at a
-//! time.
+//! Starts runs: at the start of the service, on the cron schedule, and when another task asks.
 //!
-//! The scheduler's job only wakes the worker. tokio-cron-scheduler lets runs overlap, and never
-//! starts a job again after a panic.
+//! One task does all runs, one after another. The cron job only asks that task for a run, because
+//! tokio-cron-scheduler lets jobs overlap, and never starts a job again after a panic.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
+use std::time::Duration;
+
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::sleep,
 };
-
-use tokio::sync::{mpsc, watch};
 use tokio_cron_scheduler::{Job, JobScheduler};
 
 use crate::{
     config::Cron,
     error::{Error, Result},
+    postgres::RunRecord,
     run::{Context, Run},
 };
 
+/// How often the task gives the watchdog a sign of life while it has nothing to do.
 const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 
-/// Starts runs, from any task.
+/// Lets any task start runs and wait for them.
 #[derive(Clone)]
 pub(super) struct Runs {
-    wake: mpsc::Sender<()>,
-    /// Whether an operator has asked for the next run.
-    is_requested: Arc<AtomicBool>,
-    progress: watch::Receiver<Progress>,
+    requests: mpsc::UnboundedSender<Request>,
+    state: watch::Sender<Progress>,
 }
 
-/// What the worker has done so far.
-#[derive(Clone, Default)]
+/// A request for a run. One run serves all requests that are waiting when it begins.
+#[derive(Default)]
+struct Request {
+    /// Gets the number of the run, if an operator has asked for it.
+    begun: Option<oneshot::Sender<Result<i64>>>,
+    /// Is dropped when the run has ended.
+    _ended: Option<oneshot::Sender<()>>,
+}
+
+#[derive(Default)]
 struct Progress {
-    /// Runs that began, or could not.
-    attempts: u64,
-    /// The number of the last run in the history; `None` if it could not begin.
-    id: Option<i64>,
-    is_running: bool,
-    error: Option<Error>,
+    /// The number of the run that is in progress.
+    running: Option<i64>,
+    last_error: Option<Error>,
+}
+
+/// Returns the handle for other tasks, and the scheduler's own task, which ends with the context.
+pub(super) fn new(
+    context: Context,
+    cron: &Cron,
+) -> (Runs, impl Future<Output = anyhow::Result<()>> + use<>) {
+    let (requests, queue) = mpsc::unbounded_channel();
+    let runs = Runs {
+        requests,
+        state: watch::Sender::default(),
+    };
+    (runs.clone(), runs.serve(context, cron.pattern(), queue))
 }
 
 impl Runs {
-    /// Starts a run for an operator, which also tries the steps that the service has postponed.
-    pub(super) async fn request(&mut self) -> Result<i64> {
-        self.is_requested.store(true, Ordering::SeqCst);
-        self.start().await
-    }
-
-    /// Starts a run, unless one is in progress, and returns its number.
-    async fn start(&mut self) -> Result<i64> {
-        let mut progress = self.progress.borrow().clone();
-        if !progress.is_running {
-            // If the channel is full, the worker has been woken already.
-            let _ = self.wake.try_send(());
-            let has_begun = |next: &Progress| next.attempts > progress.attempts;
-            if let Ok(next) = self.progress.wait_for(has_begun).await {
-                progress = next.clone();
-            }
+    /// Starts a run for an operator, unless one is in progress, and returns its number. Such a run
+    /// also tries the steps that the service has postponed after a failure.
+    pub(super) async fn request(&self) -> Result<i64> {
+        let (sender, begun) = oneshot::channel();
+        let running = self.state.borrow().running;
+        if let Some(id) = running {
+            return Ok(id);
         }
-        progress.id.ok_or_else(|| {
-            progress
-                .error
-                .unwrap_or_else(|| Error::refused("inboxd is shutting down", "Try again later"))
-        })
+        let _ = self.requests.send(Request {
+            begun: Some(sender),
+            _ended: None,
+        });
+        let stopped = |_| Err(Error::refused("inboxd is shutting down", "Try again later"));
+        begun.await.unwrap_or_else(stopped)
     }
 
-    /// Starts a new run and waits for its end. A run in progress may have observed too early.
-    pub(super) async fn run_to_end(&mut self) {
-        let is_idle = |progress: &Progress| !progress.is_running;
-        let _ = self.progress.wait_for(is_idle).await;
-        if self.start().await.is_ok() {
-            let _ = self.progress.wait_for(is_idle).await;
-        }
-        self.progress.mark_unchanged();
+    /// Waits for the end of a new run. One that is in progress may have observed too early.
+    pub(super) async fn run_to_end(&self) {
+        let (sender, ended) = oneshot::channel();
+        let _ = self.requests.send(Request {
+            begun: None,
+            _ended: Some(sender),
+        });
+        let _ = ended.await;
     }
 
-    /// Waits until the next run has ended.
-    pub(super) async fn run_ended(&mut self) {
-        loop {
-            if self.progress.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-            if !self.progress.borrow_and_update().is_running {
-                return;
-            }
-        }
+    /// Returns a future that is ready once a run has ended after this call.
+    pub(super) fn next_end(&self) -> impl Future<Output = ()> + use<> {
+        let mut state = self.state.subscribe();
+        async move { drop(state.changed().await) }
     }
 
-    /// Why the last run failed.
+    /// Why the last run has failed or could not begin.
     pub(super) fn last_error(&self) -> Option<Error> {
-        self.progress.borrow().error.clone()
-    }
-}
-
-/// The task that runs the maintenance.
-pub(super) struct Scheduler {
-    context: Context,
-    runs: Runs,
-    woken: mpsc::Receiver<()>,
-    progress: watch::Sender<Progress>,
-}
-
-impl Scheduler {
-    /// A scheduler, and the handle that starts runs outside the schedule.
-    pub(super) fn new(context: Context) -> (Self, Runs) {
-        let (wake, woken) = mpsc::channel(1);
-        let progress = watch::Sender::default();
-        let runs = Runs {
-            wake,
-            is_requested: Arc::default(),
-            progress: progress.subscribe(),
-        };
-        (
-            Self {
-                context,
-                runs: runs.clone(),
-                woken,
-                progress,
-            },
-            runs,
-        )
+        self.state.borrow().last_error.clone()
     }
 
-    /// Does a run now and whenever the pattern fires. At the shutdown, the current step still ends.
-    pub(super) async fn run(mut self, cron: Cron) -> anyhow::Result<()> {
-        let mut jobs = JobScheduler::new().await?;
-        let wake = self.runs.wake.clone();
-        let job = Job::new(cron.pattern(), move |_, _| {
-            let _ = wake.try_send(());
-        })?;
+    async fn serve(
+        self,
+        context: Context,
+        cron: String,
+        mut queue: mpsc::UnboundedReceiver<Request>,
+    ) -> anyhow::Result<()> {
+        let (mut jobs, requests) = (JobScheduler::new().await?, self.requests.clone());
+        let job = Job::new(cron, move |_, _| drop(requests.send(Request::default())))?;
         jobs.add(job).await?;
         jobs.start().await?;
-        let _ = self.runs.wake.try_send(());
-        loop {
+        let mut waiting = vec![Request::default()];
+        while !context.stop.is_cancelled() {
+            if !waiting.is_empty() {
+                let last_error = self.run_once(&context, &mut waiting).await.err();
+                self.state.send_replace(Progress {
+                    running: None,
+                    last_error,
+                });
+                waiting.clear();
+            }
             tokio::select! {
-                _ = self.woken.recv() => self.run_once().await,
-                () = tokio::time::sleep(IDLE_HEARTBEAT) => self.context.database.heartbeat.beat(),
-                () = self.context.stop.cancelled() => break,
+                _ = queue.recv_many(&mut waiting, usize::MAX) => {}
+                () = sleep(IDLE_HEARTBEAT) => context.database.heartbeat.beat(),
+                () = context.stop.cancelled() => {}
             }
         }
-        jobs.shutdown().await?;
-        Ok(())
+        Ok(jobs.shutdown().await?)
     }
 
-    async fn run_once(&self) {
-        let begun = Run::begin(&self.context).await;
-        self.progress.send_modify(|progress| {
-            *progress = Progress {
-                attempts: progress.attempts + 1,
-                id: begun.as_ref().ok().map(|run| run.id),
-                is_running: begun.is_ok(),
-                error: begun.as_ref().err().cloned().or(progress.error.take()),
-            }
+    async fn run_once(&self, context: &Context, requests: &mut [Request]) -> Result<RunRecord> {
+        let run = Run::begin(context).await;
+        let id = run.as_ref().map(|run| run.id).map_err(Error::clone);
+        // Only the end of a run wakes those who wait in `next_end`.
+        self.state.send_if_modified(|state| {
+            state.running = id.clone().ok();
+            false
         });
-        let Ok(mut run) = begun else { return };
-        run.is_automatic = !self.runs.is_requested.swap(false, Ordering::SeqCst);
-        // In a task of its own a panic ends the run, and not the worker.
-        let result = tokio::spawn(run.finish()).await;
-        let error = match result {
-            Ok(result) => result.err(),
-            Err(panic) => {
-                tracing::error!("a maintenance run ended with a panic");
-                Some(Error::refused(
-                    panic.to_string(),
-                    "Report this as a bug of inboxd",
-                ))
-            }
-        };
-        self.progress.send_modify(|progress| {
-            progress.is_running = false;
-            progress.error = error;
-        });
+        let is_automatic = requests.iter().all(|request| request.begun.is_none());
+        for operator in requests
+            .iter_mut()
+            .filter_map(|request| request.begun.take())
+        {
+            let _ = operator.send(id.clone());
+        }
+        // In a task of its own, a panic ends only this run.
+        let result = tokio::spawn(run?.finish(is_automatic)).await;
+        result.unwrap_or_else(|panic| Err(Error::refused(panic.to_string(), "Report this bug")))
     }
 }

@@ -25,7 +25,7 @@ pub(crate) async fn serve(config: &Config, mut context: Context) -> anyhow::Resu
     let listener = TcpListener::bind(address).await.with_context(|| {
         format!("cannot listen on {address} (INBOXD_HTTP__LISTEN sets another address)")
     })?;
-    tracing::info!(http = %listener.local_addr()?, schedule = %config.cron, "started");
+    tracing::info!(http = %listener.local_addr()?, schedule = %config.schedule.cron, "started");
 
     let stop = context.stop.child_token();
     context.stop = stop.clone();

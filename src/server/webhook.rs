@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::observer::Snapshots;
 use crate::{
     error::Result,
-    health::{Snapshot, Status},
+    health::{Problem, Snapshot, Status},
     postgres::{Database, Session, Store, advisory_locks, store::webhooks},
 };
 
@@ -120,12 +120,8 @@ impl PostLog {
 /// another attempt.
 async fn post(client: &reqwest::Client, url: &SecretString, message: &Value) -> bool {
     let send = || async {
-        client
-            .post(url.expose_secret())
-            .json(message)
-            .send()
-            .await?
-            .error_for_status()
+        let request = client.post(url.expose_secret()).json(message);
+        request.send().await?.error_for_status()
     };
     let Err(error) = send.retry(RETRIES).await else {
         return true;
@@ -136,9 +132,6 @@ async fn post(client: &reqwest::Client, url: &SecretString, message: &Value) -> 
 
 /// The verdict in a line for each problem.
 fn text(snapshot: &Snapshot) -> String {
-    let titles = snapshot
-        .problems
-        .iter()
-        .map(|problem| format!("\n• {}", problem.title));
-    snapshot.status.to_string() + &titles.collect::<String>()
+    let line = |problem: &Problem| format!("\n• {}", problem.title);
+    snapshot.status.to_string() + &String::from_iter(snapshot.problems.iter().map(line))
 }

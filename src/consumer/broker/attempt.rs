@@ -30,14 +30,6 @@ pub(super) enum Ending {
     Fatal(Error),
 }
 
-/// How far a transaction has come.
-#[derive(Default)]
-struct Progress {
-    is_claimed: bool,
-    /// The message of the batch whose handler is running.
-    handling: Option<usize>,
-}
-
 impl Consumer {
     pub(super) async fn attempt<S: Source, F: Future<Output = Result<(), BoxError>>>(
         &self,
@@ -119,15 +111,16 @@ impl Consumer {
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<Lease, Failed> {
         let messages: Result<Vec<_>, _> = batch.iter().map(|held| held.message.clone()).collect();
-        let (start, mut progress) = (Instant::now(), Progress::default());
+        // `handling` is the message of the batch whose handler is running.
+        let (start, mut is_claimed, mut handling) = (Instant::now(), false, None);
         let work = async {
             let (messages, handler) = (messages?, handler);
             let claims = self.inbox.claim_on(&mut *lease.lend()?, &messages).await?;
-            progress.is_claimed = true;
+            is_claimed = true;
             for (index, span) in spans.iter().enumerate() {
                 span.record("inboxd.duplicate", claims[index] == Claim::Duplicate);
                 if claims[index] == Claim::New {
-                    progress.handling = Some(index);
+                    handling = Some(index);
                     let (transaction, delivery) = (lease.lend()?, batch[index].delivery.clone());
                     let handling = span.in_scope(|| handler.clone()(transaction, delivery));
                     handling
@@ -136,7 +129,7 @@ impl Consumer {
                         .map_err(Error::from_handler)?;
                 }
             }
-            progress.handling = None;
+            handling = None;
             lease.commit().await?;
             metrics::committed(&self.inbox, &claims, start);
             Ok(())
@@ -146,14 +139,14 @@ impl Consumer {
             Ok(Ok(Err(error))) => error,
             Ok(Err(panic)) => Error::from_handler(panic_error(panic)),
             // If the connection is silent, the rollback shows that the handler is not at fault.
-            Err(_) if progress.handling.is_some() => Error::from_handler("it took too long".into()),
+            Err(_) if handling.is_some() => Error::from_handler("it took too long".into()),
             Err(_) => return Err(no_answer().into()),
         };
         let Aborted { error, is_lost } = lease.abort(error).await;
-        let is_disconnect = is_lost && progress.is_claimed && self.database_answers().await;
+        let is_disconnect = is_lost && is_claimed && self.database_answers().await;
         Err(Failed {
             error,
-            culprit: progress.handling,
+            culprit: handling,
             is_disconnect,
         })
     }

@@ -24,7 +24,7 @@ use self::{
     member::{Group, Member},
     offsets::Offsets,
 };
-use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError};
+use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -52,7 +52,7 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct KafkaSource {
     config: ClientConfig,
     topics: Vec<String>,
-    dead_letter_topic: String,
+    dead_letter_topic: Arc<str>,
     open: Option<Open>,
     /// Once set, a missing topic is transient: a broker that has just started may not know it yet.
     has_found_topics: bool,
@@ -60,19 +60,15 @@ pub struct KafkaSource {
 
 struct Open {
     member: Member,
-    dead_letters: Arc<DeadLetters>,
-}
-
-struct DeadLetters {
     producer: FutureProducer,
-    topic: String,
 }
 
 /// The right to settle a delivery. It has no effect once the partition was revoked.
 pub struct KafkaReceipt {
     message: OwnedMessage,
     offsets: Arc<Offsets>,
-    dead_letters: Arc<DeadLetters>,
+    producer: FutureProducer,
+    dead_letter_topic: Arc<str>,
 }
 
 impl KafkaSource {
@@ -102,14 +98,14 @@ impl KafkaSource {
         Self {
             config,
             topics: topics.into_iter().map(Into::into).collect(),
-            dead_letter_topic: dead_letter_topic.into(),
+            dead_letter_topic: dead_letter_topic.into().into(),
             open: None,
             has_found_topics: false,
         }
     }
 
     fn join(&self, prefetch: usize) -> Result<Open, BoxError> {
-        let topic = self.dead_letter_topic.clone();
+        let topic = self.dead_letter_topic.to_string();
         if self.topics.contains(&topic) {
             return Err(format!("dead letters need another topic than {topic:?}").into());
         }
@@ -131,10 +127,7 @@ impl KafkaSource {
         config.set("message.max.bytes", "100000000");
         let producer = config.create().map_err(refused)?;
         let member = Member::join(&self.config, &self.topics, prefetch)?;
-        Ok(Open {
-            member,
-            dead_letters: Arc::new(DeadLetters { producer, topic }),
-        })
+        Ok(Open { member, producer })
     }
 }
 
@@ -184,7 +177,7 @@ impl Source for KafkaSource {
         };
         let member = &mut self.open.insert(open).member;
         let (client, mut topics) = (member.client.clone(), self.topics.clone());
-        topics.push(self.dead_letter_topic.clone());
+        topics.push(self.dead_letter_topic.to_string());
         let mut found = tokio::task::spawn_blocking(move || find_topics(&client, &topics)).await?;
         while let Ok(problem) = member.problems.try_recv() {
             if let SourceError::Permanent(_) = problem {
@@ -210,7 +203,8 @@ impl Source for KafkaSource {
         let receipt = KafkaReceipt {
             message,
             offsets,
-            dead_letters: Arc::clone(&open.dead_letters),
+            producer: open.producer.clone(),
+            dead_letter_topic: Arc::clone(&self.dead_letter_topic),
         };
         Ok(Some((delivery(&receipt.message), receipt)))
     }
@@ -225,7 +219,7 @@ impl Source for KafkaSource {
 
 impl Receipt for KafkaReceipt {
     async fn ack(self) -> Result<(), BoxError> {
-        self.offsets.lock().unsettled.remove(&self.message.offset());
+        lock(&self.offsets).unsettled.remove(&self.message.offset());
         Ok(())
     }
 
@@ -241,7 +235,7 @@ impl Receipt for KafkaReceipt {
             let value = Some(value);
             headers = headers.insert(Header { key, value });
         }
-        let DeadLetters { producer, topic } = &*self.dead_letters;
+        let (producer, topic) = (&self.producer, &*self.dead_letter_topic);
         let record = FutureRecord::<[u8], [u8]> {
             key: self.message.key(),
             payload: self.message.payload(),
@@ -253,7 +247,7 @@ impl Receipt for KafkaReceipt {
     }
 
     fn is_revoked(&self) -> bool {
-        self.offsets.lock().is_revoked
+        lock(&self.offsets).is_revoked
     }
 }
 

@@ -275,18 +275,14 @@ fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>
 /// The properties of the message with further headers. Its expiration would lose the copy, its user
 /// is not the one that publishes the copy, and `CC` would route the copy to other queues.
 fn dead_letter_properties(own: &BasicProperties, further: &[(&str, String)]) -> BasicProperties {
-    let mut headers = FieldTable::default();
-    for (name, value) in own.headers().iter().flat_map(FieldTable::inner) {
-        if !["CC", "BCC"].contains(&name.as_str()) {
-            headers.insert(name.clone(), value.clone());
-        }
-    }
+    let mut headers = own.headers().clone().unwrap_or_default().inner().clone();
+    headers.retain(|name, _| !["CC", "BCC"].contains(&name.as_str()));
     for (name, value) in further {
         headers.insert((*name).into(), AMQPValue::LongString(value.as_str().into()));
     }
     let persistent = 2;
     let mut properties = BasicProperties::default()
-        .with_headers(headers)
+        .with_headers(headers.into())
         .with_delivery_mode(persistent);
     let copies = [
         (

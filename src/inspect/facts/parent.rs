@@ -26,7 +26,9 @@ pub(crate) struct Parent {
     pub(crate) schemas_closed_to_owner: Vec<Identifier>,
     pub(crate) owner_may_create_schemas: bool,
     pub(crate) owner_may_use_control_schema: bool,
-    pub(crate) database: DatabaseFacts,
+    pub(crate) database: Identifier,
+    /// Whether the database refuses new connections.
+    pub(crate) is_database_closed: bool,
     /// The column of `partition by range (column)`.
     pub(crate) range_column: Option<Identifier>,
     /// The comment on that column.
@@ -68,13 +70,6 @@ pub(crate) struct Owner {
     pub(crate) name: Identifier,
     /// Whether this session may `set role` to it.
     pub(crate) is_available: bool,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct DatabaseFacts {
-    pub(crate) name: Identifier,
-    /// Whether it refuses new connections.
-    pub(crate) is_closed: bool,
 }
 
 /// Whether Citus is in use for a table. `postgres/citus.rs` lists the consequences.
@@ -155,6 +150,10 @@ impl Parent {
         self.objects.iter().flat_map(|ours| &ours.relations)
     }
 
+    pub(crate) fn guard_relation(&self, name: &QualifiedName) -> Option<&Relation> {
+        self.guard_relations().find(|found| found.name == *name)
+    }
+
     /// The tables of the guard's filters, also those that it no longer uses.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
         self.guard_relations().filter(|found| {
@@ -206,12 +205,8 @@ impl Parent {
 
     /// The function that the default of `inbox_day` calls.
     pub(crate) fn default_function(&self) -> Option<QualifiedName> {
-        self.day_column()?
-            .default
-            .as_ref()?
-            .strip_suffix("()")?
-            .parse()
-            .ok()
+        let call = self.day_column()?.default.as_ref()?;
+        call.strip_suffix("()")?.parse().ok()
     }
 
     /// The days that have a partition with a unique index of its own.

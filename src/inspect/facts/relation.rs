@@ -16,9 +16,10 @@ pub(crate) struct Relation {
     pub(crate) grants: Vec<Grant>,
     /// The text of the partition bound.
     pub(crate) bound: Option<String>,
-    /// Two values around a slash. The first changes whenever the partition is attached, and the
-    /// second whenever its guard is enabled or disabled.
-    pub(crate) attachment: String,
+    /// Changes whenever the partition is attached.
+    pub(crate) attach_version: String,
+    /// Changes whenever the guard's trigger on the partition is enabled or disabled.
+    pub(crate) guard_version: Option<String>,
     pub(crate) is_detach_pending: bool,
     /// Whether it has partitions of its own, as an adopted table may.
     pub(crate) is_partitioned: bool,
@@ -129,6 +130,12 @@ impl Relation {
     /// The marker of a partition. `None` also if somebody has changed its text.
     pub(crate) fn marker(&self) -> Option<PartitionMarker> {
         PartitionMarker::parse(self.comment.as_ref()?)
+    }
+
+    /// A text that stays the same as long as no row can have entered the partition past the guard.
+    pub(crate) fn attachment(&self) -> String {
+        let guard_version = self.guard_version.as_deref().unwrap_or_default();
+        format!("{}/{guard_version}", self.attach_version)
     }
 
     /// The name and the type of each column.

@@ -116,12 +116,10 @@ async fn lasting(
 
 async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
     let locks = sql!(sql_file!("catalog/blockers"));
-    let query = sql!(
-        "select * from ({locks}) as lock where {matches}",
-        locks,
-        matches
-    );
-    session.fetch_all(&Role::Login, query).await
+    let template = "select array(select to_json(lock) from ({locks}) as lock where {matches})";
+    session
+        .fetch_value(&Role::Login, sql!(template, locks, matches))
+        .await
 }
 
 impl Blocker {

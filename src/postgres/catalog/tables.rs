@@ -41,10 +41,8 @@ pub(crate) async fn find_table(
     session: &mut Session,
     name: &QualifiedName,
 ) -> Result<Option<Parent>> {
-    Ok(read(session, std::slice::from_ref(name), true)
-        .await?
-        .tables
-        .pop())
+    let mut found = read(session, std::slice::from_ref(name), true).await?;
+    Ok(found.tables.pop())
 }
 
 pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent> {

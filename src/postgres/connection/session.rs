@@ -63,20 +63,15 @@ impl Session {
             prepared: HashMap::new(),
             backend: Backend::default(),
         };
-        session.apply_settings().await?;
-        session.backend = session
-            .fetch_one(&Role::Login, sql!(sql_file!("catalog/session")))
-            .await?;
-        Ok(session)
-    }
-
-    async fn apply_settings(&mut self) -> Result<()> {
         let settings = sql!(
             sql_file!("session/session"),
-            statement_timeout = STATEMENT_TIMEOUT,
-            lock_timeout = LOCK_TIMEOUT,
+            STATEMENT_TIMEOUT,
+            LOCK_TIMEOUT
         );
-        self.send(vec![settings], STATEMENT_TIMEOUT).await.map(drop)
+        session.send(vec![settings], STATEMENT_TIMEOUT).await?;
+        let backend = sql!(sql_file!("catalog/session"));
+        session.backend = session.fetch_one(&Role::Login, backend).await?;
+        Ok(session)
     }
 
     /// Executes a script up to its first error.
@@ -164,30 +159,15 @@ impl Session {
             .await
     }
 
-    /// Returns the rows of a query, whose columns are the fields of `T`.
-    pub(crate) async fn fetch_all<T: DeserializeOwned>(
-        &mut self,
-        role: &Role,
-        query: Sql,
-    ) -> Result<Vec<T>> {
-        let query = sql!(
-            "with result as ({query}\n) select coalesce(json_agg(result), '[]') from result",
-            query
-        );
-        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
-    }
-
-    /// Returns the only row of a query.
+    /// Returns the only row of a query, whose columns are the fields of `T`.
     pub(crate) async fn fetch_one<T: DeserializeOwned>(
         &mut self,
         role: &Role,
         query: Sql,
     ) -> Result<T> {
-        let query = sql!(
-            "with result as ({query}\n) select to_json(result) from result",
-            query
-        );
-        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+        let template = "with result as ({query}\n) select to_json(result) from result";
+        self.fetch_json(role, sql!(template, query), STATEMENT_TIMEOUT)
+            .await
     }
 
     /// Returns the only value of a query, or a null if it has no row.
@@ -196,11 +176,9 @@ impl Session {
         role: &Role,
         query: Sql,
     ) -> Result<T> {
-        let query = sql!(
-            "with result (value) as ({query}\n) select to_json(value) from result",
-            query
-        );
-        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
+        let template = "with result (value) as ({query}\n) select to_json(value) from result";
+        self.fetch_json(role, sql!(template, query), STATEMENT_TIMEOUT)
+            .await
     }
 
     /// Returns the result of a query that selects one `json` value.
@@ -210,10 +188,8 @@ impl Session {
         query: Sql,
         statement_timeout: Duration,
     ) -> Result<T> {
-        let script = Script {
-            statement_timeout,
-            ..Script::new(role.clone(), Vec::new())
-        };
+        let script =
+            Script::new(role.clone(), Vec::new()).with_timeouts(LOCK_TIMEOUT, statement_timeout);
         let json = self.transact(&script, &[query], true).await?;
         serde_json::from_str(json.as_deref().unwrap_or("null"))
             .map_err(|error| Error::new(ErrorKind::Refused, format!("unexpected result: {error}")))
@@ -225,16 +201,12 @@ impl Session {
         statements: &[Sql],
         is_query: bool,
     ) -> Result<Option<String>> {
-        let mut message = script.settings("local");
+        let (mut message, login) = (script.settings("local"), &self.backend.login);
         for statement in statements {
             let isolated =
                 (self.backend.has_citus && !is_query).then(|| isolate_for_citus(statement));
             let statement = isolated.as_ref().unwrap_or(statement);
-            message.push(
-                self.backend
-                    .login
-                    .confine(&script.role, statement, is_query),
-            );
+            message.push(login.confine(&script.role, statement, is_query));
         }
         self.send(message, script.statement_timeout).await
     }

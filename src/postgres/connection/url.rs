@@ -50,14 +50,8 @@ impl ConnectionString {
         let get = |key| parameters.get(key).map(String::as_str);
         let (ssl_mode, root_certificate) =
             tls(get("sslmode"), get("sslrootcert"), variable("HOME"))?;
-        if get("hostaddr").is_some()
-            && get("host").is_some()
-            && matches!(ssl_mode, PgSslMode::VerifyFull)
-        {
-            return Err("hostaddr is not supported with sslmode=verify-full".into());
-        }
         Ok(Self {
-            hosts: hosts(get("hostaddr").or(get("host")), get("port"))?,
+            hosts: hosts(get("host"), get("port"))?,
             requires_writes: get("target_session_attrs").is_some_and(|value| value != "any"),
             connect_timeout: connect_timeout(get("connect_timeout"))?,
             password: get("password").map(SecretString::from),
@@ -134,11 +128,8 @@ fn hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, String> 
         name: name.to_owned(),
         port,
     };
-    Ok(names
-        .into_iter()
-        .zip(ports.into_iter().cycle())
-        .map(host)
-        .collect())
+    let hosts = names.into_iter().zip(ports.into_iter().cycle());
+    Ok(hosts.map(host).collect())
 }
 
 fn connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {

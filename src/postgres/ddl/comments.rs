@@ -24,32 +24,25 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     let (table, policy) = (&inbox.parent, inbox.policy());
     let mut statements = vec![replace_policy(table, &inbox.stored)];
     let granted = table.stored_consumer_roles();
-    let new_roles = policy
-        .consumer_roles
-        .iter()
-        .filter(|role| !granted.contains(role));
+    let roles = policy.consumer_roles.iter();
+    let new_roles = roles.filter(|role| !granted.contains(role));
     statements.extend(new_roles.map(|role| grants::grant_to_consumer(&table.name, role)));
     statements.extend(keep_while::compile(inbox));
     statements
 }
 
 pub(crate) fn replace_policy(table: &Parent, stored: &StoredPolicy) -> Sql {
-    replace_policy_comment(table, &stored.to_comment(table.policy_comment.as_deref()))
+    let (column, old) = (table.range_column.as_ref(), table.policy_comment.as_deref());
+    replace_comment(&table.name, column, old, &stored.to_comment(old))
 }
 
 pub(crate) fn remove_policy(table: &Parent) -> Sql {
-    replace_policy_comment(
-        table,
-        &marker::users_lines(table.policy_comment.as_deref()).join("\n"),
-    )
-}
-
-fn replace_policy_comment(table: &Parent, new: &str) -> Sql {
+    let (column, old) = (table.range_column.as_ref(), table.policy_comment.as_deref());
     replace_comment(
         &table.name,
-        table.range_column.as_ref(),
-        table.policy_comment.as_deref(),
-        new,
+        column,
+        old,
+        &marker::users_lines(old).join("\n"),
     )
 }
 

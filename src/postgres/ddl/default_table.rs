@@ -2,39 +2,12 @@
 
 use uuid::Uuid;
 
-use super::{alter, change_trigger, comments, ctid_check, partitions};
+use super::{alter, comments, partitions, triggers};
 use crate::{
-    inbox::{Day, Identifier, PartitionBy, QualifiedName, Settings, StoredPolicy},
-    inspect::{Column, Inbox, Key, Owner, Parent, ReplicaIdentity},
+    inbox::{Day, PartitionBy, QualifiedName},
+    inspect::Inbox,
     postgres::{Role, Script, Sql, guard, sql},
 };
-
-/// The inbox as it will be.
-pub(crate) fn describe(stored: StoredPolicy, settings: Settings, owner: Identifier) -> Inbox {
-    let id = Column {
-        name: Identifier("message_id".into()),
-        base_type: QualifiedName {
-            schema: "pg_catalog".into(),
-            name: "uuid".into(),
-        },
-        is_not_null: true,
-        ..Column::default()
-    };
-    let table = Parent {
-        name: stored.table.clone(),
-        owner: Owner {
-            name: owner,
-            is_available: true,
-        },
-        ..Parent::default()
-    };
-    let mut inbox = Inbox::planned(table, Key { columns: vec![id] }, stored, settings);
-    if inbox.parent.is_guarded() {
-        // A subscriber needs this from the first duplicate on, and the rows are small.
-        inbox.parent.replica_identity = ReplicaIdentity::Full;
-    }
-    inbox
-}
 
 /// Creates the inbox with its policy and with today's partition, in one transaction.
 pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
@@ -65,8 +38,8 @@ pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
     };
     let statements = [
         parent,
-        ctid_check::create(inbox),
-        change_trigger::create_function(inbox),
+        triggers::create_ctid_check(inbox),
+        triggers::create_change_function(inbox),
         partitions::create_day(inbox, today),
         comments::store_policy(inbox),
     ];

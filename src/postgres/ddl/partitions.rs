@@ -3,7 +3,7 @@
 //! Inserts queue behind an exclusive lock on the inbox, such as that of `create table … partition
 //! of`. Only a plain detach and [`lock_briefly`] wait for one, for up to 80 ms.
 
-use super::{alter, change_trigger, grants};
+use super::{alter, grants, triggers};
 use crate::{
     inbox::{Bound, Day, PartitionBy, PartitionMarker, QualifiedName, Range, Stage, first_uuid},
     inspect::{Inbox, Relation, ReplicaIdentity},
@@ -39,11 +39,8 @@ pub(crate) fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec
         ..PartitionMarker::default()
     };
     let table = &inbox.parent;
-    let tablespace = table
-        .tablespace
-        .iter()
-        .map(|name| sql!("set local default_tablespace = {name}", name));
-    let mut statements = Vec::from_iter(tablespace);
+    let use_tablespace = |name| sql!("set local default_tablespace = {name}", name);
+    let mut statements = Vec::from_iter(table.tablespace.iter().map(use_tablespace));
     statements.extend([
         // The table is dropped whole. A vacuum after inserts gains nothing, and one that truncates
         // the file makes inserts wait.
@@ -60,7 +57,7 @@ pub(crate) fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec
             marker = marker.to_comment()
         ),
     ]);
-    statements.extend(change_trigger::create_on_day(inbox, partition));
+    statements.extend(triggers::create_on_day(inbox, partition));
     // If the parent has the key, the attach adds it.
     let inherited = inbox.key.find_index(&table.unique_indexes);
     statements.extend(inherited.is_none().then(|| {

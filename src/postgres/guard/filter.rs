@@ -12,7 +12,7 @@ use crate::{
     inspect::{FILTER_COLUMNS, Relation},
     postgres::{
         Role, Script, Session, Sql, ToSql, catalog,
-        ddl::{alter, change_trigger, grants, lock_limits},
+        ddl::{alter, grants, lock_limits, triggers},
         key_sql,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql, sql_file,
@@ -34,7 +34,7 @@ impl Guard {
         let base = self.filter_to_copy(session).await?;
         let attached = self.parent.attached();
         let filter = Filter {
-            attachments: attached.map(|day| day.attachment.clone()).collect(),
+            attachments: attached.map(Relation::attachment).collect(),
             number: self.free_filter_number(),
             until: self.state.closed_before,
             buckets: match &base {
@@ -48,11 +48,12 @@ impl Guard {
         };
         let mut statements = self.create_filter(&filter, base.as_ref());
         let table = self.names.filter(filter.number);
-        statements.push(change_trigger::create_on_filter(&self.names, &table));
+        statements.push(triggers::create_on_filter(&self.names, &table));
         statements.extend(self.attach_filter(filter.number));
         // Retention counts from this time, so a clock that is behind must not decide it.
         let now = catalog::server_state(session).await?.now.max(clock::now());
-        statements.extend(self.save(self.state.clone().use_filter(filter, now, oldest)));
+        self.state.use_filter(filter, now, oldest);
+        statements.extend(self.save());
         self.scan(session, statements).await
     }
 
@@ -120,11 +121,7 @@ impl Guard {
     fn attach_filter(&self, number: u32) -> Vec<Sql> {
         let parent = self.names.filter_parent();
         let mut statements = Vec::new();
-        if self
-            .parent
-            .guard_relations()
-            .all(|found| found.name != parent)
-        {
+        if self.parent.guard_relation(&parent).is_none() {
             statements = self.create_table(&parent, sql!("partition by list (number)"));
         } else if !self.has_filter_parent() {
             return statements;
@@ -140,12 +137,9 @@ impl Guard {
 
     /// Whether the parent of the filters exists, and is as we have made it.
     fn has_filter_parent(&self) -> bool {
-        let is_parent = |found: &Relation| found.is_partitioned && found.is_marked();
-        let mut parents = self
-            .parent
-            .guard_relations()
-            .filter(|found| is_parent(found));
-        parents.any(|found| found.typed_columns().eq(FILTER_COLUMNS))
+        self.parent.guard_relations().any(|found| {
+            found.is_partitioned && found.is_marked() && found.typed_columns().eq(FILTER_COLUMNS)
+        })
     }
 
     /// A filter, or the parent of the filters.
@@ -175,13 +169,9 @@ impl Guard {
     }
 
     fn free_filter_number(&self) -> u32 {
-        let is_free = |number: &u32| {
-            self.parent
-                .guard_relations()
-                .all(|found| found.name != self.names.filter(*number))
-        };
+        let table = |number: &u32| self.parent.guard_relation(&self.names.filter(*number));
         let last = self.state.filter.as_ref().map_or(0, |filter| filter.number);
-        (last + 1..).find(is_free).unwrap_or_default()
+        (last + 1..).find(|n| table(n).is_none()).unwrap_or(0)
     }
 
     /// The last filter, if it is whole and has room for the messages since.

@@ -63,26 +63,25 @@ impl Guard {
     pub(crate) async fn change(
         &mut self,
         session: &mut Session,
-        transition: impl FnOnce(GuardState) -> GuardState,
+        transition: impl FnOnce(&mut GuardState),
     ) -> Result<()> {
-        let state = transition(self.state.clone());
-        if state == self.state {
+        let before = self.state.clone();
+        transition(&mut self.state);
+        if self.state == before {
             return Ok(());
         }
-        let statements = self.save(state);
+        let statements = self.save();
         session.execute_as(&self.parent.owner, statements).await
     }
 
-    /// The statements that install a state. Open transactions may go on with the older functions.
-    pub(crate) fn save(&mut self, state: GuardState) -> Vec<Sql> {
+    /// The statements that install the state. Open transactions may go on with the older functions.
+    pub(crate) fn save(&mut self) -> Vec<Sql> {
         let signature = GuardState::signature(&self.parent, &self.key, &self.names.prefix.schema);
-        self.state = GuardState {
+        if self.state.signature != signature {
             // With another type, the key has other hashes than those in the filter.
-            filter: state.filter.filter(|_| state.signature == signature),
-            signature,
-            old_transactions: None,
-            ..state
-        };
+            (self.state.filter, self.state.signature) = (None, signature);
+        }
+        self.state.old_transactions = None;
         let functions = self.functions();
         self.state.checksum = body_checksum(&functions.to_string());
         vec![functions, self.comment()]

@@ -3,7 +3,7 @@
 use super::Guard;
 use crate::{
     inbox::{Day, GuardState, MARKER},
-    inspect::{Inbox, KEEP_KEY},
+    inspect::{Function, Inbox, KEEP_KEY},
     postgres::{Sql, ddl::grants, key_sql, sql, sql_file},
 };
 
@@ -39,24 +39,21 @@ pub(crate) fn triggers(inbox: &Inbox) -> Sql {
 impl Guard {
     pub(crate) fn create(&mut self) -> Vec<Sql> {
         let [guard, day, keep_key, ..] = self.names.functions();
-        let mut statements = [self.create_sequence(), self.save(self.state.clone())].concat();
+        let mut statements = [self.create_sequence(), self.save()].concat();
         statements.extend([
             sql!(KEEP_KEY, function = keep_key),
             grants::revoke_all_on_function(&guard, ""),
             grants::revoke_all_on_function(&keep_key, ""),
             sql!("grant execute on function {day}() to public", day),
         ]);
-        let revoked = self
-            .parent
-            .functions()
-            .filter(|found| !found.owner_may_execute);
-        statements.extend(revoked.map(|found| {
-            sql!(
+        let revoked = self.parent.functions().filter(|one| !one.owner_may_execute);
+        for Function { name, owner, .. } in revoked {
+            statements.push(sql!(
                 "grant execute on function {name}() to {owner}",
-                name = found.name,
-                owner = found.owner
-            )
-        }));
+                name,
+                owner
+            ));
+        }
         statements
     }
 

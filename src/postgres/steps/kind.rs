@@ -1,6 +1,6 @@
 //! What each kind of step must declare about itself, besides its statements.
 
-use crate::postgres::catalog::blockers::WaitsFor;
+use crate::postgres::WaitsFor;
 
 pub(crate) struct Kind {
     /// How often it is tried again at once if a lock was not free. The next run tries in any case.

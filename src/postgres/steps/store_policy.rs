@@ -7,8 +7,7 @@ use crate::{
     inbox::StoredPolicy,
     inspect::Inbox,
     postgres::{
-        Part, Session,
-        catalog::blockers::WaitsFor,
+        Part, Session, WaitsFor,
         ddl::{comments, lock_limits},
     },
 };

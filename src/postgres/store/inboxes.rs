@@ -32,11 +32,8 @@ impl Store<'_> {
         for Row { policy: stored } in &mut rows {
             stored.policy.partition_schema = Policy::default().partition_schema;
         }
-        Ok(rows
-            .into_iter()
-            .map(|row| row.policy)
-            .filter(StoredPolicy::is_valid)
-            .collect())
+        let policies = rows.into_iter().map(|row| row.policy);
+        Ok(policies.filter(StoredPolicy::is_valid).collect())
     }
 }
 

@@ -25,8 +25,12 @@ pub(crate) struct Store<'a> {
     role: Role,
 }
 
+/// Executes statements of these modules in one transaction.
+pub(crate) async fn write(session: &mut Session, statements: Vec<Sql>) -> Result<()> {
+    Store::open(session).await?.write(statements).await
+}
+
 impl Store<'_> {
-    /// Executes statements of these modules in one transaction.
     pub(crate) async fn write(&mut self, statements: Vec<Sql>) -> Result<()> {
         self.session
             .execute(&Script::transaction(self.role.clone(), statements))
@@ -44,10 +48,8 @@ impl Store<'_> {
                commit;
              end $body$"
         );
-        let script = Script {
-            statement_timeout: limit,
-            ..Script::new(self.role.clone(), vec![Part::Standalone(write)])
-        };
+        let script = Script::new(self.role.clone(), vec![Part::Standalone(write)]);
+        let script = script.with_timeouts(limit, limit);
         let start = Instant::now();
         match self.session.execute(&script).await {
             Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
@@ -57,10 +59,13 @@ impl Store<'_> {
 
     /// Leaves out rows that inboxd cannot have written, so that they do not stop maintenance.
     async fn read<T: DeserializeOwned>(&mut self, query: Sql) -> Result<Vec<T>> {
-        let rows: Vec<Value> = self.session.fetch_all(&self.role, query).await?;
-        Ok(rows
-            .into_iter()
-            .filter_map(|row| serde_json::from_value(row).ok())
-            .collect())
+        let query = sql!(
+            "select array(select to_json(row) from ({query}) as row)",
+            query
+        );
+        let rows: Vec<Value> = self.session.fetch_value(&self.role, query).await?;
+        Ok(Vec::from_iter(
+            rows.into_iter().flat_map(serde_json::from_value),
+        ))
     }
 }

@@ -43,16 +43,10 @@ pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
         expiry: expiry(partition, inbox.policy(), now),
         is_removing: partition.is_removing(),
     };
-    let gone = inbox
-        .partitions
-        .iter()
-        .filter(|day| day.stage == Stage::Gone);
-    let rows: Vec<_> = inbox
-        .partitions
-        .iter()
-        .filter(|day| gone.clone().all(|gone| gone.name != day.name))
-        .map(seen)
-        .collect();
+    let days = || inbox.partitions.iter();
+    let is_gone =
+        |name: &QualifiedName| days().any(|day| day.name == *name && day.stage == Stage::Gone);
+    let rows = Vec::from_iter(days().filter(|day| !is_gone(&day.name)).map(seen));
     sql!(
         "delete from inboxd.partitions where inbox = {id} and name <> all (array[{names}]::text[]);
          insert into inboxd.partitions as old (inbox, name, table_oid, range, expiry, is_removing)
@@ -62,7 +56,7 @@ pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
            (excluded.table_oid, excluded.range, excluded.expiry, excluded.is_removing)
          where old is distinct from excluded",
         id = inbox.stored.id,
-        names = Vec::from_iter(inbox.partitions.iter().map(|day| day.name.to_string())),
+        names = Vec::from_iter(days().map(|day| day.name.to_string())),
         rows = Sql::json(&rows),
     )
 }

@@ -96,19 +96,14 @@ impl Store<'_> {
     }
 
     pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>> {
-        Ok(self
-            .runs_where(sql!("finished_at is not null"), 1)
-            .await?
-            .pop())
+        let finished = sql!("finished_at is not null");
+        Ok(self.runs_where(finished, 1).await?.pop())
     }
 
-    /// The latest runs before an id, newest first, without those that had nothing to do.
-    pub(crate) async fn runs(&mut self, before: Option<i64>, limit: u32) -> Result<Vec<RunRecord>> {
-        let condition = sql!(
-            "id < {before} and (steps <> '[]' or error is not null or finished_at is null)",
-            before = before.unwrap_or(i64::MAX),
-        );
-        self.runs_where(condition, limit).await
+    /// The latest runs, newest first, without those that had nothing to do.
+    pub(crate) async fn runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
+        let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
+        self.runs_where(had_work, limit).await
     }
 
     async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>> {

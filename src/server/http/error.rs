@@ -57,14 +57,6 @@ impl ApiError {
         Self::new(StatusCode::BAD_REQUEST, "invalid-request", detail)
     }
 
-    pub(super) fn method_not_allowed() -> Self {
-        Self::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method-not-allowed",
-            "See /openapi.json",
-        )
-    }
-
     pub(super) fn unavailable(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
     }

@@ -53,10 +53,8 @@ pub(super) async fn read(
 ) -> Answer<Json<InboxView>> {
     let snapshot = database.snapshot().await?;
     let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == name);
-    inbox
-        .cloned()
-        .map(Json)
-        .ok_or_else(|| ApiError::not_found(format!("There is no inbox {name}")))
+    let missing = || ApiError::not_found(format!("There is no inbox {name}"));
+    inbox.cloned().map(Json).ok_or_else(missing)
 }
 
 /// The partitions of an inbox, also the missing ones.
@@ -68,10 +66,8 @@ pub(super) async fn partitions(
     database: Authorized,
     name: Path<QualifiedName>,
 ) -> Answer<Json<Items<PartitionView>>> {
-    let Json(inbox) = read(database, name).await?;
-    Ok(Json(Items {
-        items: inbox.partitions,
-    }))
+    let items = read(database, name).await?.0.partitions;
+    Ok(Json(Items { items }))
 }
 
 /// Keeps a day's partition until the hold is released.
@@ -153,11 +149,7 @@ pub(super) async fn change_policy(
     Body(settings): Body<Settings>,
 ) -> Answer<Json<Policy>> {
     // A token must not be enough to run any SQL as the owner.
-    if settings
-        .keep_while
-        .as_ref()
-        .is_some_and(|condition| !condition.is_empty())
-    {
+    if settings.keep_while.iter().any(|sql| !sql.is_empty()) {
         return Err(ApiError::invalid(
             "keep_while is SQL: set it with `inboxd run --keep-while`",
         ));

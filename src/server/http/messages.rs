@@ -60,9 +60,6 @@ pub(super) fn inbox(query: &Pairs) -> Answer<Option<QualifiedName>> {
 }
 
 pub(super) fn values(query: &Pairs, name: &str) -> Vec<String> {
-    query
-        .iter()
-        .filter(|(key, _)| key == name)
-        .map(|(_, value)| value.clone())
-        .collect()
+    let named = query.iter().filter(|(key, _)| key == name);
+    named.map(|(_, value)| value.clone()).collect()
 }

@@ -2,7 +2,6 @@
 
 mod access;
 mod error;
-mod events;
 mod extract;
 mod inboxes;
 mod listener;

@@ -59,7 +59,7 @@ mod tests {
         inbox::Scope,
         postgres::{ConnectionString, Database},
         run::Context,
-        server::scheduler::Scheduler,
+        server::scheduler,
     };
 
     #[tokio::test(start_paused = true)]
@@ -69,17 +69,12 @@ mod tests {
             Database::new(ConnectionString::parse("host=/nowhere", |_| None).unwrap());
         database.heartbeat = watchdog.scheduler.clone();
         let context = Context::new(database, Scope::default(), CancellationToken::new());
-        let task = tokio::spawn(Scheduler::new(context).0.run(Default::default()));
+        let task = tokio::spawn(scheduler::new(context, &Default::default()).1);
         for expected in [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE] {
             tokio::time::sleep(Duration::from_secs(300)).await;
             watchdog.observer.beat();
-            assert_eq!(
-                alive(State(watchdog.clone()))
-                    .await
-                    .into_response()
-                    .status(),
-                expected
-            );
+            let answer = alive(State(watchdog.clone())).await.into_response();
+            assert_eq!(answer.status(), expected);
             task.abort();
         }
     }

@@ -7,7 +7,7 @@ use tower_http::{catch_panic::CatchPanicLayer, timeout::TimeoutLayer};
 use utoipa::{OpenApi, openapi};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{access, error::ApiError, events, inboxes, messages, probes, runs, views};
+use super::{access, error::ApiError, inboxes, messages, probes, runs, views};
 use crate::{config::Token, server::managed_database::ManagedDatabase};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
@@ -57,7 +57,7 @@ fn endpoints() -> OpenApiRouter<ManagedDatabase> {
         .routes(routes!(inboxes::acknowledge_day))
         .routes(routes!(inboxes::acknowledge_publication))
         .routes(routes!(runs::repair))
-        .routes(routes!(events::events))
+        .routes(routes!(runs::events))
         .routes(routes!(inboxes::partitions))
         .routes(routes!(inboxes::hold_day, inboxes::release_day))
         .routes(routes!(messages::find_message, messages::forget_message))
@@ -93,7 +93,13 @@ pub(crate) fn router(database: ManagedDatabase, tokens: Vec<Token>) -> Router {
         .route("/openapi.json", get(async || document))
         .merge(protected)
         .fallback(async || ApiError::not_found("There is no such endpoint"))
-        .method_not_allowed_fallback(async || ApiError::method_not_allowed())
+        .method_not_allowed_fallback(async || {
+            ApiError::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "method-not-allowed",
+                "See /openapi.json",
+            )
+        })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(TimeoutLayer::with_status_code(
             StatusCode::GATEWAY_TIMEOUT,

@@ -1,4 +1,4 @@
-//! The plan, the runs, repairs and the pause.
+//! The endpoints for the plan, the runs, repairs, the pause and the history.
 
 use axum::{
     Json,
@@ -11,6 +11,7 @@ use super::{
     access::Authorized,
     error::{Answer, ApiError},
     extract::{Body, Path, Query, ReasonQuery},
+    inboxes::Items,
 };
 use crate::{
     commands::{
@@ -20,10 +21,10 @@ use crate::{
     },
     inbox::QualifiedName,
     plan::MAX_FORECAST_DAYS,
-    postgres::{Pause, RunRecord},
+    postgres::{Event, Pause, RunRecord},
 };
 
-const RUNS_PER_PAGE: u8 = 50;
+const EVENTS_PER_PAGE: u8 = 100;
 
 /// What runs will do.
 #[derive(Serialize, ToSchema)]
@@ -57,37 +58,17 @@ pub(super) async fn plan(
     Ok(Json(Plan { steps }))
 }
 
-/// A page of runs.
-#[derive(Serialize, ToSchema)]
-pub(super) struct RunList {
-    items: Vec<RunRecord>,
-    /// The value of `before` for the next page; `None` on the last one.
-    next_cursor: Option<i64>,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct Cursor {
-    /// Only runs with a smaller number.
-    before: Option<i64>,
-}
-
-/// The runs that had something to do, newest first.
-#[utoipa::path(get, path = "/v1/runs", params(Cursor), responses((status = 200, body = RunList)))]
-pub(super) async fn runs(
-    database: Authorized,
-    Query(Cursor { before }): Query<Cursor>,
-) -> Answer<Json<RunList>> {
-    let items = history::runs(&database.context, before, RUNS_PER_PAGE.into());
-    let items = database.request(items).await?;
-    let next_cursor = items.get(usize::from(RUNS_PER_PAGE) - 1).map(|run| run.id);
-    Ok(Json(RunList { items, next_cursor }))
+/// The last 50 runs that had something to do, newest first.
+#[utoipa::path(get, path = "/v1/runs", responses((status = 200, body = Items<RunRecord>)))]
+pub(super) async fn runs(database: Authorized) -> Answer<Json<Items<RunRecord>>> {
+    let items = database.request(history::runs(&database.context)).await?;
+    Ok(Json(Items { items }))
 }
 
 /// Starts a run. If one works already, that one is returned.
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
 pub(super) async fn start_run(database: Authorized) -> Answer<Started> {
-    let id = database.runs.clone().request().await?;
+    let id = database.runs.request().await?;
     let context = database.context(None, "");
     database
         .request(history::record(&context, format!("start run {id}")))
@@ -107,7 +88,7 @@ pub(super) async fn repair(
 ) -> Answer<Started> {
     let context = database.context(Some(name), query.reason);
     database.request(repair::repair(&context)).await?;
-    Ok(started(database.runs.clone().request().await?))
+    Ok(started(database.runs.request().await?))
 }
 
 type Started = (StatusCode, [(HeaderName, String); 1]);
@@ -153,4 +134,38 @@ pub(super) async fn resume(
         return Err(ApiError::not_found("Maintenance is not paused"));
     }
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// A page of events.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Events {
+    pub(super) items: Vec<Event>,
+    /// The value of `before` for the next page; `None` on the last one.
+    pub(super) next_cursor: Option<i64>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct EventQuery {
+    /// Only the events of this inbox, and those of the whole database.
+    #[param(value_type = Option<String>)]
+    pub(super) inbox: Option<QualifiedName>,
+    /// Only events with a smaller number.
+    before: Option<i64>,
+}
+
+/// The history of problems, repairs, runs, policies and commands, newest first.
+#[utoipa::path(get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events)))]
+pub(super) async fn events(
+    database: Authorized,
+    Query(EventQuery { inbox, before }): Query<EventQuery>,
+) -> Answer<Json<Events>> {
+    let context = database.context(inbox, "");
+    let items = database
+        .request(history::events(&context, before, EVENTS_PER_PAGE.into()))
+        .await?;
+    let next_cursor = items
+        .get(usize::from(EVENTS_PER_PAGE) - 1)
+        .map(|event| event.id);
+    Ok(Json(Events { items, next_cursor }))
 }

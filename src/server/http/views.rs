@@ -11,7 +11,6 @@ use serde::Deserialize;
 use super::{
     access::Authorized,
     error::{Answer, ApiError},
-    events,
     extract::{Path, Query},
     inboxes, messages, runs,
 };
@@ -67,10 +66,7 @@ pub(super) async fn message(
     while query.pop_if(|(_, value)| value.is_empty()).is_some() {}
     let frame = &frame(&database).await?;
     let key = messages::values(&query, "key");
-    let inbox = match messages::inbox(&query) {
-        Ok(inbox) => inbox,
-        Err(error) => return show_error(frame, &error),
-    };
+    let inbox = messages::inbox(&query).unwrap_or_default();
     let (status, result) = match messages::find_message(database, Query(query)).await {
         Ok(Json(found)) => (StatusCode::OK, Ok(found.items)),
         Err(error) => (error.status(), Err(error.sentence())),
@@ -86,12 +82,12 @@ pub(super) async fn message(
     )
 }
 
-pub(super) async fn history(database: Authorized, input: Input<events::EventQuery>) -> View {
+pub(super) async fn history(database: Authorized, input: Input<runs::EventQuery>) -> View {
     let frame = &frame(&database).await?;
     let page = async {
         let filter = input?;
         let inbox = filter.0.inbox.clone();
-        let Json(found) = events::events(database, filter).await?;
+        let Json(found) = runs::events(database, filter).await?;
         Ok(HistoryPage {
             frame,
             inbox,
@@ -121,13 +117,11 @@ async fn frame(database: &ManagedDatabase) -> Answer<Frame> {
 fn show(frame: &Frame, page: Answer<impl Template>) -> View {
     match page {
         Ok(page) => render(StatusCode::OK, &page),
-        Err(error) => show_error(frame, &error),
+        Err(error) => {
+            let text = error.sentence();
+            render(error.status(), &ErrorPage { frame, text })
+        }
     }
-}
-
-fn show_error(frame: &Frame, error: &ApiError) -> View {
-    let text = error.sentence();
-    render(error.status(), &ErrorPage { frame, text })
 }
 
 fn render(status: StatusCode, page: &impl Template) -> View {

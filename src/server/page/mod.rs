@@ -117,12 +117,9 @@ impl Frame {
             .to_string()
     }
 
-    fn search_form(&self, inbox: Option<&QualifiedName>, values: &[String]) -> SearchForm {
-        let searched = self
-            .snapshot
-            .inboxes
-            .iter()
-            .filter(|view| inbox.is_none_or(|name| view.name == *name));
+    fn search_form(&self, inbox: &Option<QualifiedName>, values: &[String]) -> SearchForm {
+        let is_searched = |view: &&InboxView| inbox.iter().all(|name| view.name == *name);
+        let searched = self.snapshot.inboxes.iter().filter(is_searched);
         let mut keys = Vec::from_iter(searched.map(|view| &view.key));
         keys.dedup();
         let field = |index: usize| {
@@ -136,7 +133,7 @@ impl Frame {
         };
         let length = keys.iter().map(|key| key.len()).max().unwrap_or(1);
         SearchForm {
-            inbox: inbox.cloned(),
+            inbox: inbox.clone(),
             fields: (0..length).map(field).collect(),
         }
     }
@@ -145,11 +142,8 @@ impl Frame {
 impl OverviewPage<'_> {
     fn summary(&self) -> String {
         let inboxes = &self.frame.snapshot.inboxes;
-        let affected = inboxes
-            .iter()
-            .filter(|inbox| inbox.status == Status::Failing)
-            .count();
-        let all = inboxes.len();
+        let failing = inboxes.iter().filter(|one| one.status == Status::Failing);
+        let (affected, all) = (failing.count(), inboxes.len());
         match self.frame.snapshot.observed_at {
             None => "The inboxes have not been read yet.".into(),
             Some(at) if self.frame.snapshot.stale => {
@@ -171,10 +165,6 @@ impl OverviewPage<'_> {
         inboxes.sort_by_key(|inbox| Reverse(inbox.status));
         inboxes
     }
-
-    fn search_form(&self) -> SearchForm {
-        self.frame.search_form(None, &[])
-    }
 }
 
 impl InboxPage<'_> {
@@ -185,18 +175,10 @@ impl InboxPage<'_> {
         )
     }
 
-    fn search_form(&self) -> SearchForm {
-        self.frame.search_form(Some(&self.inbox.name), &[])
-    }
-
     /// In percent. An empty day is still visible.
     fn bar_height(&self, day: &PartitionView) -> i64 {
-        let most = self
-            .inbox
-            .partitions
-            .iter()
-            .filter_map(|day| day.rows_estimate)
-            .fold(1, Ord::max);
+        let days = self.inbox.partitions.iter();
+        let most = days.filter_map(|day| day.rows_estimate).fold(1, Ord::max);
         (100 * day.rows_estimate.unwrap_or_default() / most).max(3)
     }
 
@@ -220,21 +202,10 @@ impl InboxPage<'_> {
 }
 
 impl MessagePage<'_> {
-    fn search_form(&self) -> SearchForm {
-        self.frame.search_form(self.inbox.as_ref(), &self.key)
-    }
-
     /// The query by which the API finds this message.
     fn query(&self, message: &Message) -> String {
-        let key = self
-            .key
-            .iter()
-            .map(|part| format!("&key={}", url_encode(part)));
-        format!(
-            "inbox={}{}",
-            url_encode(&message.inbox),
-            String::from_iter(key)
-        )
+        let key = Vec::from_iter(self.key.iter().map(url_encode)).join("&key=");
+        format!("inbox={}&key={key}", url_encode(&message.inbox))
     }
 }
 

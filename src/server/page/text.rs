@@ -22,13 +22,8 @@ pub(super) fn number(count: &Option<impl ToString>) -> String {
         return "–".into();
     };
     let digits = count.to_string();
-    let groups: Vec<&str> = digits
-        .as_bytes()
-        .rchunks(3)
-        .rev()
-        .filter_map(|group| std::str::from_utf8(group).ok())
-        .collect();
-    groups.join(",")
+    let groups = digits.as_bytes().rchunks(3).rev();
+    Vec::from_iter(groups.map(String::from_utf8_lossy)).join(",")
 }
 
 pub(super) fn size(bytes: &Option<i64>) -> String {

@@ -76,10 +76,7 @@ fn days(inboxes: &[InboxView]) -> impl Iterator<Item = &PartitionView> {
 /// How long partitions are ready in every inbox, and what comes then.
 fn runway(inboxes: &[InboxView], now: DateTime<Utc>) -> Option<Tile> {
     const SECOND: TimeDelta = TimeDelta::seconds(1);
-    let seconds = inboxes
-        .iter()
-        .filter_map(|inbox| inbox.runway_seconds)
-        .min()?;
+    let seconds = inboxes.iter().filter_map(|one| one.runway_seconds).min()?;
     let end = now + TimeDelta::seconds(seconds);
     let is_missing = |day: &PartitionView| {
         day.state == PartitionState::Missing && day.from >= Some(end - SECOND)

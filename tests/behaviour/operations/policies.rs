@@ -1,7 +1,5 @@
 //! The database knows its inboxes and their policies. No default replaces a missing setting.
 
-use chrono::TimeDelta;
-
 use crate::support::scenario::{FIRST_PARTITION, Scenario, attempt};
 
 /// An inbox that keeps 30 days, 20 days after its first message.
@@ -135,22 +133,18 @@ async fn commands_that_only_read_store_no_setting() {
 #[tokio::test]
 async fn a_service_stores_its_settings_once_for_each_inbox() {
     let scenario = Scenario::inbox().await;
-    let service = scenario.inboxd(&["serve", "--retention=30d"]).start();
+    let _service = scenario.inboxd(&["serve", "--retention=30d"]).start();
     let has_retention = async |table: &str, days: &str| {
         let query = format!("select where col_description('{table}'::regclass, 4) ~ '{days}days'");
         scenario.wait_for(&query).await;
     };
     has_retention("inbox", "30").await;
-    let now = scenario.server.clock.now();
-    service
-        .status_after("/last_run/finished_at", now - TimeDelta::minutes(1))
-        .await;
 
     // A later change holds, so two replicas do not change the policy back and forth.
-    scenario.ok(&["run", "--retention=40d"]).await;
+    scenario.ok(&["run", "--retention=20d"]).await;
     scenario.ok(&["init", "--inbox=mail"]).await;
     has_retention("mail", "30").await;
-    has_retention("inbox", "40").await;
+    has_retention("inbox", "20").await;
 }
 
 #[tokio::test]

@@ -197,7 +197,7 @@ fn receive(consumer: &BaseConsumer<Group>, message: OwnedMessage) -> Fetched {
     let partitions = &consumer.context().partitions;
     let (offsets, was_truncated) = partitions.receive(partition, message.offset());
     if was_truncated {
-        commit_back(consumer, &message, offsets.lock().position());
+        commit_back(consumer, &message, lock(&offsets).position());
     }
     (message, offsets)
 }

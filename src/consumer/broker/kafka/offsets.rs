@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
 };
 
 use crate::consumer::lock;
@@ -15,7 +15,7 @@ type Partition = (String, i32);
 pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Offsets>>>);
 
 /// The offsets of a partition, from its assignment until it is revoked.
-pub(super) struct Offsets(Mutex<Segment>);
+pub(super) type Offsets = Mutex<Segment>;
 
 /// The offsets since the assignment, or since the latest truncation of the log.
 pub(super) struct Segment {
@@ -31,26 +31,17 @@ pub(super) struct Segment {
     pub(super) is_revoked: bool,
 }
 
-impl Offsets {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Segment> {
-        lock(&self.0)
-    }
-}
-
 impl Segment {
     fn revoke(&mut self) {
         self.is_revoked = true;
         if let Some(earlier) = &self.earlier {
-            earlier.lock().revoke();
+            lock(earlier).revoke();
         }
     }
 
     /// The first unsettled offset that is still in the log, or else the end.
     pub(super) fn position(&self) -> i64 {
-        let earlier = self
-            .earlier
-            .as_ref()
-            .map(|offsets| offsets.lock().position());
+        let earlier = self.earlier.as_ref().map(|old| lock(old).position());
         let own = self.unsettled.first().copied().unwrap_or(self.end);
         earlier.filter(|offset| *offset < self.start).unwrap_or(own)
     }
@@ -62,9 +53,7 @@ impl Partitions {
     pub(super) fn receive(&self, partition: Partition, offset: i64) -> (Arc<Offsets>, bool) {
         let mut partitions = lock(&self.0);
         let earlier = partitions.get(&partition).cloned();
-        let was_truncated = earlier
-            .as_ref()
-            .is_some_and(|offsets| offset < offsets.lock().end);
+        let was_truncated = earlier.as_ref().is_some_and(|old| offset < lock(old).end);
         if earlier.is_none() || was_truncated {
             let mut segment = Segment {
                 earlier,
@@ -75,10 +64,10 @@ impl Partitions {
                 is_revoked: false,
             };
             segment.stored = segment.position();
-            partitions.insert(partition.clone(), Arc::new(Offsets(Mutex::new(segment))));
+            partitions.insert(partition.clone(), Arc::new(Mutex::new(segment)));
         }
         let offsets = Arc::clone(&partitions[&partition]);
-        let mut segment = offsets.lock();
+        let mut segment = lock(&offsets);
         segment.unsettled.insert(offset);
         segment.end = offset + 1;
         drop(segment);
@@ -88,7 +77,7 @@ impl Partitions {
     /// The partitions whose position has changed since the last call, with that position.
     pub(super) fn settled(&self) -> Vec<(Partition, i64)> {
         let advance = |(partition, offsets): (&Partition, &Arc<Offsets>)| {
-            let mut segment = offsets.lock();
+            let mut segment = lock(offsets);
             let position = segment.position();
             let before = std::mem::replace(&mut segment.stored, position);
             (position != before).then(|| (partition.clone(), position))
@@ -100,7 +89,7 @@ impl Partitions {
     pub(super) fn revoke(&self, is_revoked: impl Fn(&str, i32) -> bool) {
         let mut partitions = lock(&self.0);
         for (_, offsets) in partitions.extract_if(|(topic, number), _| is_revoked(topic, *number)) {
-            offsets.lock().revoke();
+            lock(&offsets).revoke();
         }
     }
 }
@@ -118,7 +107,7 @@ mod tests {
         let group = Partitions::default();
         let [offsets, ..] = [4, 5, 6, 9].map(|offset| group.receive(orders(), offset).0);
         for (settled, committed) in [(5, None), (9, None), (4, Some(6)), (6, Some(10))] {
-            offsets.lock().unsettled.remove(&settled);
+            lock(&offsets).unsettled.remove(&settled);
             let expected: Vec<_> = committed
                 .map(|offset| (orders(), offset))
                 .into_iter()
@@ -134,13 +123,13 @@ mod tests {
         assert!(!group.receive(orders(), 100).1);
         let (new, was_truncated) = group.receive(orders(), 7);
         assert!(was_truncated);
-        new.lock().unsettled.clear();
+        lock(&new).unsettled.clear();
         assert_eq!(
             group.settled(),
             [],
             "5 is still in the log, and not settled"
         );
-        old.lock().unsettled.remove(&5);
+        lock(&old).unsettled.remove(&5);
         assert_eq!(group.settled(), [(orders(), 8)]);
     }
 }

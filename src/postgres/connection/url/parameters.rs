@@ -26,7 +26,7 @@ const VARIABLES: [(&str, &str); 15] = [
 ];
 
 const PASSED_TO_SQLX: &str = "user dbname options sslcert sslkey application_name";
-const READ_HERE: &str = "host hostaddr port password sslmode sslrootcert connect_timeout";
+const READ_HERE: &str = "host port password sslmode sslrootcert connect_timeout";
 
 /// inboxd has its own encoding and deadlines, and always looks for the one writable host.
 const WITHOUT_EFFECT: &str = "client_encoding fallback_application_name load_balance_hosts \
@@ -72,7 +72,7 @@ pub(super) fn read(
         .iter()
         .try_for_each(|(key, value)| check_support(key, value))?;
     // These values are shown. `host=db;password=…` is the syntax of other drivers.
-    let is_shown = |key| lists("host hostaddr dbname user", key);
+    let is_shown = |key| lists("host dbname user", key);
     let has_more = |value: &str| value.contains('=') || value.contains("://");
     if parameters
         .iter()

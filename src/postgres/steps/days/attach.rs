@@ -9,11 +9,10 @@ use crate::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        Part, Session, Sql,
-        catalog::blockers::WaitsFor,
+        History, Kind, Part, Session, Sql, WaitsFor,
         ddl::{lock_limits, partitions},
         sql,
-        steps::{History, Kind, repairs::reset_guard},
+        steps::repairs::reset_guard,
     },
 };
 
@@ -51,8 +50,7 @@ pub(super) async fn after(
     mut statements: Vec<Sql>,
 ) -> Result<()> {
     // The guard would trust its filter for this day, and the filter may lack the day's messages.
-    let filter = inbox.guard.as_ref().and_then(|guard| guard.filter.as_ref());
-    if filter.is_some_and(|filter| filter.covers(day.range)) {
+    if inbox.filter().is_some_and(|one| one.covers(day.range)) {
         reset_guard::apply(session, inbox, None).await?;
     }
     if let Some(default) = inbox.parent.default_partition() {

@@ -8,12 +8,7 @@ use crate::{
     error::Result,
     inbox::{Bound, Day, GuardState},
     inspect::Inbox,
-    postgres::{
-        Session,
-        catalog::blockers::WaitsFor,
-        guard::Guard,
-        steps::{History, Kind},
-    },
+    postgres::{History, Kind, Session, WaitsFor, guard::Guard},
 };
 
 pub(crate) const KIND: Kind = Kind {

@@ -7,12 +7,7 @@ use crate::{
     error::Result,
     inspect::Inbox,
     plan::Target,
-    postgres::{
-        Session,
-        catalog::blockers::WaitsFor,
-        ddl::partitions,
-        steps::{History, Kind},
-    },
+    postgres::{History, Kind, Session, WaitsFor, ddl::partitions},
 };
 
 pub(crate) const KIND: Kind = Kind {

@@ -8,15 +8,13 @@ use crate::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        Part, Session, Sql,
+        History, Kind, Part, Session, Sql, WaitsFor,
         advisory_locks::PAUSE_LOCK,
-        catalog::blockers::WaitsFor,
         ddl::{
             keep_while,
             lock_limits::{self, SHORT_LOCK_TIMEOUT},
         },
         sql, sql_file,
-        steps::{History, Kind},
         store::partitions,
     },
 };
@@ -63,10 +61,7 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
         timeout = SHORT_LOCK_TIMEOUT,
         partition = day.partition.quoted(),
         // Without a filter, the guard of any transaction visits every day.
-        visits_all = inbox
-            .guard
-            .as_ref()
-            .is_some_and(|guard| guard.filter.is_none()),
+        visits_all = inbox.guard.is_some() && inbox.filter().is_none(),
     );
     let mut statements = lock_limits::lock_if_unused(&day.partition);
     statements.extend([limit_wait, detach(inbox, day, "finalize")]);

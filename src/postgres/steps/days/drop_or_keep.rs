@@ -8,10 +8,8 @@ use crate::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        Part, Session, Sql,
-        catalog::blockers::WaitsFor,
-        ddl::{change_trigger, comments, lock_limits},
-        steps::{History, Kind},
+        History, Kind, Part, Session, Sql, WaitsFor,
+        ddl::{comments, lock_limits, triggers},
         store::partitions,
     },
 };
@@ -37,7 +35,7 @@ pub(crate) async fn drop_day(session: &mut Session, inbox: &Inbox, day: &Target)
 pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let table = &day.partition;
     let mut statements = lock_limits::lock_if_unused(table);
-    statements.extend([change_trigger::drop_from(table), comments::unmark(table)]);
+    statements.extend([triggers::drop_from(table), comments::unmark(table)]);
     check_and_execute(session, inbox, day, statements).await
 }
 

@@ -8,13 +8,7 @@ use crate::{
     error::{Error, ErrorKind, Result},
     inbox::OpenDays,
     inspect::Inbox,
-    postgres::{
-        Session,
-        catalog::{self, blockers::WaitsFor},
-        guard::Guard,
-        sql,
-        steps::{History, Kind},
-    },
+    postgres::{History, Kind, Session, WaitsFor, catalog, guard::Guard, sql},
 };
 
 pub(crate) const KIND: Kind = Kind {
@@ -40,7 +34,8 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDay
         "alter table only {inbox} alter inbox_day set statistics -1",
         inbox = inbox.name()
     )];
-    statements.extend(guard.save(guard.state.clone().with_open(days)));
+    guard.state.open = days;
+    statements.extend(guard.save());
     statements.push(guard.raise_latest_day());
     session.execute_as(&guard.parent.owner, statements).await?;
 

@@ -7,10 +7,8 @@ use crate::{
     inbox::QualifiedName,
     inspect::Inbox,
     postgres::{
-        Part, Session,
-        catalog::blockers::WaitsFor,
+        History, Kind, Part, Session, WaitsFor,
         ddl::{alter, lock_limits},
-        steps::{History, Kind},
     },
 };
 
@@ -28,12 +26,8 @@ pub(crate) async fn apply(
 ) -> Result<()> {
     let mut statements = vec![lock_limits::yield_to_dump(table, inbox.name())];
     statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
-    for change in inbox
-        .parent
-        .adjustments()
-        .iter()
-        .filter(|one| one.table == *table)
-    {
+    let adjustments = inbox.parent.adjustments();
+    for change in adjustments.iter().filter(|one| one.table == *table) {
         statements.extend(
             change
                 .row_security

@@ -7,12 +7,10 @@ use crate::{
     inbox::{Day, GuardState, marker},
     inspect::{GuardDefect, Inbox},
     postgres::{
-        Role, Script, Session, Sql,
-        catalog::{self, blockers::WaitsFor},
+        History, Kind, Role, Script, Session, Sql, WaitsFor, catalog,
         ddl::{lock_limits, schemas},
         guard::{self, Guard},
         sql,
-        steps::{History, Kind},
     },
 };
 
@@ -33,14 +31,12 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
 /// the inbox only for the parts that need it.
 pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
     let attached = inbox.parent.attached_days();
-    let state = inbox.guard.clone().unwrap_or_else(|| {
+    let mut state = inbox.guard.clone().unwrap_or_else(|| {
         let day = attached.range(today..).next().or(attached.last());
         GuardState::new(fastrand::i64(0..), day.copied().unwrap_or(today))
     });
-    let state = GuardState {
-        version: marker::VERSION,
-        ..state.search_everywhere().accept_days(&attached)
-    };
+    (state.version, state.filter) = (marker::VERSION, None);
+    state.accept_days(&attached);
     let mut guard = Guard::new(inbox, state);
     let table = inbox.name();
     let has = |damage| inbox.guard_defects().any(|found| *found == damage);
@@ -81,10 +77,7 @@ pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
 /// The next closing gives the sequence its value again.
 fn restore_sequence(guard: &Guard) -> Sql {
     let sequence = guard.names.sequence();
-    let facts = guard
-        .parent
-        .guard_relations()
-        .find(|found| found.name == sequence);
+    let facts = guard.parent.guard_relation(&sequence);
     // PostgreSQL 14 has no unlogged sequences, and no `set logged` for them.
     let template = if facts.is_some_and(|facts| facts.is_unlogged) {
         "alter sequence {sequence} set logged"

@@ -5,10 +5,8 @@ use crate::{
     error::Result,
     inspect::Inbox,
     postgres::{
-        Part, Session,
-        catalog::blockers::WaitsFor,
-        ddl::{change_trigger, ctid_check, lock_limits, schemas},
-        steps::{History, Kind},
+        History, Kind, Part, Session, WaitsFor,
+        ddl::{lock_limits, schemas, triggers},
     },
 };
 
@@ -21,11 +19,11 @@ pub(crate) const KIND: Kind = Kind {
 
 pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
-    let function = Part::Transaction(change_trigger::create_function(inbox));
+    let function = Part::Transaction(triggers::create_change_function(inbox));
     lock_limits::execute(session, &inbox.parent, function).await?;
     for day in inbox.days_without_change_trigger().unwrap_or_default() {
         let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
-        statements.extend(change_trigger::create_on_day(inbox, day));
+        statements.extend(triggers::create_on_day(inbox, day));
         lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await?;
     }
     Ok(())
@@ -34,6 +32,6 @@ pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> 
 pub(crate) async fn on_parent(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
     let mut statements = lock_limits::lock_briefly(inbox.name(), "share row exclusive");
-    statements.extend(ctid_check::create(inbox));
+    statements.extend(triggers::create_ctid_check(inbox));
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
 }

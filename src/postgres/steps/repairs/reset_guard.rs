@@ -4,15 +4,9 @@
 
 use crate::{
     error::Result,
-    inbox::{Day, GuardState, OpenDays, QualifiedName},
+    inbox::{Day, GuardState, QualifiedName},
     inspect::Inbox,
-    postgres::{
-        Session,
-        catalog::blockers::WaitsFor,
-        guard::Guard,
-        sql,
-        steps::{History, Kind},
-    },
+    postgres::{History, Kind, Session, WaitsFor, guard::Guard, sql},
 };
 
 pub(crate) const KIND: Kind = Kind {
@@ -26,41 +20,33 @@ pub(crate) const KIND: Kind = Kind {
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<Day>) -> Result<()> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     let attached = guard.parent.attached_days();
-    guard
-        .change(session, |state| {
-            state.search_everywhere().accept_days(&attached)
-        })
-        .await?;
+    let search_all_days = |state: &mut GuardState| {
+        state.filter = None;
+        state.accept_days(&attached);
+    };
+    guard.change(session, search_all_days).await?;
     guard.wait_for_writers(session).await?;
-
-    let mut state = guard.state.clone();
     if let Some(today) = reopen {
         guard
             .change(session, |state| state.accept_from(today))
             .await?;
         guard.wait_for_writers(session).await?;
-        state = guard.state.clone().with_open(OpenDays {
-            first_open: today,
-            last_day: today,
-        });
+        (guard.state.open.first_open, guard.state.open.last_day) = (today, today);
     }
     // No transaction relies on the sequence now. The next closing waits for those that have seen
     // its old value, and raises it to the latest day that has rows.
     let lower = sql!(
         "select setval({sequence}, {day})",
         sequence = guard.names.sequence().quoted(),
-        day = state.closed_before.number()
+        day = guard.state.closed_before.number()
     );
-    let statements = [guard.save(state), vec![lower]].concat();
+    let statements = [guard.save(), vec![lower]].concat();
     session.execute_as(&guard.parent.owner, statements).await
 }
 
 /// Lets the next run build a filter, even if maintenance is paused.
 pub(crate) async fn request_filter(session: &mut Session, inbox: &QualifiedName) -> Result<()> {
-    let request = |state| GuardState {
-        is_filter_requested: true,
-        ..state
-    };
+    let request = |state: &mut GuardState| state.is_filter_requested = true;
     let mut guard = Guard::load(session, inbox).await?;
     guard.change(session, request).await
 }

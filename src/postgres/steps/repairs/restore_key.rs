@@ -9,13 +9,11 @@ use crate::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        Part, Role, Script, Session,
-        catalog::blockers::WaitsFor,
+        History, Kind, Part, Role, Script, Session, WaitsFor,
         ddl::lock_limits,
         retries,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql,
-        steps::{History, Kind},
     },
 };
 

@@ -5,11 +5,9 @@ use crate::{
     error::Result,
     inspect::{Inbox, Relation},
     postgres::{
-        Part, Session,
-        catalog::blockers::WaitsFor,
+        History, Kind, Part, Session, WaitsFor,
         ddl::{grants, lock_limits},
         sql,
-        steps::{History, Kind},
     },
 };
 

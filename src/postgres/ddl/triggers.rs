@@ -1,14 +1,14 @@
-//! The change trigger, `inboxd_change`. Its function `…_note_change` marks a day as damaged when it
-//! is truncated, and a filter when it is changed by hand.
+//! The triggers that are not part of the guard: the check for `ctid`, and the change trigger. That
+//! one marks a day as damaged when it is truncated, and a filter when it is changed by hand.
 
 use super::grants;
 use crate::{
     inbox::{ObjectNames, QualifiedName},
-    inspect::{Inbox, NOTE_CHANGE},
-    postgres::{Sql, sql},
+    inspect::{CHECK_CTID, Inbox, NOTE_CHANGE},
+    postgres::{Sql, sql, sql_file},
 };
 
-pub(crate) fn create_function(inbox: &Inbox) -> Vec<Sql> {
+pub(crate) fn create_change_function(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
@@ -42,4 +42,22 @@ alter table {table} enable always trigger inboxd_change",
         table,
         function = names.note_change(),
     )
+}
+
+/// The triggers that refuse an update or a delete by `ctid` alone, which would hit every day. The
+/// inbox must be new, or locked by the transaction.
+pub(crate) fn create_ctid_check(inbox: &Inbox) -> Vec<Sql> {
+    if !inbox.parent.takes_triggers() {
+        return Vec::new();
+    }
+    let function = inbox.object_names().check_ctid();
+    vec![
+        sql!(CHECK_CTID, function),
+        grants::revoke_all_on_function(&function, ""),
+        sql!(
+            sql_file!("partitions/ctid_triggers"),
+            inbox = inbox.name(),
+            function
+        ),
+    ]
 }
