@@ -62,7 +62,7 @@
 //! | `kafka-tls` | the same with TLS and SCRAM. It needs OpenSSL's headers and pkg-config |
 //! | `service`, the default | the program `inboxd`. It has no API, so consumers leave it out |
 
-// CONTRIBUTING.md has a map of the program's modules.
+// ARCHITECTURE.md has a map of the program's modules.
 
 #[cfg(feature = "service")]
 mod adopt;

@@ -2,7 +2,7 @@
 -- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
 with source as (
   select * from pg_class where oid =
-    coalesce(nullif(current_setting('inboxd.table', true), '')::regclass, to_regclass('inbox'))
+    regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
 ),
 -- The table and its partitions at all levels.
 tree as (

@@ -72,4 +72,4 @@ select
   ) as properties
 from pg_class source, cast(source.oid as regclass) as name
 where source.oid =
-  coalesce(nullif(current_setting('inboxd.table', true), '')::regclass, to_regclass('inbox'))
+  regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)

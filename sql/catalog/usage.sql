@@ -26,4 +26,4 @@ select
 from pg_class
 join pg_stat_all_tables as counters on relid = oid
 where oid =
-  coalesce(nullif(current_setting('inboxd.table', true), '')::regclass, to_regclass('inbox'))
+  regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)

@@ -11,7 +11,7 @@ select
   ) as is_active
 from pg_locks
 cross join
-  coalesce(nullif(current_setting('inboxd.table', true), '')::regclass, to_regclass('inbox'))
+  regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
   as inbox
 left join pg_stat_activity using (pid)
 where locktype = 'relation' and granted and pid is distinct from pg_backend_pid()

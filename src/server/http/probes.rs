@@ -66,7 +66,7 @@ mod tests {
     async fn liveness_fails_for_a_stuck_scheduler_and_not_for_an_absent_database() {
         let watchdog = Watchdog::default();
         let mut database =
-            Database::new(ConnectionString::parse("host=/nowhere", |_| None).unwrap());
+            Database::new(ConnectionString::parse("postgres://?host=/nowhere", |_| None).unwrap());
         database.heartbeat = watchdog.scheduler.clone();
         let context = Context::new(database, Scope::default(), CancellationToken::new());
         let task = tokio::spawn(scheduler::new(context, &Default::default()).1);

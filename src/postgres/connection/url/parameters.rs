@@ -64,8 +64,8 @@ pub(super) fn read(
         if follows_password && check_support(&key, &value).is_err() || value.contains('\0') {
             return Err(SYNTAX.into());
         }
-        follows_password |=
-            key.ends_with("password") && url.contains("password=") || value.contains("password");
+        let is_in_query = url.contains(&format!("?{key}=")) || url.contains(&format!("&{key}="));
+        follows_password |= key.ends_with("password") && is_in_query || value.contains("password");
         parameters.extend((!value.is_empty()).then_some((key, value)));
     }
     parameters
