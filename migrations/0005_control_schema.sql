@@ -1,20 +1,20 @@
--- The control schema: the state that runs keep between each other, and the history. Losing it loses
--- no message, because policies and holds are stored in comments on the tables themselves.
+-- The control schema holds the history, and the state that one maintenance run leaves for the next.
+-- Losing it loses no message, because policies and holds are stored in comments on the tables.
 --
--- Every migration must be repeatable, because a restore may have brought back any part of it. This
--- one replaces the migrations 1 to 4, and upgrades a schema that they have created.
+-- Every migration must be safe to run again, because a restore may have brought back only part of
+-- the schema. This migration replaces migrations 1 to 4, and upgrades a schema that they created.
 
--- The inboxes that runs have seen, so that a dropped one is reported.
+-- The inboxes that maintenance runs have seen, so that inboxd notices when one is dropped.
 create table if not exists inboxd.inboxes (
   id       uuid primary key,
   policy   jsonb not null,  -- a backup, in case a migration overwrites the comment with the policy
   exact_at timestamptz      -- when a run last saw the inbox refuse all duplicates
 );
 
--- The partitions that runs have seen, so that a dropped one is reported.
+-- The partitions that maintenance runs have seen, so that inboxd notices when one is dropped.
 create table if not exists inboxd.partitions (
   inbox       uuid not null,
-  name        text not null,     -- only compared with the names in the catalog
+  name        text not null,     -- compared with the catalog, never used in DDL
   table_oid   bigint not null,
   range       jsonb not null,
   expiry      jsonb,             -- how much of the removal delay has passed
@@ -25,12 +25,12 @@ create table if not exists inboxd.partitions (
 create table if not exists inboxd.runs (
   id          bigint primary key,
   started_at  timestamptz not null default clock_timestamp(),
-  finished_at timestamptz,                  -- null while it works, and if its process was killed
-  steps       jsonb not null default '[]',  -- each with its outcome
+  finished_at timestamptz,                  -- null while running, or if the run was killed
+  steps       jsonb not null default '[]',  -- the run's steps, each with its outcome
   error       jsonb                         -- the error that ended the run early
 );
 
--- At most one row: maintenance is paused until then.
+-- While maintenance is paused, this table has one row with the time at which the pause ends.
 create table if not exists inboxd.pause (
   only_row boolean primary key default true check (only_row),
   until    timestamptz not null,
@@ -51,17 +51,18 @@ create table if not exists inboxd.events (
   run         bigint
 );
 
--- The problems and exposures that have begun and have not ended yet.
+-- The unresolved problems, and the open exposures (periods in which duplicates can get in).
 create table if not exists inboxd.problems (
-  key   text primary key,  -- kind, severity and inbox
+  key   text primary key,  -- identifies the problem by its kind, severity and inbox
   inbox text,
   title text not null,
   since timestamptz not null
 );
 
--- The verdict that each webhook got last, so that replicas and restarts post each change once.
+-- The health verdict last posted to each webhook. It keeps a second inboxd process, or a restarted
+-- one, from posting the same change again.
 create table if not exists inboxd.webhooks (
-  id      integer primary key,  -- from a hash of the URL, which is a secret
+  id      integer primary key,  -- a hash of the URL, because the URL itself is a secret
   verdict text not null
 );
 
@@ -84,7 +85,8 @@ alter table inboxd.runs alter id set default inboxd.next_id('inboxd.runs');
 alter table inboxd.events alter id drop identity if exists;
 alter table inboxd.events alter id set default inboxd.next_id('inboxd.events');
 
--- Version 0.3 had leases, and kept an open exposure in a column of its own.
+-- Upgrade from 0.3: drop its table of leases, and move open exposures from the column
+-- inboxes.exposed_by to inboxd.problems.
 drop table if exists inboxd.leases;
 insert into inboxd.problems (key, inbox, title, since)
 select 'exposure/' || id, policy ->> 'table', cause, coalesce(exact_at, 'epoch')

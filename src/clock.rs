@@ -2,7 +2,6 @@
 
 use chrono::{DateTime, Utc};
 
-/// The current time of this machine.
 #[expect(
     clippy::disallowed_methods,
     reason = "everything else takes an instant, or calls this"

@@ -1,6 +1,6 @@
 //! Durations as text, such as `7d` or `1h 30m`. Fields use `#[serde(with = "crate::duration")]`.
 //!
-//! `humantime` 2.4 panics if a sum ends just beyond `u64::MAX` seconds. No such text reaches it.
+//! `humantime` 2.4 panics on a total just above `u64::MAX` seconds, so long input is refused first.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde::{
 };
 use serde_json::Value;
 
-/// With these limits, a text is worth at most 10^11 years, or a sixth of `u64::MAX` seconds.
+/// These limits keep a parsed duration below 10^11 years, far from where `humantime` panics.
 const MAX_TEXT_BYTES: usize = 100;
 const MAX_DIGITS: usize = 10;
 
@@ -24,7 +24,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     duration.ok_or("expected a duration such as 50ms, 36h or 7d")
 }
 
-/// Reads a `Duration` or an `Option<Duration>`.
+/// Deserializes a `Duration` or an `Option<Duration>` from text such as `36h`.
 pub(crate) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
     Serde<T>: Deserialize<'de>,

@@ -1,5 +1,5 @@
-//! The error of the service: its kind, and the detail and hint that the server or inboxd has added.
-//! SQLSTATEs are matched only here.
+//! The program's error type: a kind, a message, and a detail and hint from PostgreSQL or inboxd.
+//! This is the only file that matches SQLSTATE codes.
 
 use std::{fmt, time::Duration};
 
@@ -14,28 +14,28 @@ pub(crate) struct Error {
     pub(crate) message: String,
     pub(crate) detail: Option<String>,
     pub(crate) hint: Option<String>,
-    /// `None` if the error is not the server's.
+    /// `None` if the error did not come from PostgreSQL.
     pub(crate) sqlstate: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ErrorKind {
-    /// The test insert has found that a stored message is accepted again.
+    /// inboxd inserted a stored message again as a test, and the inbox accepted the duplicate.
     AcceptedTwice,
-    /// Another session is in the way, or the time is up. A later attempt may succeed.
+    /// A lock conflict, a deadlock or a timeout. A later attempt may succeed.
     Busy,
-    /// The control schema or one of its tables does not exist.
+    /// The schema `inboxd`, or one of its tables, does not exist.
     NotInitialized,
-    /// A transaction is processing the message that an operator wants to forget.
+    /// An operator wants to delete a message from the inbox while a transaction is processing it.
     InProgress,
-    /// An operator has named something that does not exist.
+    /// The inbox, day, run or message that an operator named does not exist.
     NotFound,
-    /// An operator's input is wrong, or a value breaks a rule of its type or of its table.
+    /// An operator's input is invalid, or a value violates its data type or a constraint.
     InvalidData,
-    /// A later attempt fails too, until somebody removes the cause.
+    /// A permanent error, such as a missing privilege. Retries fail until the cause is fixed.
     Refused,
-    /// A day has a row that matches `keep_while`.
+    /// An expired partition cannot be removed, because a row matches the `keep_while` condition.
     UnfinishedWork,
     Unreachable,
 }
@@ -77,7 +77,7 @@ impl Error {
         }
     }
 
-    /// Puts what was attempted before the message.
+    /// Prefixes the message with the operation that failed, as in `set up public.inbox: …`.
     pub(crate) fn context(self, attempt: impl fmt::Display) -> Self {
         Self {
             message: format!("{attempt}: {}", self.message),
@@ -92,7 +92,7 @@ impl From<sqlx::Error> for Error {
             .as_database_error()
             .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
         let Some(server) = server else {
-            // The driver's message would quote a character of the password.
+            // sqlx's own message would leak a character of the password, so it is replaced.
             if matches!(error, sqlx::Error::Configuration(_)) {
                 return Self::new(
                     ErrorKind::Refused,
@@ -106,7 +106,7 @@ impl From<sqlx::Error> for Error {
             "55P03" | "57014" | "40P01" | "55006" => ErrorKind::Busy,
             // integrity_constraint_violation, data_exception
             code if code.starts_with("23") || code.starts_with("22") => ErrorKind::InvalidData,
-            // The server shuts down, starts, or has ended the session.
+            // PostgreSQL is shutting down, is starting up, or has terminated the session.
             code if code.starts_with("57P") => ErrorKind::Unreachable,
             "IX005" => ErrorKind::AcceptedTwice,
             "IX004" => ErrorKind::UnfinishedWork,
@@ -122,7 +122,7 @@ impl From<sqlx::Error> for Error {
     }
 }
 
-/// Whether a connection without TLS may succeed: the handshake failed, or pg_hba.conf has no line.
+/// Whether to retry without TLS: the handshake failed, or pg_hba.conf rejected the connection.
 pub(crate) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Database(error) => error.code().as_deref() == Some("28000"),

@@ -1,26 +1,24 @@
-//! Times, durations, sizes and counts as people read them. Times are in UTC.
+//! Formats times, durations, sizes and counts for people to read. Times are in UTC.
 
 use std::{fmt::Display, time::Duration};
 
 use bytesize::ByteSize;
 use chrono::{DateTime, TimeDelta, Utc};
 
-/// `Fri 25 Dec`
 pub(crate) fn date(instant: DateTime<Utc>) -> String {
     instant.format("%a %-d %b").to_string()
 }
 
-/// `Fri 25 Dec 14:30 UTC`
 pub(crate) fn time(instant: DateTime<Utc>) -> String {
     instant.format("%a %-d %b %H:%M UTC").to_string()
 }
 
-/// `2026-12-25 14:30:05 UTC`, which SQL also reads.
+/// Formats a time as `2026-12-25 14:30:05 UTC`, which can be pasted into SQL.
 pub(crate) fn timestamp(instant: DateTime<Utc>) -> String {
     instant.format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// `3 days`, `5 hours` or `20 minutes`
+/// Rounds a duration to one unit, such as `3 days`, `5 hours` or `20 minutes`.
 pub(crate) fn rounded(duration: TimeDelta) -> String {
     match (duration.num_seconds() + 30) / 60 {
         minutes if minutes >= 2 * 24 * 60 => count(minutes / 24 / 60, "day"),
@@ -29,7 +27,7 @@ pub(crate) fn rounded(duration: TimeDelta) -> String {
     }
 }
 
-/// As [`rounded`], or `40 seconds`.
+/// Like [`rounded`], but shows a duration under two minutes in seconds: `40 seconds`.
 pub(crate) fn elapsed(duration: TimeDelta) -> String {
     match duration.num_seconds() {
         seconds @ ..120 => count(seconds.max(1), "second"),
@@ -37,18 +35,17 @@ pub(crate) fn elapsed(duration: TimeDelta) -> String {
     }
 }
 
-/// `1 day` or `2 days`
+/// Formats a number with a singular or plural noun: `1 day`, `2 days`.
 pub(crate) fn count(number: impl ToString, noun: &str) -> String {
     let number = number.to_string();
     format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
 }
 
-/// `1.1 GB`
 pub(crate) fn bytes(bytes: i64) -> String {
     ByteSize(bytes.unsigned_abs()).display().si().to_string()
 }
 
-/// A setting such as the retention: `7 days`, or `36 hours`.
+/// Formats a setting such as the retention in whole days, or else in hours: `7 days`, `36 hours`.
 pub(crate) fn duration(duration: Duration) -> String {
     match duration.as_secs().div_ceil(3_600) {
         hours if hours.is_multiple_of(24) => count(hours / 24, "day"),
@@ -56,7 +53,7 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
-/// `a, b, c and 2 more`
+/// Lists the first three items and counts the rest: `a, b, c and 2 more`.
 pub(crate) fn list(items: &[impl Display]) -> String {
     const SHOWN: usize = 3;
     let shown: Vec<String> = items.iter().take(SHOWN).map(ToString::to_string).collect();
@@ -66,18 +63,17 @@ pub(crate) fn list(items: &[impl Display]) -> String {
     }
 }
 
-/// `(a, b)`
 pub(crate) fn tuple(items: &[impl Display]) -> String {
     let items = Vec::from_iter(items.iter().map(ToString::to_string));
     format!("({})", items.join(", "))
 }
 
-/// `--inbox public.inbox`, as a shell takes it.
+/// Formats the flag `--inbox public.inbox`, quoted so that it can be pasted into a shell.
 pub(crate) fn inbox_flag(inbox: impl Display) -> String {
     format!("--inbox {}", shell_word(&inbox.to_string()))
 }
 
-/// A text as one argument of a shell command.
+/// Quotes text, if necessary, so that a shell reads it as one argument.
 pub(crate) fn shell_word(text: &str) -> String {
     if text
         .chars()

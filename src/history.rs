@@ -1,8 +1,8 @@
 //! Tracks when problems and exposures begin and end, and writes each change into the history.
 //!
-//! An exposure is a time in which an inbox could accept a duplicate. Health checks report problems
-//! here, and runs report exposures before they repair the cause. Both are compared with the rows of
-//! `inboxd.problems`, so a change is recorded once, however many replicas see it.
+//! An exposure is a period in which an inbox could accept a duplicate. Health checks report
+//! problems here, and runs report exposures before they repair the cause. Both are compared with
+//! the table `inboxd.problems`, so each change is recorded once, however many processes see it.
 
 use std::collections::HashMap;
 
@@ -20,24 +20,25 @@ use crate::{
     },
 };
 
-/// The problems or the exposures that were found at one moment.
+/// The problems that one health check found, or the exposures that one run found.
 pub(crate) struct Findings {
     pub(crate) at: DateTime<Utc>,
     pub(crate) found: Vec<OpenProblem>,
-    /// Whether an open problem was looked for. If not, its absence does not mean that it has ended.
+    /// Whether this check looked for a given open problem. If not, the problem stays open.
     pub(crate) was_checked: Box<dyn Fn(&OpenProblem) -> bool + Send + Sync>,
 }
 
-/// A problem that has begun or ended, with a row for each of its inboxes.
+/// A problem that has begun or ended, with one row of `inboxd.problems` for each affected inbox.
 pub(crate) struct Change {
     pub(crate) has_begun: bool,
     pub(crate) rows: Vec<OpenProblem>,
-    /// `None` if an exposure has begun. It gets a single event, at its end.
+    /// The event for the history. `None` when an exposure begins, because only its end is logged.
     pub(crate) event: Option<Event>,
 }
 
 impl Findings {
-    /// The exposures of these inboxes. Each counts from the last time at which its inbox was exact.
+    /// Finds the inboxes that could accept a duplicate now. Each such exposure is dated from the
+    /// last time that its inbox was seen to refuse all duplicates.
     pub(crate) fn of_exposures(
         inboxes: &[Inbox],
         exact_at: &HashMap<Uuid, DateTime<Utc>>,
@@ -68,7 +69,7 @@ impl Findings {
         store.write(statements.collect()).await
     }
 
-    /// The open problems that have ended, and then the problems that have begun.
+    /// Returns the open problems that have ended, and then the problems that are new.
     pub(crate) fn changes(&self, open: &[OpenProblem]) -> Vec<Change> {
         let mut ended = without(open, &self.found);
         ended.retain(|row| (self.was_checked)(row));
@@ -120,7 +121,7 @@ impl Findings {
     fn time_in_doubt(&self, exposure: &OpenProblem) -> String {
         let since = Some(exposure.since).filter(|since| *since != UNKNOWN_TIME);
         let from = since.map_or("an unknown time".into(), format::timestamp);
-        // The text has whole seconds, so the end is rounded up.
+        // Timestamps are printed in whole seconds, so round the end up to cover the whole period.
         let to = format::timestamp(self.at + TimeDelta::seconds(1));
         format!(
             "messages that were delivered again between {from} and {to} may have been processed \
@@ -129,7 +130,7 @@ impl Findings {
     }
 }
 
-/// `orders: inserts fail`, or `3 inboxes: inserts fail`.
+/// Prefixes a summary with its inboxes: `orders: inserts fail`, or `3 inboxes: inserts fail`.
 pub(crate) fn title(inboxes: &[QualifiedName], summary: &str) -> String {
     match inboxes {
         [] => summary.into(),

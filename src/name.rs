@@ -1,13 +1,13 @@
-//! Names of tables and roles. [`quote`] is the only way for a name into a statement.
+//! Names of tables and roles. Every name in an SQL statement must go through [`quote`].
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// PostgreSQL cuts longer names without an error.
+/// PostgreSQL truncates longer identifiers without an error.
 const MAX_NAME_BYTES: usize = 63;
 
-/// Leaves room for the longest suffix of a partition.
+/// An inbox's name must leave room for the suffix that its partitions and their indexes get.
 const MAX_TABLE_BYTES: usize = MAX_NAME_BYTES - "_YYYY_MM_DD_pkey".len();
 
 /// The name of a role, a schema or a column, as the catalog stores it.
@@ -25,13 +25,12 @@ pub(crate) struct QualifiedName {
     pub(crate) name: String,
 }
 
-/// A text that cannot be the name of an inbox table.
+/// The error for a string that is not a valid name for an inbox table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a valid name for an inbox: {0}")]
 pub struct InvalidTable(&'static str);
 
 impl QualifiedName {
-    /// `public.inbox`
     pub(crate) fn default_inbox() -> Self {
         Self {
             schema: "public".into(),
@@ -39,7 +38,6 @@ impl QualifiedName {
         }
     }
 
-    /// Parses a name that a user has chosen for an inbox.
     pub(crate) fn parse_inbox(text: &str) -> Result<Self, InvalidTable> {
         let parsed: Self = text.parse()?;
         parsed
@@ -63,7 +61,7 @@ impl QualifiedName {
         Some(reason)
     }
 
-    /// `public.inbox_guard` for the suffix `guard`. A long name is cut before the suffix.
+    /// Appends a suffix, as in `public.inbox_guard`. A long name is truncated to fit in 63 bytes.
     pub(crate) fn with_suffix(&self, suffix: &str) -> Self {
         let end = self
             .name
@@ -71,7 +69,7 @@ impl QualifiedName {
         self.sibling(format!("{}_{suffix}", &self.name[..end]))
     }
 
-    /// Another name in the same schema.
+    /// Returns another object's name, qualified with the same schema as this one.
     pub(crate) fn sibling(&self, name: impl Into<String>) -> Self {
         Self {
             schema: self.schema.clone(),
@@ -79,12 +77,12 @@ impl QualifiedName {
         }
     }
 
-    /// The name for a statement.
+    /// The schema and the name in double quotes, safe to use in SQL.
     pub(crate) fn quoted(&self) -> String {
         format!("{}.{}", quote(&self.schema), quote(&self.name))
     }
 
-    /// The name for people, without the schema `public`.
+    /// The name as shown in messages. The schema is left out if it is `public`.
     pub(crate) fn short(&self) -> String {
         if self.schema == "public" {
             readable(&self.name)
@@ -94,12 +92,12 @@ impl QualifiedName {
     }
 }
 
-/// Quotes a name. It always does, because the keywords differ between versions of PostgreSQL.
+/// Quotes an SQL identifier, even a plain one, because keywords differ between PostgreSQL versions.
 pub(crate) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A name for people, with quotes only if the parser below needs them.
+/// Formats an identifier for display, with quotes only if it could not be parsed back without them.
 fn readable(name: &str) -> String {
     let is_plain = read_name(name).is_ok_and(|(read, _)| read == name);
     if is_plain {
@@ -121,7 +119,7 @@ impl fmt::Display for QualifiedName {
     }
 }
 
-/// Reads a name as SQL does. The schema is `public` if it is left out.
+/// Parses `schema.table` with SQL's rules for quotes and case. The default schema is `public`.
 impl FromStr for QualifiedName {
     type Err = InvalidTable;
 
@@ -146,7 +144,7 @@ impl FromStr for QualifiedName {
     }
 }
 
-/// Reads one name from the front, and returns it with the rest of the text.
+/// Parses the identifier at the start of `text`, and returns it with the rest of the text.
 fn read_name(text: &str) -> Result<(String, &str), InvalidTable> {
     let Some(mut rest) = text.strip_prefix('"') else {
         let (name, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
@@ -154,7 +152,7 @@ fn read_name(text: &str) -> Result<(String, &str), InvalidTable> {
         if !name.chars().all(is_plain) || name.starts_with(|c: char| c.is_ascii_digit() || c == '$')
         {
             return Err(InvalidTable(
-                r#"such characters need double quotes, as in "my-schema"."Inbox""#,
+                r#"special characters need double quotes, as in "my-schema"."Inbox""#,
             ));
         }
         return Ok((name.to_ascii_lowercase(), rest));

@@ -1,4 +1,5 @@
--- blockers: the locks of the other transactions in this database, those of the oldest first.
+-- blockers: the locks that other transactions hold or await in this database, oldest transaction
+-- first.
 with lock as materialized (select * from pg_locks where pid is distinct from pg_backend_pid())
 select
   virtualtransaction as id,
@@ -11,7 +12,7 @@ select
   backend_xmin is not null and usename is not null as has_snapshot,
   mode,
   granted,
-  -- A lock on an index counts as one on its table.
+  -- A lock on an index is reported as a lock on the index's table.
   case locktype when 'relation' then
     coalesce((select indrelid from pg_index where indexrelid = relation), relation)::bigint
   end as table_oid

@@ -1,4 +1,4 @@
--- control_schema: its owner, its version and its tables. No row if it does not exist.
+-- control_schema: the owner, version and tables of the schema inboxd. No row if it does not exist.
 select
   json_build_object(
     'name', pg_get_userbyid(nspowner),
@@ -12,7 +12,7 @@ select
     where refclassid = 'pg_namespace'::regclass and refobjid = pg_namespace.oid
       and classid = 'pg_class'::regclass
   ) as tables,
-  -- A restore creates the primary keys after it has loaded the rows.
+  -- Missing primary keys indicate a restore in progress, which creates them after loading the rows.
   exists (select from pg_constraint where connamespace = pg_namespace.oid and contype = 'p')
     as has_keys
 from pg_namespace

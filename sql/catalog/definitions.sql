@@ -1,6 +1,7 @@
--- definitions: what `create table … (like …)` does not copy, as statements. Each names the table,
--- so it applies to the table that has this name next.
--- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+-- definitions: statements that recreate what `create table … (like …)` does not copy, such as
+-- grants and triggers. They refer to the table by name, so they apply to a new table that takes the
+-- name.
+-- The query reads the table `inbox`, or the one named with `set inboxd.table = 'orders'`.
 select
   array(
     select pg_get_indexdef(indexrelid) from pg_index
@@ -52,7 +53,8 @@ select
     from pg_policies
     where tablename = relname and quote_ident(schemaname) = relnamespace::regnamespace::text
     union all
-    -- An event trigger may have enabled it for the new table.
+    -- Set row-level security either way, because an event trigger may have enabled it on the new
+    -- table.
     select format(
       'alter table %s %s row level security', name,
       case when relrowsecurity then 'enable' else 'disable' end

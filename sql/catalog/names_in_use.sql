@@ -1,7 +1,7 @@
--- names_in_use: another table that uses the names which an inbox needs in the partitions' schema.
--- The objects that a dropped inbox has left behind are used again.
+-- names_in_use: finds another table that already uses the names that an inbox needs in the schema
+-- for partitions. Objects left behind by a dropped inbox are no conflict, because they are reused.
 --
---   set inboxd.table = 'public.inbox';  -- it need not exist yet
+--   set inboxd.table = 'public.inbox';  -- the inbox, which need not exist yet
 --   set inboxd.schema = 'inboxd_partitions';
 with wanted as (
   select name[1] as inbox_schema, name[2] as inbox, current_setting('inboxd.schema', true) as schema
@@ -28,7 +28,7 @@ where not relispartition and (relnamespace::regnamespace::text, relname::text)
   )
 )
 union all
--- An adopted table takes its indexes along.
+-- Adoption moves a table and its indexes into that schema, so the index names must be free too.
 select taken.oid::regclass::text
 from wanted
 cross join pg_indexes

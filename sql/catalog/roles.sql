@@ -1,5 +1,5 @@
--- roles: for each table that is partitioned as an inbox is, the roles that can insert into it or that
--- its policy names. src/inspect/facts/role.rs describes the fields.
+-- roles: for each table that is partitioned like an inbox, the roles that can insert into it or
+-- that its inboxd policy names. src/inspect/facts/role.rs describes the fields.
 with parent as materialized (
   select pg_class.*, array(
     select oid from pg_roles
@@ -11,7 +11,7 @@ with parent as materialized (
   join pg_type on pg_type.oid = atttypid
   where partstrat = 'r' and (attname = 'inbox_day' or 'uuid'::regtype in (atttypid, typbasetype))
 ),
--- The settings that new sessions get. A null `setrole` stands for the whole server.
+-- The settings that new sessions start with. A null `setrole` marks a server-wide setting.
 setting as materialized (
   select setrole, setdatabase, split_part(pair, '=', 1) as name, split_part(pair, '=', 2) as value
   from pg_db_role_setting, unnest(setconfig) as pair

@@ -1,4 +1,5 @@
--- sequences: the sequences that fill columns, for each table that is partitioned as an inbox is.
+-- sequences: the sequences behind the column defaults and identity columns of each table that is
+-- partitioned like an inbox. Inserts fail once such a sequence is exhausted.
 with parent as materialized (
   select partrelid as oid
   from pg_partitioned_table
@@ -7,7 +8,7 @@ with parent as materialized (
   join pg_type on pg_type.oid = atttypid
   where partstrat = 'r' and (attname = 'inbox_day' or 'uuid'::regtype in (atttypid, typbasetype))
 ),
--- The value of a sequence cannot be read while it has one of these locks.
+-- Sequences with one of these locks are skipped, because reading their value would block.
 locked as materialized (
   select relation from pg_locks
   where locktype = 'relation' and mode in ('AccessExclusiveLock', 'ShareRowExclusiveLock')
@@ -19,16 +20,16 @@ select
   case when has_sequence_privilege(seqrelid, 'select') and seqrelid not in (table locked)
     then pg_sequence_last_value(seqrelid) = seqmax and seqincrement > 0 and not seqcycle
   end is true as is_exhausted,
-  (select xmin from pg_class where oid = seqrelid)::text as version  -- changes with its privileges
+  (select xmin from pg_class where oid = seqrelid)::text as version  -- changes on grant or revoke
 from parent
 cross join lateral (
   select refobjid from pg_attrdef
   join pg_depend on classid = 'pg_attrdef'::regclass and objid = pg_attrdef.oid
   where adrelid = parent.oid and refclassid = 'pg_class'::regclass
   union
-  select objid from pg_depend  -- of an identity column
+  select objid from pg_depend  -- the sequence of an identity column
   where refclassid = 'pg_class'::regclass and refobjid = parent.oid
     and classid = refclassid and deptype = 'i' and refobjsubid > 0
 ) as used (oid)
--- The offset keeps the planner from reading all other sequences.
+-- `offset 0` forces a lookup by oid, so that the query does not read every sequence.
 cross join lateral (select * from pg_sequence where seqrelid = used.oid offset 0) as sequence

@@ -1,4 +1,4 @@
--- session: the backend and the role of this session.
+-- session: this session's backend process, whether it is read-only, and its login role's rights.
 select
   pg_backend_pid() as pid,
   clock_timestamp() as connected_at,

@@ -13,22 +13,24 @@ writer as (
 select
   inbox::bigint,
   id,
-  -- Without pg_read_all_stats, the state of another role's session is hidden. Its locks are not.
-  -- A session that waits for the disk may be stuck, or only be reading a lot.
+  -- Flag a writer that may or may not be stuck. Without pg_read_all_stats, the state of another
+  -- role's session is hidden. A session that waits for I/O may just be reading a lot.
   (writer.pid is not null and state is null or wait_event_type in ('IO', 'LWLock')) is true
     as is_in_doubt,
   wait_event is not distinct from 'SyncRep' as is_committing,
   case
-    -- A duplicate waits for its first delivery: for the guard's lock, or without a guard for the
-    -- other transaction. A wait for a row is of the same type, but has a lock on the tuple too.
+    -- Waiting for another delivery of the same message is normal, and is not reported. That is a
+    -- wait for the guard's advisory lock or, without a guard, for the other transaction. A wait for
+    -- a locked row looks like the latter, but also holds a tuple lock.
     when awaited.locktype = case
         when exists (select from pg_attribute where attrelid = inbox and attname = 'inbox_day')
         then 'advisory' else 'transactionid'
       end
-      -- The guard's keys have 64 random bits, unlike the numbers that most applications use.
+      -- Recognize the guard's advisory locks by their random 64-bit keys. Most applications use
+      -- small numbers.
       and (awaited.locktype <> 'advisory' or awaited.objsubid = 1
         and awaited.classid::bigint not in (0, 4294967295))
-      and blockers <@ array(select coalesce(pid, 0) from writer)  -- 0 is a prepared transaction
+      and blockers <@ array(select coalesce(pid, 0) from writer)  -- pid 0: prepared transaction
       and not exists (select from lock where pid = writer.pid and locktype = 'tuple')
       then null
     when awaited.locktype is not null then format(

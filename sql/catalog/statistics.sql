@@ -1,8 +1,8 @@
--- statistics: the server's counters for the tables that are named in a setting. Those of a table
--- include those of its partitions.
+-- statistics: the server's activity counters for the tables in the setting inboxd.tables. The
+-- counters of a partitioned table include its partitions.
 --
 --   set inboxd.tables = '{inbox}';
---   set inboxd.changes = '{120}';   -- leaves a table out if it has had this many changes
+--   set inboxd.changes = '{120}';   -- skips a table whose change count is still this number
 --   set inboxd.sizes = '{inbox}';   -- the tables whose size is measured too
 with recursive tree (root, oid) as (
   select oid, oid from unnest(
@@ -15,7 +15,8 @@ with recursive tree (root, oid) as (
   union all
   select root, inhrelid from tree join pg_inherits on inhparent = oid
 ),
--- The size of a table cannot be read while it, or one of its indexes, is locked exclusively.
+-- A table's size is skipped while it or one of its indexes is locked exclusively, because reading
+-- the size would block.
 locked as materialized (
   select coalesce((select indrelid from pg_index where indexrelid = relation), relation)
   from pg_locks
@@ -30,7 +31,7 @@ select
   sum(case
     when root in (table measured) and oid not in (table locked) then pg_total_relation_size(oid)
   end) as bytes,
-  -- After a crash or a failover, the counter begins at 0 until the table is analyzed.
+  -- A crash or a failover resets the live-row counter to 0, so fall back on reltuples then.
   sum(case
     when relkind = 'p' then 0
     when pg_stat_get_tuples_inserted(oid) >= reltuples then pg_stat_get_live_tuples(oid)

@@ -1,19 +1,19 @@
--- tables: the facts about all tables that inboxd has marked, with their partitions and our objects.
--- src/inspect/facts describes the fields. Nothing here may wait for a lock, and version.sql must
--- notice every change of the result. Two settings change which tables are read:
+-- tables: describes each table marked "Managed by inboxd", its partitions and inboxd's objects.
+-- src/inspect/facts describes the fields. This query must never wait for a lock, and version.sql
+-- must detect every change of its result. Two settings choose the tables:
 --
---   set inboxd.names = '[["public", "orders"]]';  -- these tables too
---   set inboxd.only_names = on;                   -- and no others
+--   set inboxd.names = '[["public", "orders"]]';  -- read these tables too
+--   set inboxd.only_names = on;                   -- read only the named tables
 --
--- It finds the tables (1) and their relations (2). Then it describes the relations (4) and the
--- tables (5), with lookups that both share (3).
+-- Parts 1 and 2 find the tables and their relations. Part 3 has shared lookups. Parts 4 and 5
+-- describe the relations and the tables.
 with marked as materialized (
   select objoid as oid, objsubid
   from pg_description
-  where objoid >= 16384  -- the first oid of users' objects
+  where objoid >= 16384  -- lower oids belong to built-in objects
     and classoid = 'pg_class'::regclass and strpos(description, 'Managed by inboxd') > 0
 ),
--- The value of a sequence cannot be read while it has one of these locks.
+-- Sequences with one of these locks are skipped, because reading their value would block.
 locked as materialized (
   select relation as oid from pg_locks
   where locktype = 'relation' and mode in ('AccessExclusiveLock', 'ShareRowExclusiveLock')
@@ -26,8 +26,8 @@ parent as materialized (
   from pg_class
   left join pg_partitioned_table on partrelid = oid and partstrat = 'r' and partnatts = 1
   cross join col_description(oid, partattrs[0]) as policy_comment
-  -- Our objects share a schema and a prefix. The majority of our triggers' functions decides, in
-  -- case one was moved, renamed or replaced.
+  -- Find the schema and name prefix of inboxd's objects from the functions of its triggers. The
+  -- majority decides, in case one function was moved, renamed or replaced.
   left join lateral (
     select pronamespace as our_schema, prefix
     from pg_proc
@@ -46,18 +46,18 @@ parent as materialized (
     join pg_namespace on nspname = name ->> 0
     join pg_class on relnamespace = pg_namespace.oid and relname = (name ->> 1)::name
     union
-    -- An inbox has the marker on a column or on a partition.
+    -- An inbox has the comment "Managed by inboxd" on one of its columns or partitions.
     select pg_class.oid
     from marked
     left join pg_inherits on inhrelid = marked.oid
     join pg_class on pg_class.oid = case when objsubid > 0 then marked.oid else inhparent end
     where current_setting('inboxd.only_names', true) is distinct from 'on'
       and relkind = 'p' and not relispartition and relpersistence <> 't'
-      and (objsubid > 0 or relname !~ '_filter$')  -- the parent of an inbox's filters
+      and (objsubid > 0 or relname !~ '_filter$')  -- skips the parent of the filter tables
   ))
 ),
 
--- 2. The relations to describe, each with its parent and its purpose there.
+-- 2. The relations to describe: partitions, the guard's objects, and detached partitions.
 member (oid, parent, purpose) as (
   select inhrelid, parent.oid, 'partition' from parent join pg_inherits on inhparent = parent.oid
   union all
@@ -68,10 +68,10 @@ member (oid, parent, purpose) as (
     where relname > (prefix || '_f')::name and relname < (prefix || '_m')::name
       and relnamespace = our_schema
       and substr(relname, length(prefix) + 1) ~ '^_(latest|filter(_[0-9]+)?)$'
-    offset 0  -- keeps the index scan
+    offset 0  -- makes the planner use the index on relname
   ) as object
   union all
-  -- If a detached day has lost its marker, our trigger still finds it.
+  -- A detached partition is recognized by inboxd's comment, or else by inboxd's trigger on it.
   select oid, null, 'detached'
   from (
     select oid from marked where objsubid = 0
@@ -83,7 +83,7 @@ member (oid, parent, purpose) as (
     and not relispartition and relkind in ('r', 'p')
     and relname !~ '_filter(_[0-9]+)?$'
 ),
--- `Descendant`: the partitions at all levels, and the filters.
+-- For the Rust type `Descendant`: the partitions at all levels, and the filter tables.
 descendants as materialized (
   with recursive tree (oid, parent, purpose) as (
     select oid, parent, purpose from member
@@ -108,7 +108,7 @@ descendants as materialized (
   group by parent
 ),
 
--- 3. Lookups by oid. The first has the privileges of roles other than the owner.
+-- 3. Lookups by oid. `granted` lists the privileges of roles other than the owner.
 granted as not materialized (
   select
     pg_class.oid,
@@ -120,7 +120,8 @@ granted as not materialized (
   from pg_class, aclexplode(relacl)
   where grantee <> relowner
 ),
--- A partition's copy of a trigger is left out while it is enabled like the original.
+-- A trigger that a partition inherits is listed only if it is enabled differently from the
+-- parent's.
 triggers as not materialized (
   select
     tgrelid as oid,
@@ -192,7 +193,7 @@ own_constraints as (
   group by inhrelid
 ),
 
--- 4. `Relation`: one list for each parent and purpose.
+-- 4. For the Rust type `Relation`: one list of relations for each parent and purpose.
 relations as materialized (
   select parent, purpose, json_agg(facts) as list
   from member
@@ -211,7 +212,7 @@ relations as materialized (
         where objoid = member.oid and classoid = 'pg_class'::regclass and objsubid = 0
       ) as comment,
       array(select facts from granted where oid = member.oid and relacl is not null) as grants,
-      -- Its place in the parent.
+      -- The partition's bounds, and the state of its attachment to the parent.
       pg_get_expr(relpartbound, 0) as bound,
       format('%s:%s', inhrelid, pg_inherits.xmin) as attach_version,
       (select xmin from pg_trigger where tgrelid = member.oid and tgname = 'inboxd_guard')
@@ -224,7 +225,6 @@ relations as materialized (
         select 'toast.' || unnest(toast.reloptions) from pg_class as toast
         where toast.oid = pg_class.reltoastrelid
       ) as storage_parameters,
-      -- Its indexes.
       (select count(*) from pg_index where indrelid = member.oid) as index_count,
       array(select facts from unique_indexes where oid = member.oid order by indexrelid)
         as unique_indexes,
@@ -232,7 +232,7 @@ relations as materialized (
       array(select facts from triggers where oid = member.oid) as triggers,
       array(select rulename from rules where oid = member.oid and relhasrules) as rules,
       coalesce(own_constraints.list, '[]') as constraints,
-      -- Its own definition.
+      -- The relation's columns, its limits if it is a sequence, and properties that affect queries.
       array(
         select array[attname::text, atttypid::regtype::text] from pg_attribute
         where purpose <> 'partition' and attrelid = member.oid and attnum > 0 and not attisdropped
@@ -251,7 +251,7 @@ relations as materialized (
   group by parent, purpose
 ),
 
--- 5. `Parent`: one row for each parent.
+-- 5. For the Rust type `Parent`: one row for each table of part 1.
 facts as (
   select
     oid::bigint,
@@ -284,7 +284,6 @@ facts as (
       select not datallowconn or datconnlimit = 0
       from pg_database where datname = current_database()
     ) as is_database_closed,
-    -- The columns.
     (select attname from pg_attribute where attrelid = oid and attnum = range_column)
       as range_column,
     policy_comment,
@@ -307,9 +306,8 @@ facts as (
       where attrelid = parent.oid and attnum > 0 and not attisdropped
       order by attnum
     ) as columns,
-    -- The access of other roles.
+    -- The privileges of roles other than the owner.
     array(select facts from granted where oid = parent.oid) as grants,
-    -- The properties of the table.
     (select spcname from pg_tablespace where oid = reltablespace) as tablespace,
     relreplident as replica_identity,
     relrowsecurity as has_row_security,
@@ -317,7 +315,8 @@ facts as (
     current_setting('server_version_num')::int as server_version,
     array(select facts from unique_indexes where oid = parent.oid order by indexrelid)
       as unique_indexes,
-    -- The catalog of Citus cannot be named, because it exists only where Citus is installed.
+    -- Detect a distributed table by Citus's trigger. A query on Citus's own catalog would fail
+    -- where Citus is not installed.
     case
       when exists (
         select from pg_trigger join pg_proc on pg_proc.oid = tgfoid
@@ -344,7 +343,7 @@ facts as (
         and attrelid = tgrelid and attnum = number
       order by position
     ) as key_trigger_columns,
-    -- `OwnObjects`: our functions, the sequence and the filters.
+    -- For the Rust type `OwnObjects`: inboxd's functions, sequence and filter tables.
     case when prefix is not null then json_build_object(
       'names', format('%s.%I', our_schema::regnamespace, prefix),
       'latest_day', (

@@ -1,12 +1,14 @@
--- usage: how much an ordinary table is used, from its statistics alone. It reads none of its rows.
--- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+-- usage: estimates the size and the daily inserts of an ordinary table from its statistics, without
+-- reading its rows.
+-- The query reads the table `inbox`, or the one named with `set inboxd.table = 'orders'`.
 select
-  -- A crash resets n_live_tup, and an analyze right after a bulk load can double it.
+  -- Prefer reltuples: a crash resets n_live_tup, and an analyze after a bulk load can double it.
   case when reltuples > 0 then reltuples::bigint else n_live_tup end as rows,
   reltuples >= 0 as is_analyzed,
   pg_table_size(oid) as table_bytes,
-  -- Each bucket of a histogram has as many rows. The newer half is closer to today's rate. It
-  -- counts as at least an hour, so that a short burst is not taken for the rate.
+  -- Estimate the rows per day from the newer half of a timestamp column's histogram, whose buckets
+  -- hold equal numbers of rows. That half counts as at least an hour, so that a short burst does
+  -- not inflate the estimate.
   (
     select (reltuples * (last - middle) / (last - 1) * 86400 / greatest(
       extract(epoch from times[last]) - extract(epoch from times[middle]), 3600))::bigint

@@ -1,11 +1,11 @@
--- version: a text that changes whenever the result of tables.sql, of roles.sql or of a test insert
--- may change. It is much cheaper than those. Each change of a catalog row gives it another xmin.
--- It has the same setting `inboxd.names` as tables.sql.
+-- version: a cheap fingerprint that changes whenever the result of tables.sql, roles.sql or a test
+-- insert may change. It sums the xmin of catalog rows, which changes with every update of a row.
+-- Like tables.sql, it reads extra table names from the setting `inboxd.names`.
 with marked as materialized (
   select objoid as oid, xmin from pg_description
   where objoid >= 16384 and strpos(description, 'Managed by inboxd') > 0
 ),
--- Parents, filters, sequences and detached days.
+-- The relations to watch: inboxes, filter tables, the guards' sequences and detached partitions.
 relation as materialized (
   select oid, relkind from pg_class where oid = any (array(
     select coalesce(inhparent, oid) from marked left join pg_inherits on inhrelid = oid
@@ -21,7 +21,7 @@ ours as materialized (
   union
   select inhrelid from pg_inherits where inhparent in (select oid from relation)
   union
-  select tgrelid from pg_trigger where tgname = 'inboxd_change'  -- detached days without a marker
+  select tgrelid from pg_trigger where tgname = 'inboxd_change'  -- finds detached partitions too
 ),
 locked as materialized (
   select relation from pg_locks

@@ -4,7 +4,8 @@ select
   virtualtransaction as id,
   pid is null as is_prepared,
   mode = 'RowExclusiveLock' as is_writer,
-  -- Whether it may be reading the list of partitions, or use an old one for an insert.
+  -- Whether the transaction may be loading the list of partitions, or inserting with an outdated
+  -- one.
   pid is not null and (
     mode = 'RowExclusiveLock'
     or relation = inbox and (state like 'idle%' or application_name = 'pg_dump') is not true

@@ -1,5 +1,5 @@
--- shards: the statistics of each day of an inbox that Citus has distributed. It sends one query to
--- each node, and returns no row unless all have answered.
+-- shards: the statistics of each partition of an inbox that Citus has distributed. It sends one
+-- query to each node, and returns no rows unless all nodes respond.
 with answer as materialized (
   select success, result from run_command_on_all_nodes(format(
     $$select coalesce(json_agg(json_build_object(

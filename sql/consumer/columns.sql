@@ -1,11 +1,11 @@
--- columns: the columns of the table $1 for the consumer library, with the unique keys that
--- each belongs to. The keys of an inbox are on its partitions.
+-- columns: lists the columns of table $1 for the consumer library, each with the unique keys that
+-- include it. Partitions are searched too, because an inbox has its unique keys there.
 with recursive typed as (
   select attrelid, attname, atttypid as type
   from pg_catalog.pg_attribute
   where attrelid = $1::text::regclass and attnum > 0 and not attisdropped
   union all
-  -- Domains give way to their base types, because a cast to a domain cuts a long text silently.
+  -- Replace a domain by its base type, because a cast to a domain can silently truncate long text.
   select attrelid, attname, typbasetype
   from typed join pg_catalog.pg_type on oid = type
   where typtype = 'd'

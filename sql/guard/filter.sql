@@ -1,5 +1,5 @@
--- filter: a row for each bucket of messages, with 4 bytes of each message's hash. If the row of a
--- bucket is missing, the guard searches the partitions for its messages.
+-- filter: fills the filter table with one row per hash bucket, holding 4 bytes of each message's
+-- hash. An overfull bucket gets no row, and the guard then searches the partitions instead.
 insert into {filter} (bucket, fingerprints)
 select bucket, together
 from generate_series(0, {last_bucket}) as bucket
@@ -17,8 +17,8 @@ cross join byteacat(coalesce(known.fingerprints, ''), coalesce(added.fingerprint
 where case
   when octet_length(together) >= 7600 then false  -- a row must fit into a page
   when bucket = 0 or bucket % 1024 > 0 then true
-  -- Each commit waits for all WAL before it, so a burst delays inserts. A pause after about 500 kB
-  -- keeps the filter near 25 MB/s. All pauses together take at most 120 s of the statement's time.
+  -- Throttle the build, because a burst of WAL delays every other commit. A pause after about 500
+  -- kB limits it to about 25 MB/s. All pauses together take at most 120 s.
   else pg_sleep(least(0.02, 120.0 * 1024 / ({last_bucket} + 1))) is not null
 end;
 

@@ -1,40 +1,44 @@
--- guard: makes a plain insert exact across days. docs/how-it-works.md has the proof. A run replaces
--- both functions when a constant changes, which blocks nobody.
+-- guard: the trigger that makes a plain insert conflict with a duplicate in any other partition.
+-- docs/how-it-works.md has the proof. Days are written into both functions as constants. A
+-- maintenance run replaces the functions when those change, which blocks nobody.
 
--- The default of inbox_day. The planner inlines it.
+-- The default of inbox_day: today in UTC, limited to the days that are open for inserts.
 create or replace function {day_function}() returns date
 language sql stable parallel safe
 return least(greatest((statement_timestamp() at time zone 'UTC')::date, {first_open}), {last_day});
 
--- The trigger's function runs with its owner's rights. The fast path names the schema of
--- everything, because `set search_path` would take a tenth of an insert's time.
+-- The trigger function runs with its owner's rights, so its fast path schema-qualifies every name.
+-- A `set search_path` clause would be simpler, but would cost a tenth of an insert's time.
 create or replace function {guard}() returns trigger
 language plpgsql security definer as $body$
 #variable_conflict use_variable
 declare
   hash  bigint;
-  known pg_catalog.bytea;  -- null without a filter that the snapshot sees, or for a full bucket
+  known pg_catalog.bytea;  -- the bucket's hashes; null if no filter is visible or it overflowed
 begin
-  -- The move and the trial inserts below fire the guard again, with another search_path. This check
-  -- comes first, because each expression that runs with both paths is planned again every time.
+  -- Return early if the guard's own update or trial insert (steps 4 and 5) has fired it again.
+  -- Those use another search_path, and PostgreSQL replans an expression whenever the path changes.
+  -- So this check comes first.
   if pg_catalog.pg_trigger_depth() operator(pg_catalog.>) 1 then
     if pg_catalog.current_setting('inboxd.guarded', true)
        operator(pg_catalog.=) ({hash})::pg_catalog.text
     then
-      -- Duplicates are counted as the filter's scans minus the inserted rows, such as this one.
+      -- inboxd counts duplicates as scans of the filter minus inserted rows. This row counts as
+      -- inserted, so scan the filter once to keep the difference right.
       perform from {filter} as filter where bucket operator(pg_catalog.=) 0;
       return new;
     end if;
   end if;
 
-  -- Logical replication and the restore of a dump load whole days, also closed ones. A lock for
-  -- each row would fill the lock table. So their rows pass, and the filter is no longer trusted.
+  -- Logical replication and restores load whole partitions, even closed ones. An advisory lock per
+  -- row would overflow the lock table. So let their rows pass unchecked, and stop trusting the
+  -- filter.
   if pg_catalog.current_setting('session_replication_role') operator(pg_catalog.=) 'replica'
      or pg_catalog.current_setting('check_function_bodies') operator(pg_catalog.=) 'off'
        and pg_catalog.current_setting('search_path') operator(pg_catalog.=) ''
        and pg_catalog.pg_has_role(session_user, current_user, 'member')
   then
-    -- A subscriber may be read-only for everything but replication, which must not stop.
+    -- A subscriber may be read-only by default. A write here would then fail and stop replication.
     if not coalesce(pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {bypassed},
          false)
        and pg_catalog.current_setting('transaction_read_only') operator(pg_catalog.=) 'off'
@@ -44,14 +48,15 @@ begin
     return new;
   end if;
 
-  -- 1. One transaction at a time for each key. A key with a null has no hash, and is always new.
+  -- 1. Lock the key, so that a second delivery of the message waits for the first. A key that
+  --    contains a null has no hash, and always counts as new.
   hash := {hash};
   if pg_catalog.pg_advisory_xact_lock({lock}) is null then
     return new;
   end if;
 
-  -- 2. The fast path. The filter knows the closed days, the partition's own key knows today, and
-  --    no transaction has inserted into a later day.
+  -- 2. The fast path: accept the row if its hash is not in the filter of past days, and no
+  --    transaction has inserted into a later day. The partition's unique index checks today.
   select fingerprints into known from {filter} as filter
   where bucket operator(pg_catalog.=)
     (hash operator(pg_catalog.>>) 32 operator(pg_catalog.&) {last_bucket});
@@ -71,7 +76,7 @@ begin
       pg_catalog.current_setting('inboxd.guarded', true),
       pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true),
       pg_catalog.set_config('row_security', 'off', true),
-      pg_catalog.set_config('enable_seqscan', 'off', true),  -- plans are made while days are empty
+      pg_catalog.set_config('enable_seqscan', 'off', true),  -- new partitions look empty at first
       pg_catalog.set_config('inboxd.guarded', hash::pg_catalog.text, true)
     ];
     may_be_closed boolean;
@@ -99,7 +104,8 @@ begin
       exception when sqlstate 'IX000' then
       end;
     end if;
-    -- After rows have bypassed the guard, the sequence has a value that is beyond all days.
+    -- If rows have bypassed the guard, the sequence holds a special value beyond all days. Then, or
+    -- without a filter, search every partition.
     latest_day := date 'epoch' + least(pg_sequence_last_value({latest}), {bypassed})::integer;
     if known is null or latest_day = date 'epoch' + {bypassed} then
       known := null;
@@ -107,12 +113,13 @@ begin
     end if;
     may_be_closed := coalesce(position(substring(int8send(hash) from 5) in known) > 0, true);
 
-    -- 4. A duplicate's row moves to the new row's day, where the insert conflicts with it. The
-    --    constant bounds keep a new message from locking the closed days. An adopted table may
-    --    have a key twice, so only the latest row moves.
+    -- 4. If the key is stored in another day, move that row to the new row's day, so that the
+    --    insert conflicts with it. Constant bounds keep a new message from locking past partitions.
+    --    An adopted table may have a key twice, so only the latest row moves.
     for attempt in 1 .. 10 loop
       if latest_day = {filter_until} then
-        -- The usual case of the query below. With a constant day, PostgreSQL keeps its plan.
+        -- The usual case: only one day needs a search. A constant day lets PostgreSQL cache the
+        -- plan.
         select stored.inbox_day, stored.tableoid, stored.ctid into day, leaf, address
         from {inbox} as stored
         where {same_key} and stored.inbox_day = {filter_until};
@@ -124,7 +131,7 @@ begin
       end if;
 
       if day is null and may_be_closed then
-        -- Most duplicates are yesterday's.
+        -- Try yesterday's partition first, because most duplicates are found there.
         update {inbox} as stored set inbox_day = new.inbox_day
         where {same_key} and stored.inbox_day = {yesterday};
         is_moved := found;
@@ -148,17 +155,19 @@ begin
       end if;
     end loop;
 
-    -- 5. An older snapshot may not see the row, or see it in a day that it has left. So insert it
-    --    into each other day and undo that. PostgreSQL raises 40001 if an invisible row is there.
+    -- 5. Under REPEATABLE READ or SERIALIZABLE, the search can miss a row that was committed or
+    --    moved after the snapshot. So make a trial insert into each other day, and roll it back.
+    --    PostgreSQL raises 40001 if the key is there in a row that the snapshot cannot see.
     if not is_moved
        and current_setting('transaction_isolation') in ('repeatable read', 'serializable')
     then
-      -- An adopted table with partitions has no key to try. Its rows are older than the inbox.
+      -- Refuse a snapshot from before the adoption. It can miss rows of the adopted table, and a
+      -- trial insert cannot find them if that table was partitioned and so has no unique key.
       if known is null and not exists (select from pg_class where oid = {name}::regclass) then
         raise serialization_failure using message = 'the snapshot is older than the inbox';
       end if;
-      -- A rewrite, as by `alter table`, hides all rows of a day from older snapshots, but not from
-      -- the filter. Such a snapshot has the day's old file in pg_class.
+      -- A table rewrite, as by `alter table`, hides a partition's rows from older snapshots, so a
+      -- duplicate would look new. Such a snapshot still sees the old relfilenode in pg_class.
       if day is null and may_be_closed then
         if exists (
           select from pg_partition_tree({name}::regclass) join pg_class on oid = relid
@@ -170,7 +179,7 @@ begin
       foreach day in array array[{days}]::date[] loop
         continue when day = new.inbox_day or day > latest_day
           or day < {filter_until} and known is not null;
-        -- Columns may come and go between two runs.
+        -- Look up the columns now, because they may have changed since the guard was installed.
         select format(' (inbox_day, %s) overriding system value values ($2, %s) on conflict ',
           string_agg(quote_ident(attname), ', '), string_agg(format('($1).%I', attname), ', '))
         into trial
@@ -181,7 +190,8 @@ begin
           execute 'insert into ' || {name} || trial || 'do nothing returning tableoid'
             into leaf using new, day;
           if leaf is null then
-            -- Another unique index has answered first. Only a partition takes a conflict target.
+            -- The conflict may have been on another unique index. Repeat the trial with the key as
+            -- the conflict target, which works only on the partition itself.
             select stored.tableoid into strict leaf from {inbox} as stored
             where stored.inbox_day = day limit 1;
             execute 'insert into ' || leaf::regclass || trial || {conflict_target} || ' do nothing'
@@ -189,9 +199,9 @@ begin
           end if;
           raise sqlstate 'IX000';
         exception
-          -- These come after the check of the key.
+          -- These errors arise only after the key was checked, so the trial has done its job.
           when sqlstate 'IX000' or unique_violation or foreign_key_violation then
-          -- Without a constraint, this means that the day is not attached.
+          -- A check violation without a constraint name only means that the day has no partition.
           when check_violation then
             get stacked diagnostics violated = constraint_name;
             if violated <> '' then

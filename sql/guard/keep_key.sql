@@ -1,12 +1,13 @@
--- keep_key: refuses an update of the key or of inbox_day, which would escape the guard.
+-- keep_key: refuses an update of the key or of inbox_day. The guard checks only inserts, so such an
+-- update could create a duplicate.
 create or replace function {function}() returns trigger language plpgsql as $body$
 begin
   if tg_name = 'inboxd_day' and pg_trigger_depth() > 1
      and current_setting('inboxd.guarded', true) <> ''
   then
-    return new;  -- the guard moves the row of a duplicate
+    return new;  -- the guard itself is moving a duplicate's row to another day
   elsif current_query() is null and current_setting('session_replication_role') = 'replica' then
-    return new;  -- logical replication repeats a change, and must not stop
+    return new;  -- logical replication is applying this update, and an error would stop it
   elsif tg_name = 'inboxd_key' then
     raise 'the key of a message cannot be updated'
       using errcode = 'IX003', hint = 'Delete the row, and insert it with the new key.';

@@ -1,5 +1,5 @@
--- raise_latest_day: records rows of later days that came past the guard, as with an attached table.
--- It sets the sequence as step 3 of the guard does.
+-- raise_latest_day: raises the guard's sequence to the latest day that has rows, as step 3 of
+-- guard.sql does. This covers rows that bypassed the guard, as in a table attached by hand.
 do $body$
 declare
   known constant date := greatest(
@@ -8,7 +8,7 @@ declare
   );
   later constant date := (
     select max(stored.inbox_day) from (select inbox_day from {inbox}) as stored
-    where stored.inbox_day >= known + 1  -- `> known` would read that day too
+    where stored.inbox_day >= known + 1  -- `> known` would also scan the partition of `known`
   );
 begin
   if later is not null then

@@ -1,4 +1,5 @@
--- report_bypass: records that rows have come past the guard. The value makes the guard search all
--- days at once. The comment outlasts the end of a restore, which sets the sequence again.
+-- report_bypass: records that rows have bypassed the guard. The special sequence value makes the
+-- guard search all partitions from now on. The comment records the same fact, because a restore
+-- overwrites the sequence's value when it finishes.
 perform pg_catalog.setval({sequence_name}, {bypassed});
 comment on sequence {sequence} is {marker}

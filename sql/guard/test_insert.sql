@@ -1,8 +1,8 @@
--- test_insert: delivers a stored message again, expects a unique violation, and rolls back.
--- With `on conflict do nothing`, a trigger that drops every row would pass the test, and the
--- statistics would count it as a duplicate.
+-- test_insert: inserts a stored message again, expects a unique violation, and rolls back. It
+-- avoids `on conflict do nothing`, with which a trigger that discards every row would pass the
+-- test, and the statistics would count the test as a duplicate.
 --
--- It keeps inboxd's search_path. With the usual one, a consumer could create an overload of a
+-- The test keeps inboxd's restricted search_path. With the usual path, a consumer could overload a
 -- function that a check or a trigger calls, and have it run as the owner.
 do $body$
 #variable_conflict use_column
@@ -15,7 +15,7 @@ begin
     begin
       {find_sample}
     exception when serialization_failure then
-      -- A consumer has just moved the row to today. The test is skipped, as for a lock.
+      -- A consumer has just moved the sample row to today. Skip the test, as for a busy lock.
       raise lock_not_available;
     end;
     if found then
@@ -27,13 +27,14 @@ begin
     end if;
   exception when unique_violation then
   end;
-  -- This tests the conflict clause, and the triggers that fire after a statement.
+  -- An insert of no rows tests `on conflict do nothing` and the statement-level triggers.
   insert into {inbox} ({range_column}) select null where false on conflict do nothing;
   raise sqlstate 'IX999';  -- rolls everything back
 exception
   when sqlstate 'IX999' then
-  -- A check or a trigger may use a name that only the consumer's search_path finds. That is a
-  -- failure if no schema has the name, or if the guard has called the code with its own path.
+  -- A check or a trigger may use a name that only the consumers' search_path finds, which is fine.
+  -- Report the error only if no schema has that name, or if the guard called the code, because the
+  -- guard restricts the search_path for consumers too.
   when undefined_function or undefined_table or undefined_object then
     get stacked diagnostics context = pg_exception_context;
     if strpos(context, {guard}) > 0 or not exists (
@@ -42,7 +43,7 @@ exception
         union all select oid, proname from pg_proc
         union all select oid, typname from pg_type
       ) as object (oid, name)
-      where oid >= 16384  -- the first oid of users' objects
+      where oid >= 16384  -- lower oids belong to built-in objects
         and sqlerrm ~ ('(^|[^[:alnum:]_])' || regexp_replace(name, '[^[:alnum:]_]', '.', 'g')
           || '($|[^[:alnum:]_.])')
     ) then

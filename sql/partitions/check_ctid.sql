@@ -1,8 +1,8 @@
--- check_ctid: refuses an update or a delete that has addressed rows by ctid without tableoid. Each
--- day has the same ctids, so such a statement also changes rows that it did not mean.
+-- check_ctid: refuses an update or a delete that selects rows by ctid without tableoid. The same
+-- ctid occurs in every partition, so such a statement also changes unrelated rows.
 create or replace function {function}() returns trigger language plpgsql as $body$
 begin
-  -- Most statements change one row, as the guard's move does.
+  -- Skip the costly check for the guard's own updates, and for statements that changed one row.
   if pg_catalog.pg_trigger_depth() operator(pg_catalog.>) 1
      and pg_catalog.current_setting('inboxd.guarded', true) operator(pg_catalog.<>) ''
   then
@@ -14,7 +14,8 @@ begin
   end if;
 
   declare
-    -- With the caller's search_path, another role's overload could run with the caller's rights.
+    -- Restrict search_path, or another role's overloaded function could run with the caller's
+    -- rights.
     callers_path constant pg_catalog.text := pg_catalog.current_setting('search_path');
     own_path constant pg_catalog.text :=
       pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
@@ -22,7 +23,7 @@ begin
       --[^\n]* | /\*(?:[^*]|\*+[^*/])*\*+/
       | \m[eE]'(?:[^'\\]|\\.)*' | '[^']*' | \$(?:[a-zA-Z_]\w*)?\$[^$]*\$(?:[a-zA-Z_]\w*)?\$
     $pattern$;
-    -- The part of a statement that chooses the rows of this table.
+    -- This pattern captures the text after the target table of an update, a delete or a merge.
     from_target constant pg_catalog.text := format(
       $pattern$(?x) \m(?:update | delete\s+from | merge\s+into)\M \s*
         (?: (?:"[^"]*" | \w+) \s*\.\s* )* "?%s(?!\w) (.*)$pattern$,
@@ -33,8 +34,8 @@ begin
     words    pg_catalog.text[];
     is_wrong boolean := false;
   begin
-    -- The first line of the context is this function. Without further lines, a client has sent the
-    -- statement. The context lacks the text of a loop, a prepared statement or an SQL function.
+    -- Find the statement's text: in the call stack, or in current_query() if a client sent it. The
+    -- stack omits the text of loops, prepared statements and SQL functions, so look those up too.
     get diagnostics caller = pg_context;
     caller := coalesce(substring(caller from e'\n(.*)'), current_query());
     select found_words into words
@@ -55,13 +56,14 @@ begin
     cross join regexp_replace(substring(lower(part) from from_target), harmless_uses, '', 'g')
       as rest
     cross join regexp_split_to_array(rest, '[^[:alnum:]_]+') as found_words
-    where strpos(lower(text), 'ctid') > 0  -- spares most statements the regular expressions
+    where strpos(lower(text), 'ctid') > 0  -- a cheap test before the regular expressions
       and 'ctid' = any (found_words) and 'tableoid' <> all (found_words);
 
     if 'inbox_day' = any (words) and pg_get_partkeydef(tg_relid) = 'RANGE (inbox_day)' then
       is_wrong := (select count(distinct inbox_day) > 1 from old_rows);
     elsif words is not null then
-      -- Rows of a single day can be the wrong ones too, if the right ones were deleted meanwhile.
+      -- Refuse whenever several partitions have data. Even changed rows from a single partition can
+      -- be the wrong ones, if the intended rows were deleted meanwhile.
       is_wrong := (
         select count(*) > 1 from pg_partition_tree(tg_relid) where pg_relation_size(relid) > 0
       );

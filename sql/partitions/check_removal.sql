@@ -1,6 +1,7 @@
--- check_removal: stops if a hold, a pause or another policy has come since the plan was made.
+-- check_removal: aborts the removal of a partition if it was put on hold, maintenance was paused,
+-- or the policy changed after the plan was made.
 do $body$ begin
-  -- A hold or a pause that begins now waits for this transaction.
+  -- These locks make a new hold or pause wait until this transaction ends.
   lock table {partition} in share update exclusive mode;
   perform pg_advisory_xact_lock_shared({pause_lock});
   if coalesce(obj_description({partition_name}::regclass, 'pg_class'), '')

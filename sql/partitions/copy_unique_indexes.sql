@@ -1,4 +1,4 @@
--- copy_unique_indexes: gives a new day the further unique keys of an earlier one.
+-- copy_unique_indexes: copies the extra unique indexes of an earlier partition to a new one.
 do $body$
 declare
   definition text;

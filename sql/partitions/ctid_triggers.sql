@@ -1,4 +1,5 @@
--- ctid_triggers: a trigger with a transition table can have only one event.
+-- ctid_triggers: runs check_ctid.sql after updates and deletes. This takes two triggers, because a
+-- trigger with a transition table can have only one event.
 create or replace trigger inboxd_update after update on {inbox}
 referencing old table as old_rows execute function {function}();
 

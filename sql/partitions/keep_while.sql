@@ -1,4 +1,5 @@
--- keep_while: the operator's condition, compiled. It raises an error if a day has a matching row.
+-- keep_while: a function that raises an error if a row of an expired partition matches the
+-- operator's keep_while condition. The error prevents the partition's removal.
 create or replace function {function}(day regclass) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
 declare

@@ -1,5 +1,5 @@
--- note_change: the function of the change trigger. It marks a truncated day or a changed filter as
--- damaged, in our comment on it. The catalog alone cannot tell `truncate` from `vacuum full`.
+-- note_change: the trigger function that marks a truncated partition or an edited filter table as
+-- damaged, in the table's comment. The catalog alone cannot tell `truncate` from `vacuum full`.
 create or replace function {function}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
 declare
@@ -7,7 +7,7 @@ declare
   state  constant text := coalesce(substring(marker from '^Managed by inboxd: ([{].*)$'), '{}');
   has_rows boolean;
 begin
-  -- A subscriber may be read-only for everything but replication, which must not stop.
+  -- A subscriber may be read-only by default. A write here would then fail and stop replication.
   if current_setting('transaction_read_only') = 'on' then
     return null;
   end if;

@@ -1,4 +1,5 @@
--- replace_comment: changes the comment of a table or a column, unless it has changed meanwhile.
+-- replace_comment: replaces the comment on a table or a column. It fails if somebody has changed
+-- the comment since inboxd read it.
 do $body$ begin
   lock table only {table} in share update exclusive mode;
   if col_description({table_name}::regclass, coalesce((

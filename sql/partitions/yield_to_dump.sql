@@ -1,5 +1,6 @@
--- yield_to_dump: stops if a dump has locked a table. A parallel dump aborts when somebody queues
--- for an exclusive lock there. A reader of a partition alone is treated like a dump.
+-- yield_to_dump: fails if pg_dump has locked the table or its inbox, because a parallel dump aborts
+-- when somebody queues for an exclusive lock. A session that reads a partition without locking the
+-- inbox is treated as a dump too.
 do $body$ begin
   if exists (
     select from pg_locks

@@ -1,4 +1,5 @@
--- revoke_all: takes back every privilege of other roles, such as those from default privileges.
+-- revoke_all: revokes all privileges on the given objects from every role but the owner, including
+-- those that came from `alter default privileges`.
 do $body$
 declare
   granted record;

@@ -1,7 +1,8 @@
--- as_owner: runs a statement in a temporary function, within which PostgreSQL refuses `set role`.
+-- as_owner: runs a statement as a table's owner, in a temporary `security definer` function.
+-- PostgreSQL refuses `set role` there, so the owner's code cannot regain inboxd's rights.
 set local role to default;
 do $body$ begin
-  -- The function is named after its owner, whose code may have altered it.
+  -- Recreate the function unless it is intact, because the owner's code may have altered it.
   if not exists (
     select from pg_proc
     where pronamespace = pg_my_temp_schema() and proname = {owner_name} and prosecdef

@@ -1,4 +1,5 @@
--- session: the same settings everywhere, whatever the role or the database prescribes.
+-- session: gives every inboxd session the same settings, whatever the role or database defaults
+-- are.
 set statement_timeout = {STATEMENT_TIMEOUT};
 set lock_timeout = {LOCK_TIMEOUT};
 set search_path = pg_catalog, pg_temp;
@@ -9,10 +10,11 @@ set default_tablespace = '';
 set jit = off;
 set quote_all_identifiers = off;
 set idle_session_timeout = 0;
--- A policy that hides rows from the filter would let duplicates through. This makes it an error.
+-- If row-level security hid rows while the filter is built, their duplicates would be accepted.
+-- With this setting, such a query fails instead.
 set row_security = off;
--- Checks and runs must go on while a synchronous standby is down. A consumer's later commit still
--- waits until the standby has ours too.
+-- Health checks and maintenance must go on while a synchronous standby is down. This is safe,
+-- because a consumer's later commit waits until the standby has inboxd's earlier commits too.
 set synchronous_commit = local;
 set tcp_keepalives_idle = 30;
 set tcp_keepalives_interval = 10;

@@ -1,4 +1,4 @@
-//! The command line.
+//! The commands and flags of `inboxd`. The doc comments here are the text of `--help`.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -23,7 +23,7 @@ use crate::{
   inboxd serve               keep its partitions, and show them at http://127.0.0.1:8087"
 )]
 pub(super) struct Arguments {
-    /// Configuration file (TOML). Without one, the stored policies apply.
+    /// Configuration file (TOML). Without one, each inbox uses the policy stored in the database.
     #[arg(long, short, global = true, env = "INBOXD_CONFIG", value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 
@@ -31,7 +31,7 @@ pub(super) struct Arguments {
     #[arg(long, global = true)]
     pub(super) json: bool,
 
-    /// Why you do this. Recorded in the history.
+    /// Your reason for this command. It is recorded in the history.
     #[arg(long, global = true, value_name = "TEXT")]
     pub(super) reason: Option<String>,
 
@@ -41,34 +41,34 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Create the inboxes, ready for inserts. Repeating it is harmless.
+    /// Create the inbox tables and their partitions. It is safe to run this again.
     #[command(after_help = "Examples:
   inboxd init
   inboxd init --inbox billing_inbox --retention 30d")]
     Init {
-        /// Print the SQL. Changes nothing.
+        /// Print the SQL without executing it.
         #[arg(long)]
         dry_run: bool,
 
         #[command(flatten)]
         settings: Settings,
     },
-    /// Keep the partitions on schedule, and serve the page, the HTTP API and metrics.
+    /// Maintain the partitions on a schedule, and serve the web page, the HTTP API and metrics.
     Serve(Serve),
     /// Create missing partitions and remove expired ones, once.
     ///
-    /// The exit code is 1 if the verdict is failing, if a setting was not stored, or if a partition
-    /// for today or tomorrow is missing.
+    /// The exit code is 1 if the health status is failing, if a setting was not stored, or if a
+    /// partition for today or tomorrow is missing.
     Run(Settings),
     /// Show what a run would do with these settings. Changes nothing.
     #[command(after_help = "Example:
   inboxd plan --days 30 --retention 14d")]
     Plan {
-        // Accepted only so that the error can name its replacement.
+        // `plan --sql` no longer works. The flag is parsed so that the error can say what to use.
         #[arg(long, hide = true)]
         sql: bool,
 
-        /// Include the next days.
+        /// Also show the steps planned for the next N days.
         #[arg(long, default_value_t = 0, value_name = "N",
             value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_FORECAST_DAYS)))]
         days: u16,
@@ -78,45 +78,45 @@ pub(super) enum Command {
     },
     /// Show the inboxes and their problems.
     ///
-    /// The exit code is 0 if they are healthy, 1 for a warning, 2 if inserts fail or messages can
-    /// be lost, and 3 if the arguments or settings are wrong.
+    /// The exit code is 0 if all inboxes are healthy, 1 for a warning, 2 if inserts fail or
+    /// messages can be lost, and 3 if the arguments or settings are wrong.
     Status,
     /// Show what happened: problems, repairs, runs, changes of policy, and operators' commands.
     #[command(after_help = "Example:
   inboxd history --inbox orders --limit 200")]
     History {
-        /// Only the events of this inbox, and those of the whole database.
+        /// Show only the events of this inbox, and those that concern the whole database.
         #[arg(long, value_name = "TABLE")]
         inbox: Option<QualifiedName>,
 
-        /// The number of events. The history has those of the last 90 days.
+        /// The maximum number of events to show. The history covers the last 90 days.
         #[arg(long, default_value_t = 50, value_name = "N")]
         limit: u32,
     },
     /// Keep the partition of a day, even if it has expired.
     ///
-    /// A message that is delivered again moves to today, and so leaves the held day.
+    /// If a message of the held day is delivered again, its row still moves to today's partition.
     #[command(after_help = "Example:
   inboxd hold 2026-12-21 --reason \"audit of the December orders\"")]
     Hold(OnDay),
-    /// End the hold on a day.
+    /// End the hold on a day, so that its partition is removed when it expires.
     Release(OnDay),
-    /// Accept that the messages of a day are lost, or that a publication is as it should be.
+    /// Accept the loss of a day's messages, or dismiss the warning about a publication.
     ///
-    /// Lost messages that are delivered again are processed again.
+    /// If a lost message is delivered again, it is processed a second time.
     #[command(after_help = "Examples:
   inboxd acknowledge 2026-12-21 --reason \"dropped by mistake, no backup\"
   inboxd acknowledge --publication debezium --reason \"it copes with new tables\"")]
     Acknowledge(Acknowledge),
-    /// Install the guard again, and build its filter from all days. Consumers go on.
+    /// Reinstall the guard trigger and rebuild the duplicate filter, while consumers keep working.
     ///
-    /// Use it after rows have reached an inbox without the guard, as in a move to another server.
-    /// Repairs all inboxes unless one is named, also during a pause. Inserts are slower until the
-    /// filter is built. The exit code is 1 if that has failed, or if the verdict is failing.
+    /// Use it after rows have bypassed the trigger, as in a move to another server. It repairs all
+    /// inboxes unless one is named, even during a pause. Inserts are slower until the filter is
+    /// built. The exit code is 1 if the build fails, or if the health status is failing.
     #[command(after_help = "Example:
   inboxd repair --inbox orders --reason \"moved to the new server\"")]
     Repair(Choice),
-    /// Pause maintenance. Inserts go on.
+    /// Pause maintenance. Inserts are not affected.
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
     Pause {
@@ -124,7 +124,7 @@ pub(super) enum Command {
         #[arg(long = "for", value_name = "DURATION", value_parser = duration::parse)]
         length: Duration,
     },
-    /// End the pause.
+    /// Resume maintenance after a pause.
     Resume,
     /// Show whether a message was processed, or forget it. Searches all inboxes unless one is
     /// named.
@@ -135,11 +135,11 @@ pub(super) enum Command {
   inboxd message billing evt_1042    a key of two columns
   inboxd message evt_1042 --forget --reason \"replay from the dead-letter queue\"")]
     Message {
-        /// A value for each column of the key, in their order.
+        /// The message's key: one value for each key column, in the order of the columns.
         #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
         key: Vec<String>,
 
-        /// Forget it, so that its next delivery is processed again. Needs --reason.
+        /// Delete the message's row, so that its next delivery is processed again. Needs --reason.
         #[arg(long, requires = "reason")]
         forget: bool,
 
@@ -148,59 +148,59 @@ pub(super) enum Command {
     },
     /// Turn a table that is in use into an inbox. Consumers keep inserting.
     ///
-    /// Shows what will change, and asks first. Can be interrupted and run again.
+    /// It shows what will change, and asks for confirmation. It can be interrupted and run again.
     #[command(after_help = "Examples:
   inboxd adopt --inbox processed_events --dry-run
   inboxd adopt --inbox processed_events --retention 30d
   inboxd adopt --inbox processed_events --undo")]
     Adopt(Adopt),
-    /// Stop managing an inbox. Duplicates are still detected, and its last day takes all later
-    /// rows.
+    /// Stop maintaining an inbox. Duplicates are still detected, and its last partition takes all
+    /// later rows.
     Unmanage(Choice),
     /// Print the completions for a shell.
     #[command(after_help = "Example:
   source <(inboxd completions bash)")]
     Completions {
-        /// The shell.
+        /// The shell to generate completions for.
         shell: clap_complete::Shell,
     },
     /// Write the manual pages.
     #[command(after_help = "Example:
   inboxd manual ~/.local/share/man/man1")]
     Manual {
-        /// The folder for the pages. It is created if it is missing.
+        /// The folder to write the manual pages to. It is created if it is missing.
         folder: PathBuf,
     },
 }
 
 #[derive(Args)]
 pub(super) struct Adopt {
-    /// The columns that identify a message, separated by commas. Needed if two keys could be meant.
+    /// The columns that identify a message, comma-separated. Needed if several unique keys qualify.
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',', value_parser = column)]
     pub(super) key: Vec<Identifier>,
 
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, short)]
     pub(super) yes: bool,
 
-    /// Confirm that each subscriber has the column inbox_day, and a cleanup of its own.
+    /// Confirm that each replication subscriber has the column inbox_day and its own cleanup job.
     #[arg(long, conflicts_with = "undo")]
     pub(super) subscribers_ready: bool,
 
-    /// Show the decision and the steps. Changes nothing.
+    /// Show whether and how the table would be adopted. Changes nothing.
     #[arg(long, conflicts_with = "undo")]
     pub(super) dry_run: bool,
 
-    /// With --dry-run: also print the statements.
+    /// With --dry-run: also print the SQL statements.
     #[arg(long, requires = "dry_run")]
     pub(super) sql: bool,
 
-    /// Give the table back as it was. Possible until the end of the day after the adoption (UTC).
+    /// Restore the original table. Possible until the end of the day after the adoption (UTC).
     #[arg(long)]
     pub(super) undo: bool,
 
-    /// The longest that inserts wait at a time. If the lock is never free, use more than your
-    /// longest transaction takes.
+    /// How long each attempt to lock the table may block inserts. If every attempt times out, use a
+    /// value longer than your longest transaction.
     #[arg(long, default_value = "80ms", value_name = "DURATION", value_parser = lock_timeout)]
     pub(super) lock_timeout: Duration,
 
@@ -210,7 +210,7 @@ pub(super) struct Adopt {
 
 #[derive(Args)]
 pub(super) struct Serve {
-    /// Start a private PostgreSQL for a first look, instead of using a configured database.
+    /// Start a private PostgreSQL server to try inboxd, instead of using a configured database.
     #[arg(long)]
     pub(super) embedded: bool,
 
@@ -228,14 +228,14 @@ pub(super) struct Serve {
 
 #[derive(Args)]
 pub(super) struct Choice {
-    /// The inbox. Not needed if the database has only one.
+    /// The inbox table. Not needed if the database has only one inbox.
     #[arg(long, value_name = "TABLE")]
     inbox: Option<QualifiedName>,
 }
 
 #[derive(Args)]
 pub(super) struct OnDay {
-    /// The UTC day.
+    /// The day of the partition, in UTC.
     #[arg(value_name = "YYYY-MM-DD")]
     pub(super) day: Day,
 
@@ -245,11 +245,11 @@ pub(super) struct OnDay {
 
 #[derive(Args)]
 pub(super) struct Acknowledge {
-    /// The UTC days that are lost.
+    /// The UTC days whose messages are lost.
     #[arg(value_name = "YYYY-MM-DD", required_unless_present = "publication")]
     pub(super) days: Vec<Day>,
 
-    /// A publication whose readers cope with the inbox. It is no longer a warning.
+    /// Stop warning about this publication, because its readers can handle the partitioned inbox.
     #[arg(long, value_name = "NAME", conflicts_with = "days")]
     pub(super) publication: Option<String>,
 
@@ -258,7 +258,7 @@ pub(super) struct Acknowledge {
 }
 
 impl Command {
-    /// The settings from flags and environment variables, for a command that takes any.
+    /// Returns the inbox settings given as flags or environment variables, if the command has any.
     pub(super) fn settings(&self) -> Settings {
         match self {
             Self::Init { settings, .. }
@@ -270,7 +270,7 @@ impl Command {
         }
     }
 
-    /// The inbox that `--inbox` limits the command to. A service always maintains all inboxes.
+    /// Returns the inbox that `--inbox` limits the command to. `serve` always covers all inboxes.
     pub(super) fn inbox(&self) -> Option<QualifiedName> {
         match self {
             Self::Serve(_) => None,
@@ -286,7 +286,7 @@ impl Command {
     }
 }
 
-/// A column as the catalog spells it, with or without quotes.
+/// Parses a column name of `--key`. Double quotes are optional, and case is always preserved.
 fn column(text: &str) -> Result<Identifier, std::convert::Infallible> {
     let text = text.trim();
     let quoted = text

@@ -20,7 +20,7 @@ use crate::{
 const NO_DATABASE: &str =
     "no database is configured: set DATABASE_URL=postgres://user:password@host/database";
 
-/// Returns the exit code. After `stop` is cancelled, no further step begins.
+/// Executes the command and returns its exit code. Once `stop` is cancelled, no new step begins.
 pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> Result<u8> {
     let command = &arguments.command;
     match command {

@@ -1,5 +1,5 @@
-//! A private PostgreSQL for a first look. It listens on a socket that only its owner can reach, and
-//! keeps its data.
+//! The private PostgreSQL server of `inboxd serve --embedded`, for trying inboxd. It listens on a
+//! Unix socket that only its owner can reach, and keeps its data between starts.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -20,7 +20,7 @@ use which::which;
 
 use crate::postgres::ConnectionString;
 
-/// Where systems keep the server's programs; `??` is the version.
+/// The folders in which packages install `initdb` and `pg_ctl`. `??` matches the major version.
 const USUAL_PLACES: [&str; 6] = [
     "/usr/lib/postgresql/??/bin",
     "/usr/pgsql-??/bin",
@@ -30,18 +30,18 @@ const USUAL_PLACES: [&str; 6] = [
     "/Applications/Postgres.app/Contents/Versions/??/bin",
 ];
 
-/// Part of the socket's name. Several servers can have the same, because each has a folder.
+/// The port only names the socket file, in a private folder, so it cannot clash with other servers.
 const PORT: u16 = 5432;
 const SOCKET: &str = ".s.PGSQL.5432";
 
-/// A running server. [`Embedded::stop`] ends it.
+/// A running private PostgreSQL server. Call [`Embedded::stop`] to shut it down.
 pub(super) struct Embedded {
-    /// The folder of its data, its socket and its log.
+    /// The folder that holds the server's data directory, socket and log.
     pub(super) folder: PathBuf,
     programs: PathBuf,
-    /// PostgreSQL refuses to run as root, so root starts it under this account.
+    /// The OS account that runs PostgreSQL if inboxd runs as root, which PostgreSQL refuses.
     account: Option<Account>,
-    /// Held as long as this process lives, so that no other one stops the server.
+    /// A file lock that keeps a second inboxd process from using or stopping the same server.
     _lock: File,
 }
 
@@ -52,7 +52,6 @@ struct Account {
 }
 
 impl Embedded {
-    /// Starts the server, and creates its data first if there is none.
     pub(super) async fn start() -> Result<Self> {
         let programs = find_programs()?;
         let account = if rustix::process::geteuid().is_root() {
@@ -71,8 +70,7 @@ impl Embedded {
         if !server.folder.join("data").exists() {
             server.create_data().await?;
         }
-        // A process that was killed leaves its server behind. Nobody else uses that one, because of
-        // the lock.
+        // Reuse a server that a killed inboxd has left running. The file lock proves it is unused.
         if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
             let settings = format!(
                 "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
@@ -84,8 +82,7 @@ impl Embedded {
         Ok(server)
     }
 
-    /// Creates the data under another name first: an interrupted initdb leaves nothing that looks
-    /// complete.
+    /// Runs `initdb` under a temporary name, so an interruption leaves no half-built `data` folder.
     async fn create_data(&self) -> Result<()> {
         let unfinished = self.folder.join("unfinished");
         if unfinished.exists() {
@@ -105,7 +102,6 @@ impl Embedded {
         ConnectionString::parse(&url, |_| None).map_err(anyhow::Error::msg)
     }
 
-    /// The command that opens its database in a terminal.
     pub(super) fn psql(&self) -> String {
         let own = self.programs.join("psql");
         let psql = if which("psql").is_err() && own.exists() {
@@ -120,7 +116,6 @@ impl Embedded {
         )
     }
 
-    /// Ends all sessions and stops the server.
     pub(super) async fn stop(self) -> Result<()> {
         self.run("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"])
             .await
@@ -135,7 +130,7 @@ impl Embedded {
         if let Some(Account { user, group }) = self.account {
             command.uid(user).gid(group);
         }
-        // Ctrl-C in a terminal reaches the whole group. Only this process should stop the server.
+        // Use a separate process group, so that Ctrl-C reaches only inboxd and not PostgreSQL.
         let output = command.process_group(0).output().await;
         let output = output.with_context(|| {
             let (programs, folder) = (self.programs.display(), self.folder.display());
@@ -156,8 +151,7 @@ impl Embedded {
     }
 }
 
-/// The folder of `initdb` and `pg_ctl`: `PG_BINDIR`, else from `PATH`, else the newest of the usual
-/// places.
+/// Finds the folder of `initdb` and `pg_ctl`. It tries `PG_BINDIR`, `PATH`, then [`USUAL_PLACES`].
 fn find_programs() -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os("PG_BINDIR").filter(|folder| !folder.is_empty()) {
         let folder = PathBuf::from(folder);
@@ -171,7 +165,7 @@ fn find_programs() -> Result<PathBuf> {
     let installed = USUAL_PLACES
         .iter()
         .flat_map(|place| glob::glob(&format!("{place}/initdb")));
-    // Each supported version has two digits, so the newest one sorts last.
+    // Every supported PostgreSQL version has two digits, so the newest path sorts last.
     let newest = || installed.flatten().flatten().max();
     let initdb = which("initdb").ok().or_else(newest);
     let folder = initdb.and_then(|initdb| Some(initdb.parent()?.to_owned()));
@@ -181,7 +175,7 @@ fn find_programs() -> Result<PathBuf> {
     )
 }
 
-/// The home of root is closed to the account that the server runs as.
+/// Chooses the server's folder. Root uses `/var/lib`, as PostgreSQL's account cannot read `/root`.
 fn folder(is_root: bool) -> Result<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)
@@ -200,7 +194,7 @@ fn folder(is_root: bool) -> Result<PathBuf> {
 
 fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
     let create = || format!("create the folder {}", folder.display());
-    // The server's account owns the folder, and could point these at any file of root.
+    // As root, refuse symlinks: the folder's owner could use one to reach root's files.
     for path in [folder.to_owned(), folder.join("lock"), folder.join("log")] {
         ensure!(
             account.is_none() || !path.is_symlink(),
@@ -227,7 +221,7 @@ fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
     Ok(lock)
 }
 
-/// Fails for a symbolic link, also for one that has appeared since the start.
+/// Opens a file without following a symbolic link, even one created after the check at startup.
 fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     options.custom_flags(flags.bits().cast_signed()).open(path)

@@ -1,4 +1,4 @@
-//! The exit codes. Those of `inboxd status` are the ones that monitoring plugins use.
+//! The exit codes. `inboxd status` follows the convention of Nagios monitoring plugins.
 
 use crate::{
     health::{Snapshot, Status},
@@ -11,10 +11,10 @@ pub(super) const SUCCESS: u8 = 0;
 pub(super) const ERROR: u8 = 1;
 pub(super) const USAGE: u8 = 2;
 
-/// `inboxd status` has no verdict, because its arguments or settings are wrong.
+/// `inboxd status` could not check anything, because its arguments or settings are wrong.
 pub(super) const UNKNOWN: u8 = 3;
 
-/// What a shell reports for a program that Ctrl-C has ended.
+/// The exit code that shells use for a program ended by Ctrl-C.
 pub(super) const INTERRUPTED: u8 = 130;
 
 pub(super) fn of_status(status: Status) -> u8 {
@@ -25,7 +25,8 @@ pub(super) fn of_status(status: Status) -> u8 {
     }
 }
 
-/// A run succeeds if its settings are stored, and every inbox has a day for today and tomorrow.
+/// `inboxd run` fails if a policy was not stored, the health status is failing, or an inbox lacks a
+/// partition for today or tomorrow.
 pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     let mut failed = run.steps.iter().filter(|record| record.error().is_some());
     let now = snapshot.observed_at.unwrap_or_default();
@@ -40,7 +41,7 @@ pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     SUCCESS
 }
 
-/// A repair succeeds if the new filters are in use, and no inbox is failing.
+/// `inboxd repair` fails if a duplicate filter was not rebuilt, or the health status is failing.
 pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     let mut failed = run.steps.iter().filter(|record| record.error().is_some());
     if failed.any(|record| record.step.phase == Phase::Close) || snapshot.status == Status::Failing

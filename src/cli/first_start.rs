@@ -15,11 +15,11 @@ use crate::{
     server,
 };
 
-/// Runs `init` if the control schema is missing or that of an older version, and serves. If `init`
-/// fails, it is tried again while the page shows the problem.
+/// Runs `init` if the schema `inboxd` is missing or outdated, and starts the service. A failed
+/// `init` is retried while the web page shows the problem.
 ///
-/// Any other database is left alone, so that a restart neither replaces a dropped inbox with an
-/// empty one, nor takes back an unmanaged one.
+/// If the schema is up to date, `init` is skipped. Otherwise a restart would replace a dropped
+/// inbox with an empty one, or manage an unmanaged inbox again.
 pub(super) async fn init_and_serve(config: &Config, mut context: Context) -> Result<()> {
     context.stop = context.stop.child_token();
     let (stop, mut has_begun) = (&context.stop, false);
@@ -27,7 +27,7 @@ pub(super) async fn init_and_serve(config: &Config, mut context: Context) -> Res
         let result = init_if_needed(&context, &mut has_begun).await;
         result.inspect_err(|error| tracing::warn!(%error, "could not set up the database"))
     };
-    // This comes before the service, whose first verdict would otherwise be an alarm.
+    // Try `init` before the service starts, or its first health check would raise a false alarm.
     let mut result = attempt().await;
     let retries = async {
         for delay in ExponentialBuilder::new().without_max_times().build() {
@@ -44,7 +44,8 @@ pub(super) async fn init_and_serve(config: &Config, mut context: Context) -> Res
     tokio::join!(service, retries).0
 }
 
-/// An attempt can fail after it has created the control schema. `has_begun` makes the next go on.
+/// Runs `init` if the schema `inboxd` is not ready. An attempt can fail after it has created that
+/// schema, so `has_begun` tells the next attempt to run `init` anyway.
 async fn init_if_needed(context: &Context, has_begun: &mut bool) -> Result<(), Error> {
     let connect = context.database.connect();
     let Some(session) = context.stop.run_until_cancelled(connect).await else {
@@ -61,7 +62,7 @@ async fn init_if_needed(context: &Context, has_begun: &mut bool) -> Result<(), E
     Ok(())
 }
 
-/// Serves with a private PostgreSQL, whose inbox accepts messages before the service starts.
+/// Creates an inbox in the private PostgreSQL server, prints how to try it, and starts the service.
 pub(super) async fn serve_embedded(
     config: &Config,
     context: Context,

@@ -1,4 +1,4 @@
-//! The commands that work on a database and then end. Each returns its result as JSON and as text.
+//! Executes the one-shot commands, such as `run` and `status`. Each returns both JSON and text.
 
 use anyhow::{Result, bail};
 use chrono::{DateTime, TimeDelta, Utc};
@@ -20,8 +20,8 @@ use crate::{
     run::{self, Context},
 };
 
-const NO_SCRIPT: &str = "plan --sql was removed, because its script needed a run anyway. Review the \
-    steps with `inboxd plan`, and apply them with `inboxd run`";
+const NO_SCRIPT: &str = "plan --sql was removed, because its script needed a run anyway. Review \
+    the steps with `inboxd plan`, and apply them with `inboxd run`";
 
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
     match &arguments.command {
@@ -69,7 +69,7 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
         Command::Hold(OnDay { day, .. }) => {
             let inbox = hold::hold(context, *day).await?;
             let text = format!(
-                "{day} of {inbox} is kept. A message that is delivered again may move from it to today."
+                "{day} of {inbox} is kept. The row of a redelivered message still moves to today."
             );
             Output::new(&json!({ "inbox": inbox, "day": day }), text)
         }
@@ -125,7 +125,7 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
     }
 }
 
-/// Does a run and a health check, and records the problems that the check has found.
+/// Runs maintenance once, checks health, and records the problems found in the history.
 async fn run_and_check(
     context: &Context,
     exit_code: fn(&RunRecord, &Snapshot) -> u8,

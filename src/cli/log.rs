@@ -1,4 +1,4 @@
-//! The log on standard error, as text or as JSON.
+//! Sets up logging to standard error, as text or as JSON.
 
 use std::io::IsTerminal;
 
@@ -13,7 +13,7 @@ use tracing_subscriber::{
 use super::arguments::{Arguments, Command};
 use crate::config::{Config, LogFormat, Variables};
 
-/// `INBOXD_LOG` filters the log, such as `debug` or `info,inboxd::server=debug`.
+/// Starts logging. `INBOXD_LOG` sets the filter, such as `debug` or `info,inboxd::server=debug`.
 pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     let default = match arguments.command {
         Command::Serve(_) => "info",
@@ -24,17 +24,17 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
         .filter(|text| !text.is_empty());
     let text = text.as_deref().unwrap_or(default);
     let invalid = "INBOXD_LOG is invalid: use a level such as info, or target=level";
-    // The filter would take a misspelt level for the name of a target.
+    // Validate the levels here: `EnvFilter` would silently treat a misspelt one as a module name.
     for level in text.split(',').filter(|part| !part.contains(['=', '['])) {
         level.trim().parse::<LevelFilter>().ok().context(invalid)?;
     }
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::builder().parse(text).ok().context(invalid)?)
         .with_writer(std::io::stderr)
-        // Reporting a failed write on standard error would panic.
+        // If standard error is closed, reporting the failed log write there would panic.
         .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal());
-    // Libraries log secrets: sqlx a bad line of the password file, and reqwest the webhook's URL.
+    // Drop library logs that can leak secrets: sqlx logs `.pgpass` lines, and reqwest logs URLs.
     let no_secrets = filter_fn(|event| {
         event.target().starts_with("inboxd")
             || *event.level() <= LevelFilter::WARN && event.fields().field("line").is_none()
@@ -47,7 +47,8 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// A misspelt variable is not an error, because Kubernetes adds its own for a Service named inboxd.
+/// Warns of unknown `INBOXD_` environment variables. They are not errors, because Kubernetes sets
+/// such variables itself for a Service named inboxd.
 pub(super) fn warn_of_unknown(variables: &Variables, config: &Config) {
     let program = Arguments::command();
     let flags = program

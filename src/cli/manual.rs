@@ -1,4 +1,4 @@
-//! Shell completions and manual pages, generated from the command line's own description.
+//! Generates shell completions and manual pages from the definitions in `arguments.rs`.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use super::{arguments::Arguments, print::print_text};
 
 pub(super) fn print_completions(shell: Shell) -> Result<()> {
-    // The generator would panic if it wrote to a closed pipe.
+    // Generate into a buffer, because clap_complete panics if it writes to a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "inboxd", &mut script);
     print_text(&String::from_utf8(script)?)

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 
-/// The result of a command, in both forms.
+/// The result of a command, as JSON and as text. The flag `--json` chooses which is printed.
 pub(super) struct Output {
     pub(super) json: String,
     pub(super) text: String,
@@ -25,7 +25,7 @@ impl Output {
     }
 }
 
-/// The error also goes to standard output, in the place of the result.
+/// Prints an error as JSON to standard error, and also to standard output if that is redirected.
 pub(super) fn report_as_json(message: &str) {
     let error = serde_json::json!({ "error": message });
     print_note(&error);
@@ -34,14 +34,14 @@ pub(super) fn report_as_json(message: &str) {
     }
 }
 
-/// Prints a line to standard error. A terminal that is gone or a full disk must not stop the work.
+/// Prints a line to standard error. Write errors are ignored, so they cannot abort the command.
 pub(super) fn print_note(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 pub(super) fn print_text(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
-        // The reader has seen enough, as in `inboxd plan | head`.
+        // A closed pipe is not an error: it is normal in `inboxd plan | head`.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         result => result.context("print the result"),
     }

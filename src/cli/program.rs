@@ -1,4 +1,4 @@
-//! The start and the end of the program: it parses the arguments, and reports an error.
+//! The entry point: parses the arguments, runs the command, and turns errors into exit codes.
 
 use std::process::ExitCode;
 
@@ -24,7 +24,7 @@ pub fn main() -> ExitCode {
         .context("start the runtime")
         .and_then(|runtime| {
             let result = runtime.block_on(run(&arguments));
-            // A host name that is being resolved cannot be cancelled.
+            // Exit without waiting for blocking tasks: a hanging DNS lookup cannot be cancelled.
             runtime.shutdown_background();
             result
         });
@@ -41,7 +41,7 @@ pub fn main() -> ExitCode {
     }))
 }
 
-/// An empty variable counts as unset, because Compose and Helm pass one for a missing value.
+/// Treats empty environment variables as unset, because Compose and Helm pass them for no value.
 fn parse_arguments() -> Result<Arguments, clap::Error> {
     let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let ignore_empty = |argument: clap::Arg| match argument.get_env() {
@@ -54,7 +54,7 @@ fn parse_arguments() -> Result<Arguments, clap::Error> {
     Arguments::from_arg_matches(&program.try_get_matches()?)
 }
 
-/// Prints the help, or what is wrong with the arguments.
+/// Prints the help or a usage error. Arguments that may contain a password are not echoed.
 fn show_usage(mut error: clap::Error) -> ExitCode {
     let context = Vec::from_iter(error.context().map(|(kind, value)| (kind, value.clone())));
     for (kind, value) in context {
@@ -62,7 +62,7 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
             ContextValue::String(input) => {
                 error.insert(kind, ContextValue::String(redact(&input).into()))
             }
-            // These tips repeat the input.
+            // Remove clap's tips, because they quote the input, which may contain a password.
             ContextValue::StyledStrs(_) => error.remove(kind),
             _ => None,
         };
@@ -90,10 +90,10 @@ async fn run(arguments: &Arguments) -> Result<u8> {
         arguments.command,
         Command::Init { .. } | Command::Run(_) | Command::Serve(_)
     ) {
-        // These end by themselves after the statement in progress.
+        // These commands watch `stop` themselves, and finish their current SQL statement first.
         return command.await;
     }
-    // The others change the database in single transactions, or can be run again like `adopt`.
+    // Other commands are safe to cancel: they use one transaction, or can be rerun like `adopt`.
     stop.run_until_cancelled(command)
         .await
         .unwrap_or(Ok(exit_code::INTERRUPTED))

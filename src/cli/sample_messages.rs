@@ -1,4 +1,4 @@
-//! `inboxd serve --embedded --sample-messages`: traffic for a first look at the page.
+//! Inserts sample messages for `inboxd serve --embedded --sample-messages`, to fill the web page.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -17,8 +17,8 @@ const MAX_PAUSE_MILLISECONDS: u64 = 200;
 const MESSAGES_PER_DUPLICATE: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Sends messages until it is cancelled. It outlasts errors, so that the user can break the inbox
-/// and watch it recover.
+/// Inserts sample messages until cancelled. It retries after errors, so that the user can break the
+/// inbox and watch it recover.
 pub(super) async fn send(database: &Database, inbox: &QualifiedName) -> Infallible {
     tracing::info!("sending sample messages to {inbox}, one in {MESSAGES_PER_DUPLICATE} twice");
     loop {
@@ -44,7 +44,7 @@ async fn send_until_error(database: &Database, inbox: &QualifiedName) -> Result<
     }
 }
 
-/// A UUIDv7, which either kind of inbox takes.
+/// Returns a UUIDv7, which is a valid id whether the inbox is partitioned by day or by message id.
 fn new_id() -> Uuid {
     let milliseconds = clock::now().timestamp_millis().unsigned_abs();
     let random = std::array::from_fn(|_| fastrand::u8(..));

@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM: the first ends the program gracefully, the next at once. SIGHUP is ignored.
+//! The first Ctrl-C or SIGTERM starts a graceful shutdown, and the second exits at once.
 
 use std::time::{Duration, Instant};
 
@@ -8,14 +8,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{exit_code::INTERRUPTED, print::print_note};
 
-/// Ctrl-C can arrive twice: from the terminal, and from a program that passes it on.
+/// Signals this close together count as one: a wrapper such as sudo may forward the same Ctrl-C.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// A token that the first signal cancels.
+/// Installs the signal handlers. Returns a token that the first Ctrl-C or SIGTERM cancels.
 pub(super) fn stop_on_signal() -> Result<CancellationToken> {
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for signals")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen for signals")?;
-    // The end of a terminal or a log rotation must not end the service.
+    // Ignore SIGHUP, so that a closed terminal or a log rotation does not stop the service.
     let mut hangup = signal(SignalKind::hangup()).context("listen for signals")?;
     let stop = CancellationToken::new();
     let cancel = stop.clone();

@@ -1,4 +1,4 @@
-//! Results as text for people. Nothing is decided here.
+//! Formats the results of commands as human-readable text.
 
 use std::{fmt::Write, io::Write as _, net::SocketAddr};
 
@@ -15,7 +15,7 @@ use crate::{
     postgres::{Event, RunRecord, ddl::default_table::example_insert, messages::Message},
 };
 
-/// The end of `inboxd init`.
+/// The hint that `inboxd init` prints at its end, with an insert statement to try.
 pub(super) fn first_insert(inbox: &QualifiedName) -> String {
     format!(
         "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {}\n\n\
@@ -24,7 +24,7 @@ pub(super) fn first_insert(inbox: &QualifiedName) -> String {
     )
 }
 
-/// The start of `inboxd serve --embedded`.
+/// The instructions that `inboxd serve --embedded` prints at startup.
 pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: SocketAddr) -> String {
     format!(
         "\nA private PostgreSQL runs in {}. It stops with this program and keeps its data.\n\n\
@@ -37,7 +37,7 @@ pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: Soc
     )
 }
 
-/// `inboxd init --dry-run`
+/// The SQL script that `inboxd init --dry-run` prints.
 pub(super) fn setups(setups: &[Setup]) -> String {
     let mut text = comment("After this, `inboxd run` creates the schema inboxd and the next days.");
     for setup in setups {
@@ -52,7 +52,7 @@ pub(super) fn setups(setups: &[Setup]) -> String {
     text
 }
 
-/// An SQL comment. A name in it may have line breaks.
+/// Comments out every line of a text, so that a line break in a table name cannot inject SQL.
 fn comment(text: &str) -> String {
     text.split(['\n', '\r'])
         .map(|line| format!("-- {line}\n"))
@@ -106,7 +106,6 @@ pub(super) fn status(snapshot: &Snapshot) -> String {
     )
 }
 
-/// The oldest event comes first, as in a log.
 pub(super) fn history(events: &[Event]) -> String {
     let mut text = String::new();
     for event in events.iter().rev() {
@@ -120,7 +119,7 @@ pub(super) fn history(events: &[Event]) -> String {
     if events.is_empty() {
         "No events.".into()
     } else {
-        // Keys and reasons come from other people, and must not control the terminal.
+        // Keys and reasons are untrusted, so remove terminal escape codes and other controls.
         text.replace(
             |character: char| character.is_control() && character != '\n',
             " ",
@@ -128,14 +127,14 @@ pub(super) fn history(events: &[Event]) -> String {
     }
 }
 
-/// The problems, a text about the inboxes, and the pause.
+/// Formats a health report: the problems, then `inboxes`, then notes on skipped tests and a pause.
 fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
     let mut text = String::from_iter(snapshot.problems.iter().map(problem)) + inboxes;
     if !snapshot.untested.is_empty() {
         let names = list(&snapshot.untested);
         let _ = writeln!(
             text,
-            "No test insert was sent to {names}. Connect as the owner for that."
+            "No test insert was sent to {names}. To send one, connect as the owner."
         );
     }
     if let Some(pause) = &snapshot.paused {
@@ -159,7 +158,6 @@ fn problem(problem: &Problem) -> String {
     format!("{severity} {}\n{details}\n", problem.title)
 }
 
-/// `public.inbox is healthy. It has partitions for the next 3 days, until Fri 25 Dec.`
 fn inbox(inbox: &InboxView, now: DateTime<Utc>) -> String {
     let status = match inbox.status {
         Status::Healthy => "is healthy",

@@ -1,5 +1,5 @@
-//! `inboxd acknowledge`: an operator accepts that the messages of a day are lost, or confirms that
-//! the readers of a publication cope with the inbox. Either ends a problem.
+//! `inboxd acknowledge`: an operator accepts that a day's messages are lost, or confirms that a
+//! publication's subscribers can handle the inbox. Health checks then stop reporting the problem.
 
 use super::policy;
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     run::Context,
 };
 
-/// Returns the name of the inbox. A day that is detached becomes an ordinary table of its owner.
+/// Accepts the loss of these days, and returns the inbox's name. Detached ones become plain tables.
 pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let (name, now) = (inbox.name(), catalog::server_state(&mut session).await?.now);
@@ -51,7 +51,6 @@ pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<Qualifi
     Ok(name.clone())
 }
 
-/// Returns the name of the inbox.
 pub(crate) async fn publication(
     context: &Context,
     publication: &Identifier,
@@ -66,7 +65,7 @@ pub(crate) async fn publication(
         let text = format!("no publication {publication} includes {name}");
         return Err(Error::not_found(text));
     }
-    // This is the policy without the settings of this process, which only a run may store.
+    // Start from the policy in the comment, so that this process's settings are not stored with it.
     let mut stored = parent
         .stored_policy()
         .ok_or_else(|| policy::unreadable(name))?;

@@ -1,4 +1,4 @@
-//! `inboxd history`: reads the events, and the runs with their steps. The newest comes first.
+//! `inboxd history`: lists past events and maintenance runs, the newest first.
 
 use crate::{
     error::{Error, Result},
@@ -6,7 +6,7 @@ use crate::{
     run::Context,
 };
 
-/// Up to `limit` events whose ids are below `before`. Those of the whole database are in any scope.
+/// Returns up to `limit` events with ids below `before`. Database-wide events are always included.
 pub(crate) async fn events(
     context: &Context,
     before: Option<i64>,
@@ -19,7 +19,7 @@ pub(crate) async fn events(
         .await
 }
 
-/// The last 50 runs that had something to do. The history has an event for each older one.
+/// Returns the last 50 runs that had something to do. Older runs appear only as history events.
 pub(crate) async fn runs(context: &Context) -> Result<Vec<RunRecord>> {
     let mut session = context.database.connect().await?;
     Store::open(&mut session).await?.runs(50).await
@@ -31,7 +31,7 @@ pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
     run.ok_or_else(|| Error::not_found(format!("There is no run {id}")))
 }
 
-/// Records a command that changes nothing in the database itself.
+/// Writes a history event for a command that makes no other change in the database.
 pub(crate) async fn record(context: &Context, description: String) -> Result<()> {
     let mut session = context.database.connect().await?;
     store::write(&mut session, vec![context.event(None, description)]).await

@@ -1,7 +1,7 @@
 //! `inboxd hold` and `inboxd release`: keep a day beyond its retention, and let it expire again.
 //!
-//! A hold is stored in the comment of its partition. The transaction that drops a partition reads
-//! that comment under a lock. So a hold either fails, or keeps the day.
+//! A hold is stored in the partition's comment, which the dropping transaction reads under a lock.
+//! So a hold that races with a drop either fails or saves the partition.
 
 use crate::{
     error::{Error, Result},
@@ -10,7 +10,6 @@ use crate::{
     run::Context,
 };
 
-/// Returns the name of the inbox.
 pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName> {
     let add = |marker: &mut PartitionMarker| {
         marker.holds.insert(day, context.audit.reason.clone());
@@ -26,14 +25,14 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName> {
     .await
 }
 
-/// Returns the name of the inbox. The removal delay of the day begins again.
+/// Ends the hold on a day and restarts its `removal_delay`. Returns the name of the inbox.
 pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
     let remove = |marker: &mut PartitionMarker| marker.holds.remove(&day).is_some();
     change_markers(context, day, "release", remove, "is not on hold").await
 }
 
-/// Changes the markers of a day's partitions. Fails with `refusal` unless `change` returns true for
-/// one of them.
+/// Applies `change` to inboxd's comment on each partition of a day, and returns the inbox's name.
+/// Fails with the message `refusal` if `change` returns false for all of them.
 async fn change_markers(
     context: &Context,
     day: Day,

@@ -1,4 +1,4 @@
-//! `inboxd init`: creates the control schema and new inboxes. If nothing is missing, it changes
+//! `inboxd init`: creates the schema `inboxd` and new inboxes. If nothing is missing, it changes
 //! nothing, so a deployment can repeat it at any time.
 
 use serde::Serialize;
@@ -20,7 +20,7 @@ use crate::{
 
 const LOCK_RETRIES: usize = 4;
 
-/// What `init` does for one inbox.
+/// The SQL scripts that `inboxd init` runs for one inbox.
 #[derive(Serialize)]
 pub(crate) struct Setup {
     #[serde(skip)]
@@ -29,7 +29,7 @@ pub(crate) struct Setup {
     pub(crate) scripts: Vec<Script>,
 }
 
-/// Sets up the inboxes, and returns the new ones. A run must follow, which creates the next days.
+/// Sets up the inboxes and returns the new ones. The caller must start a run to create future days.
 pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>> {
     let (session, stop) = (&mut context.database.connect().await?, &context.stop);
     let mut created = Vec::new();
@@ -55,7 +55,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>> {
     Ok(created)
 }
 
-/// Plans for the inboxes that exist and those that the settings name, or else for `public.inbox`.
+/// Plans the setup of existing and configured inboxes, or of `public.inbox` if there are none.
 pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>> {
     let today = catalog::today(session).await?;
     let mut context = context.clone();
@@ -70,7 +70,7 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
         .iter()
         .filter(|inbox| inbox.parent.owner.is_available)
     {
-        // A renamed inbox must stop searching its old name before a successor takes it.
+        // Always update a renamed inbox, or its guard would search a new table with the old name.
         if scope.includes(inbox.name())
             || inbox
                 .guard_defects()
@@ -104,7 +104,7 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
     Ok(setups)
 }
 
-/// The objects of inboxes that are only planned are not in the catalog yet.
+/// Fails if two inboxes that this `init` sets up would get the same names for their objects.
 fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<()> {
     for other in planned.iter().map(|setup| &setup.inbox) {
         if other.object_names().prefix == inbox.object_names().prefix {
@@ -117,7 +117,7 @@ fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<()> {
     Ok(())
 }
 
-/// All inboxes, also those outside the scope, and also while there is no control schema.
+/// Finds all inboxes, including those outside the scope. Works even without the schema `inboxd`.
 async fn find_inboxes(
     session: &mut Session,
     context: Context,
@@ -157,8 +157,8 @@ async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup
     })
 }
 
-/// A dropped inbox gets its old policy again. A new one belongs to the owner of the control schema
-/// if it can, so that the service maintains an inbox that a DBA has added.
+/// Describes an inbox to create. One that was dropped gets its old policy back. If possible, its
+/// owner is the owner of the schema `inboxd`, so that the service can maintain what a DBA creates.
 async fn describe_new(
     session: &mut Session,
     name: QualifiedName,
@@ -177,7 +177,7 @@ async fn describe_new(
     let was_dropped = stored.is_some();
     let mut stored = stored
         .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
-    // Others can write the control schema, and these roles would get privileges.
+    // Do not grant privileges to roles from the saved policy, because other roles can edit it.
     stored.policy.consumer_roles.clear();
     let owner = match usual_owner {
         Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,

@@ -1,6 +1,6 @@
-//! `inboxd message`: finds a message, or forgets it so that its next delivery is processed again.
+//! `inboxd message`: finds a message, or deletes it so that its next delivery is processed again.
 //!
-//! An operator names a message by a text for each column of the key, in the order of the key.
+//! The operator identifies the message by one value for each key column, in the key's order.
 
 use crate::{
     error::{Error, ErrorKind, Result},
@@ -14,13 +14,13 @@ use crate::{
     run::Context,
 };
 
-/// Returns the message from each inbox that has it. It is an error if none has.
+/// Returns the message from each inbox that contains it. Fails if no inbox does.
 pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>> {
     let found = locate(&mut context.database.connect().await?, context, key).await?;
     Ok(found.into_iter().map(|(_, message)| message).collect())
 }
 
-/// Returns the name of the inbox that had the message.
+/// Deletes the message, and returns the name of the inbox that contained it.
 pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<QualifiedName> {
     let mut session = context.database.connect().await?;
     let found = locate(&mut session, context, key).await?;
@@ -76,5 +76,5 @@ async fn locate(
 }
 
 fn unknown() -> Error {
-    Error::not_found("this message is unknown: its next delivery is processed")
+    Error::not_found("this message is unknown: its next delivery will be processed")
 }

@@ -1,4 +1,4 @@
-//! The commands of operators, each in a file. The CLI and the HTTP API share them.
+//! The operator commands, one per file. The CLI and the HTTP API share them.
 
 pub(crate) mod acknowledge;
 pub(crate) mod history;

@@ -1,4 +1,4 @@
-//! `inboxd pause` and `inboxd resume`. A pause ends before a UUIDv7 inbox runs out of partitions.
+//! `inboxd pause` and `resume`. A pause must end before any UUIDv7 inbox runs out of partitions.
 
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -15,7 +15,7 @@ use crate::{
 
 const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
 
-/// `end` gets the database's time, and returns the end of the pause.
+/// Pauses maintenance. The callback `end` computes the end of the pause from the database's time.
 pub(crate) async fn pause(
     context: &Context,
     end: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
@@ -44,7 +44,7 @@ pub(crate) async fn pause(
     Ok(until)
 }
 
-/// Returns whether maintenance was paused.
+/// Ends a pause. Returns false if maintenance was not paused.
 pub(crate) async fn resume(context: &Context) -> Result<bool> {
     let mut session = context.database.connect().await?;
     let mut store = Store::open(&mut session).await?;

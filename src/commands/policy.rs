@@ -1,4 +1,4 @@
-//! Changes the stored policy of one inbox for the HTTP API. On the command line, a run does that.
+//! Changes an inbox's stored policy for the HTTP API. The CLI does that as part of a run instead.
 
 use crate::{
     error::{Error, Result},
@@ -8,13 +8,13 @@ use crate::{
     run::{Context, record},
 };
 
-/// Returns the policy as it is stored now. Later runs act on it.
+/// Applies the settings to the stored policy, and returns the new policy. Later runs follow it.
 pub(crate) async fn change(context: &Context, settings: Settings) -> Result<Policy> {
     if let Some((key, error)) = settings.errors().first() {
         return Err(Error::invalid(format!("{key}: {error}")));
     }
     let roles = Policy::default().with(&settings).consumer_roles;
-    // A new context, because the service's own applies no settings once it has stored its own.
+    // Use a new context: the service's context applies settings only once per inbox.
     let scope = Scope {
         settings: vec![settings],
         only: context.scope.only.clone(),

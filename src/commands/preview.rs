@@ -1,4 +1,4 @@
-//! `inboxd plan`: the steps of the runs to come. It changes nothing.
+//! `inboxd plan`: shows the steps that future maintenance runs will take. It changes nothing.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -13,16 +13,15 @@ use crate::{
 
 #[derive(Debug, Serialize)]
 pub(crate) struct PlannedStep {
-    /// When a run takes it, by the database's clock.
+    /// When a run will apply the step, by the database's clock.
     pub(crate) at: DateTime<Utc>,
     #[serde(flatten)]
     pub(crate) step: Step,
     pub(crate) day: Option<Day>,
-    /// The other tables that it locks because of foreign keys.
+    /// The other tables that the step locks because of foreign keys.
     pub(crate) locks: Vec<QualifiedName>,
 }
 
-/// The steps that are due now and in the next `days`.
 pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
     let observation = context
         .observe(&mut context.database.connect().await?)
@@ -30,7 +29,7 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
     for UnusableTable { name, defect } in &observation.unusable_tables {
         tracing::warn!("nothing is planned for {name}: {defect}");
     }
-    // A long forecast must not occupy a thread that the service's maintenance needs.
+    // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
     let forecast = tokio::task::spawn_blocking(move || forecast_all(&observation, days)).await;
     forecast.map_err(|panic| Error::new(ErrorKind::Refused, panic.to_string()))
 }

@@ -1,7 +1,6 @@
-//! `inboxd repair`: installs the guard again, and has its filter built from all days.
+//! `inboxd repair`: reinstalls the guard trigger, and requests a rebuild of its filter table.
 //!
-//! The new guard searches all days until it has that filter. So it is exact from the first moment,
-//! and is never switched off.
+//! The new guard searches all partitions until the filter is ready, so no duplicate gets in.
 
 use crate::{
     error::Result,
@@ -10,7 +9,7 @@ use crate::{
     run::{Context, control_schema, record},
 };
 
-/// Repairs the inboxes in the scope. A run must follow, which builds the filters.
+/// Repairs the inboxes in the scope. The caller must then start a run, which builds the filters.
 pub(crate) async fn repair(context: &Context) -> Result<()> {
     let session = &mut context.database.connect().await?;
     advisory_locks::acquire_run_lock(session).await?;
@@ -19,7 +18,7 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
     if observation.inboxes.is_empty() {
         return observation.only_inbox(&context.scope).map(drop);
     }
-    // An exposure must be on record before the repair removes its cause.
+    // Record any period in which duplicates were possible, before the repair removes the evidence.
     record::observation(session, context, &observation).await?;
     for inbox in &observation.inboxes {
         let name = inbox.name();

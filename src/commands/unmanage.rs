@@ -1,5 +1,5 @@
-//! `inboxd unmanage`: hands an inbox back to its owner. The guard stays, so inserts remain exact,
-//! and the last day takes all messages to come.
+//! `inboxd unmanage`: stops maintaining an inbox. The guard trigger stays, so duplicates are still
+//! refused. Once the existing partitions run out, the last one takes all new messages.
 
 use crate::{
     error::{Error, Result},
@@ -12,7 +12,7 @@ use crate::{
     run::Context,
 };
 
-/// Removes our markers, or only the record of an inbox whose table is gone. Returns its name.
+/// Removes inboxd's comments and its record of the inbox, even if the table is gone.
 pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     let session = &mut context.database.connect().await?;
     advisory_locks::acquire_run_lock(session).await?;

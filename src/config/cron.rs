@@ -1,4 +1,4 @@
-//! Cron patterns in UTC, with five fields or with seconds in front.
+//! The cron pattern of the schedule, in UTC. It has five fields, or six with seconds first.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 use croner::parser::{CronParser, Seconds};
 use serde::Deserialize;
 
-/// A cron pattern in UTC. One that never fires is invalid.
+/// A parsed cron pattern. A pattern that never fires, such as 31 February, is refused.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Cron {
@@ -15,12 +15,11 @@ pub(crate) struct Cron {
 }
 
 impl Cron {
-    /// The pattern with seconds, which the scheduler requires.
+    /// Returns the pattern with a field for seconds, which tokio-cron-scheduler requires.
     pub(crate) fn pattern(&self) -> String {
         with_seconds(&self.text)
     }
 
-    /// The next time after an instant.
     pub(crate) fn next_after(&self, instant: DateTime<Utc>) -> Option<DateTime<Utc>> {
         self.cron.find_next_occurrence(&instant, false).ok()
     }

@@ -1,5 +1,5 @@
-//! The configuration file. A variable such as `INBOXD_SCHEDULE__CRON` replaces the setting
-//! `schedule.cron`. The variables of a policy are read by clap, together with its flags.
+//! Reads the TOML file. An environment variable such as `INBOXD_SCHEDULE__CRON` overrides the
+//! setting `schedule.cron`. The variables for an inbox's policy are read by clap instead.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -24,10 +24,10 @@ pub(crate) struct Config {
     pub(crate) log: Log,
     pub(crate) http: Http,
     pub(crate) webhook: UrlSection,
-    /// From `DATABASE_URL`, or else from `database.url`.
+    /// The database to connect to, from `DATABASE_URL` or else from the setting `database.url`.
     #[serde(skip)]
     pub(crate) connection: Option<ConnectionString>,
-    /// The settings of inboxes: those of the sections `[[inbox]]`, and last the flags and variables.
+    /// One entry for each `[[inbox]]` section, and a last one for flags and environment variables.
     #[serde(skip)]
     pub(crate) settings: Vec<Settings>,
 }
@@ -87,7 +87,7 @@ impl Config {
                     .entry(section)
                     .or_insert(Map::new().into())
                     .as_object_mut();
-                let misplaced = || format!("{name} belongs to no section of the file");
+                let misplaced = || format!("{name} does not name a setting of inboxd");
                 section
                     .with_context(misplaced)?
                     .insert(key.into(), value.clone().into());
@@ -104,7 +104,7 @@ impl Config {
 
 fn read_toml(path: &Path) -> Result<Map<String, Value>> {
     let text = std::fs::read_to_string(path)?;
-    // The parser's own message would quote the line.
+    // The TOML parser's own error would quote the line, which may contain a password.
     toml::from_str(&text).map_err(|error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = before.filter(|byte| *byte == b'\n').count() + 1;
@@ -112,7 +112,8 @@ fn read_toml(path: &Path) -> Result<Map<String, Value>> {
     })
 }
 
-/// The error has the key, and leaves out the value that serde quotes before ", expected".
+/// An error names the setting but omits its value, which may be a secret. serde quotes the value
+/// before ", expected", so that part is cut off.
 pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Result<T, String> {
     serde_path_to_error::deserialize(Value::Object(tree)).map_err(|error| {
         let (key, message) = (error.path().to_string(), error.inner().to_string());
@@ -127,7 +128,7 @@ pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Resu
     })
 }
 
-/// The input for an error message, or `…` if it may be a connection string in the wrong place.
+/// Returns user input to quote in an error, or `…` if it looks like a URL with a password.
 pub(crate) fn redact(input: &str) -> &str {
     if input.contains([':', '@', '=']) {
         "…"

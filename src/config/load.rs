@@ -1,4 +1,4 @@
-//! Loads the configuration, and checks the settings against each other.
+//! Loads and validates the configuration, and reports all invalid settings in one error.
 
 use std::path::Path;
 
@@ -56,8 +56,8 @@ impl Config {
     }
 }
 
-/// Reads each setting on its own, so that a wrong one does not hide the next. A section without
-/// `table` is about `public.inbox`.
+/// Parses the `[[inbox]]` sections one setting at a time, so that every invalid setting is
+/// reported. A section without `table` applies to `public.inbox`.
 fn inbox_sections(sections: Vec<Map<String, Value>>, errors: &mut Vec<String>) -> Vec<Settings> {
     let mut all: Vec<Settings> = Vec::new();
     for (index, section) in sections.into_iter().enumerate() {

@@ -1,6 +1,6 @@
-//! The configuration. Flags outrank environment variables, which outrank the TOML file.
+//! The configuration. Flags override environment variables, which override the TOML file.
 //!
-//! An error names the key of a setting and never its value, which may be a misplaced secret.
+//! An error names the setting but never quotes its value, which may be a misplaced secret.
 
 mod cron;
 mod file;

@@ -1,4 +1,4 @@
-//! Precedence and error messages. `tests/behaviour/input.rs` tries random values on the program.
+//! Tests which source of a setting wins, and the error messages for invalid settings.
 
 use super::*;
 use crate::inbox::{Policy, QualifiedName, Scope, Settings};

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 const MIN_TOKEN_CHARACTERS: usize = 16;
 
-/// The variables with the two tokens that need no configuration file.
+/// These two environment variables set HTTP access tokens without a configuration file.
 const READ_TOKEN: &str = "INBOXD_READ_TOKEN";
 const ADMIN_TOKEN: &str = "INBOXD_ADMIN_TOKEN";
 
@@ -31,9 +31,9 @@ struct TokenSource {
     variable: Option<String>,
 }
 
-/// A token that gives access to the page and the API.
+/// A secret that gives access to the web page and the HTTP API.
 pub(crate) struct Token {
-    /// The history records it as the author of a command.
+    /// The history records this name as the author of each command sent with the token.
     pub(crate) name: String,
     pub(crate) secret: SecretString,
     pub(crate) may_change: bool,
@@ -50,7 +50,7 @@ impl Default for Http {
 }
 
 impl Http {
-    /// Only `inboxd serve` calls this, so that other commands need no access to the secrets.
+    /// Loads the HTTP tokens. Only `inboxd serve` does, so other commands work without the secrets.
     pub(crate) fn read_tokens(&self) -> Result<Vec<Token>> {
         let mut tokens = Vec::new();
         for (kind, variable, sources, may_change) in [
@@ -68,7 +68,7 @@ impl Http {
                 add(kind, secret(&text).context(variable)?);
             }
             for (index, source) in sources.iter().enumerate() {
-                // The error has the index, because any field may hold the token by mistake.
+                // The error gives the entry's index, not its name, which may be a misplaced token.
                 add(
                     &source.name,
                     source
@@ -80,7 +80,6 @@ impl Http {
         Ok(tokens)
     }
 
-    /// The environment variables that can hold a token.
     pub(crate) fn token_variables(&self) -> impl Iterator<Item = &str> {
         let sources = self.read_tokens.iter().chain(&self.admin_tokens);
         sources
@@ -92,10 +91,10 @@ impl Http {
 impl TokenSource {
     fn read(&self) -> Result<SecretString> {
         secret(&match (&self.file, &self.variable) {
-            (Some(file), None) => std::fs::read_to_string(file).context("cannot read its file")?,
+            (Some(file), None) => std::fs::read_to_string(file).context("cannot read the file")?,
             (None, Some(name)) => std::env::var(name)
                 .ok()
-                .context("its variable is not set")?,
+                .context("the token's environment variable is not set")?,
             _ => bail!("set either file or variable"),
         })
     }

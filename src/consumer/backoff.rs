@@ -1,5 +1,4 @@
-//! Pauses between attempts. They are random, so that consumers which failed together do not return
-//! together.
+//! Exponential backoff with jitter, so that consumers that failed together do not retry together.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ impl Backoff {
         longest: Duration::from_secs(10),
     };
 
-    /// The pause after a number of failures: between half of a limit and the limit, which doubles.
+    /// Returns a random pause of 50 to 100% of a limit. The limit doubles with each failure.
     pub(super) fn after(self, failures: u32) -> Duration {
         let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
         let half = self.first.saturating_mul(factor).min(self.longest) / 2;

@@ -1,5 +1,5 @@
-//! Finds the kind of an error, and so whether its message is at fault. No other module of the
-//! library matches SQLSTATEs.
+//! Classifies errors by SQLSTATE, to tell a bad message from a database outage. No other module of
+//! the consumer library matches SQLSTATEs.
 
 use std::{error::Error as StdError, io};
 
@@ -9,7 +9,6 @@ use super::{ErrorKind, failure::Request};
 
 type AnyError = dyn StdError + 'static;
 
-/// An error and its sources.
 pub(super) fn chain(error: &AnyError) -> impl Iterator<Item = &AnyError> {
     std::iter::successors(Some(error), |&error| error.source())
 }
@@ -18,12 +17,12 @@ pub(super) fn find<T: StdError + 'static>(error: &AnyError) -> Option<&T> {
     chain(error).find_map(|error| error.downcast_ref())
 }
 
-/// The server's error. `anyhow` and transparent wrappers hide `sqlx::Error`, but not this source.
+/// Finds PostgreSQL's error in a chain of sources, even if a wrapper has hidden the `sqlx::Error`.
 pub(super) fn server_error(error: &AnyError) -> Option<&PgDatabaseError> {
     find::<Box<dyn DatabaseError>>(error)?.try_downcast_ref()
 }
 
-/// The kind of an error while connecting or inserting into the inbox.
+/// Classifies an error that occurred while connecting or inserting into the inbox.
 pub(super) fn in_claim(error: &sqlx::Error) -> ErrorKind {
     match error {
         sqlx::Error::PoolClosed | sqlx::Error::Configuration(_) => ErrorKind::Misconfigured,
@@ -44,10 +43,10 @@ pub(super) fn in_claim(error: &sqlx::Error) -> ErrorKind {
     }
 }
 
-/// Whether a policy has refused the row, or a sequence has outgrown its column. In the inbox, these
-/// usually hit every message, so they must not lead to dead letters.
+/// Whether a row-security policy refused the row, or a sequence has outgrown its column. In the
+/// inbox table these errors usually hit every message, so they must not cause dead letters.
 pub(super) fn is_refused_by_table(error: &AnyError) -> bool {
-    // `int84` and `int82` narrow a bigint. A message's values are texts, and never need that.
+    // `int84` and `int82` cast a sequence's bigint down. Message values are cast from text instead.
     matches!(
         server_error(error).map(|error| (error.code(), error.routine())),
         Some(("42501", Some("ExecWithCheckOptions")) | ("22003", Some("int84" | "int82")))
@@ -58,8 +57,8 @@ pub(super) fn is_null_in_required_column(error: &AnyError) -> bool {
     server_error(error).is_some_and(|error| error.code() == "23502")
 }
 
-/// The kind of a handler's error. An outage outranks a rejection, because a handler that rejects
-/// on every error would lose valid messages.
+/// Classifies a handler's error. An outage takes precedence over a rejection, because a handler
+/// that rejects on every error would otherwise dead-letter valid messages.
 pub(super) fn in_handler(error: &AnyError) -> ErrorKind {
     match (find(error), outage(error)) {
         (Some(Request::RetryAfter(..)), _) => ErrorKind::Postponed,
@@ -69,7 +68,7 @@ pub(super) fn in_handler(error: &AnyError) -> ErrorKind {
     }
 }
 
-/// The kind of an error in answer to COMMIT.
+/// Classifies an error of COMMIT. Without an answer from the server, the outcome is unknown.
 pub(super) fn in_commit(error: &sqlx::Error) -> ErrorKind {
     match in_claim(error) {
         ErrorKind::Unavailable => ErrorKind::CommitUnknown,
@@ -78,10 +77,10 @@ pub(super) fn in_commit(error: &sqlx::Error) -> ErrorKind {
     }
 }
 
-/// The kind of an error in a handler's work. `None` if the message may be at fault.
+/// Returns the kind of outage behind a handler's error, or `None` if the message may be at fault.
 fn outage(error: &AnyError) -> Option<ErrorKind> {
     let Some(server) = server_error(error) else {
-        // This error has no source, so only its text passes through a transparent wrapper.
+        // Match `PoolTimedOut` by its text too: `#[error(transparent)]` wrappers hide its type.
         let no_connection = sqlx::Error::PoolTimedOut.to_string();
         let is_away = find(error).is_some_and(|error| in_claim(error) != ErrorKind::Database)
             || chain(error).any(|error| error.to_string() == no_connection);
@@ -90,7 +89,7 @@ fn outage(error: &AnyError) -> Option<ErrorKind> {
     match of_server(server) {
         _ if server.code() == "57014" => Some(ErrorKind::Blocked),
         kind @ (ErrorKind::Conflict | ErrorKind::Unavailable) => Some(kind),
-        // A business rule in PL/pgSQL may borrow any SQLSTATE to refuse this one message.
+        // A `raise` in PL/pgSQL is not an outage: user code can refuse a message with any SQLSTATE.
         ErrorKind::NoPartition | ErrorKind::Unusable
             if server.routine() == Some("exec_stmt_raise") =>
         {
@@ -113,13 +112,13 @@ fn of_server(error: &PgDatabaseError) -> ErrorKind {
         "25P02" => ErrorKind::RolledBack,
         // A required column is not set, or the password is wrong.
         "23502" | "28P01" => ErrorKind::Misconfigured,
-        // The day is closed, a sequence has run out, or a table or an index is damaged.
+        // The row's day is not open for inserts, a sequence has run out, or data is corrupted.
         "IX002" | "2200H" | "XX001" | "XX002" => ErrorKind::Unusable,
-        // A standby, and sessions that the server ends after a timeout.
+        // The server is a read-only standby, or has ended the session after a transaction timeout.
         "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
         // A migration has changed the result of a prepared statement. A new connection fixes it.
         "0A000" if error.routine() == Some("RevalidateCachedQuery") => ErrorKind::Unavailable,
-        // The server refuses all writes to prevent a wraparound.
+        // The server refuses all writes to prevent transaction id wraparound.
         "54000"
             if matches!(
                 error.routine(),
@@ -128,7 +127,7 @@ fn of_server(error: &PgDatabaseError) -> ErrorKind {
         {
             ErrorKind::Unavailable
         }
-        // These two are about values: a policy refuses the row, or a `tsquery` is malformed.
+        // The data may be at fault: row security refuses the row, or a `tsquery` is malformed.
         "42501" if error.routine() == Some("ExecWithCheckOptions") => ErrorKind::Database,
         "42601" if error.position().is_none() => ErrorKind::Database,
         code => match code.get(..2) {
@@ -137,8 +136,7 @@ fn of_server(error: &PgDatabaseError) -> ErrorKind {
             // A prepared statement, role, database, schema, table, column or privilege is missing,
             // or an object is not ready.
             Some("26" | "28" | "3D" | "3F" | "42" | "55") => ErrorKind::Unusable,
-            // Lost connections, a lack of resources, the intervention of an operator, and errors of
-            // the system.
+            // A lost connection, exhausted resources, a shutdown or cancellation, or an I/O error.
             Some("08" | "53" | "57" | "58") => ErrorKind::Unavailable,
             _ => ErrorKind::Database,
         },

@@ -5,16 +5,16 @@ use super::{Error, ErrorKind};
 /// What to do with a delivery that was not processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Disposition {
-    /// Let the broker deliver it again after a pause.
+    /// Let the broker redeliver the message after a pause.
     Retry,
-    /// Dead-letter it. No later delivery can succeed.
+    /// Dead-letter the message, because no later delivery can succeed.
     Reject,
-    /// Keep it and stop consuming for a while. The message is not at fault.
+    /// Keep the message and stop consuming for a while. The message is not at fault.
     Pause,
 }
 
 impl Error {
-    /// What to do with the delivery. Never acknowledge it.
+    /// Returns what to do with the failed delivery. Never acknowledge it as processed.
     #[must_use]
     pub fn disposition(&self) -> Disposition {
         match self.kind() {

@@ -1,14 +1,14 @@
-//! The one error type of consumers.
+//! The error type of the consumer library, and its kinds.
 
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
 use super::{cause, failure::Request};
 
-/// Any error, as handlers return it.
+/// A boxed error of any type. A handler's error must convert into it.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// Why a message was not processed. Its work and its record in the inbox are rolled back, unless
-/// the kind is [`ErrorKind::CommitUnknown`].
+/// The reason why a message was not processed. The handler's work and the inbox row are rolled
+/// back, unless the kind is [`ErrorKind::CommitUnknown`].
 #[derive(Debug, Clone)]
 pub struct Error {
     kind: ErrorKind,
@@ -23,12 +23,12 @@ pub enum ErrorKind {
     InProgress,
     /// The inbox has no partition for the message.
     NoPartition,
-    /// The id's own time is outside the days of an inbox that is partitioned by `message_id`.
+    /// The inbox is partitioned by `message_id`, and the id's timestamp is outside its retention.
     OutsideRetention,
     /// A batch exceeds [`Inbox::MAX_BATCH`](super::Inbox::MAX_BATCH), or the server's lock table is
     /// full.
     TooManyMessages,
-    /// A deadlock or a serialization failure, also after several attempts.
+    /// The transaction hit a deadlock or a serialization failure, and retries did not help.
     Conflict,
     /// The handler returned an error.
     Handler,
@@ -37,13 +37,11 @@ pub enum ErrorKind {
     Rejected,
     /// The handler returned [`Failure::retry_after`](super::Failure::retry_after).
     Postponed,
-    /// A statement of the handler timed out, or lacks a table, a column or a privilege. That
-    /// happens during a migration.
+    /// A handler's statement timed out or lacks a table, column or privilege, as in a migration.
     Blocked,
     /// The server rolled back instead of committing.
     RolledBack,
-    /// The connection was lost during COMMIT. The next delivery's insert shows whether the work was
-    /// done.
+    /// The connection was lost during COMMIT. If it did commit, the redelivery is a duplicate.
     CommitUnknown,
     /// The database cannot be reached, does not accept writes, or is overloaded.
     Unavailable,
@@ -59,7 +57,7 @@ pub enum ErrorKind {
 }
 
 impl Error {
-    /// The cause.
+    /// Returns the category of this error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.kind
@@ -100,7 +98,6 @@ impl From<sqlx::Error> for Error {
 }
 
 impl ErrorKind {
-    /// The cause and the remedy.
     fn description(self) -> &'static str {
         match self {
             Self::InProgress => {
@@ -143,7 +140,6 @@ impl ErrorKind {
         }
     }
 
-    /// The value of the metric label `result`.
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::InProgress => "in_progress",
@@ -166,13 +162,13 @@ impl ErrorKind {
     }
 }
 
-/// Cause and remedy, followed by everything that the source reports.
+/// Prints the cause and remedy, followed by the messages of all underlying errors.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = self.kind.description().to_owned();
         let mut previous = String::new();
         for error in cause::chain(self).skip(1) {
-            // Many errors repeat the text of their source.
+            // Skip a source whose text the previous error has already included.
             let part = error.to_string();
             if !previous.contains(&part) {
                 text = format!("{text}: {part}");
@@ -182,7 +178,7 @@ impl fmt::Display for Error {
         let Some(error) = cause::server_error(self) else {
             return f.write_str(&text);
         };
-        // sqlx leaves out code, detail and hint, and adds a line of the server's source.
+        // sqlx omits the SQLSTATE, DETAIL and HINT, and adds a useless C source line number.
         let message = format!("{} ({})", error.message(), error.code());
         let text = text.replace("error returned from database: ", "");
         f.write_str(&text.replace(&error.to_string(), &message))?;
@@ -194,7 +190,6 @@ impl fmt::Display for Error {
 }
 
 impl StdError for Error {
-    /// The handler's error, or that of the database.
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         self.source
             .as_deref()

@@ -1,10 +1,10 @@
-//! The error with which a handler decides what becomes of its message.
+//! [`Failure`], with which a handler chooses between a retry and a dead letter.
 
 use std::time::Duration;
 
 use super::BoxError;
 
-/// An error with which a handler decides what becomes of its message. The work is rolled back.
+/// An error with which a handler chooses a retry or a dead letter. Its work is rolled back.
 ///
 /// A handler may return it directly, through `anyhow`, or as a variant of its own error type that
 /// is marked `#[from]`, `#[source]` or `#[error(transparent)]`.
@@ -38,7 +38,7 @@ use super::BoxError;
 /// }
 /// assert!(decide(OrderError::Negative).is_rejection());
 /// ```
-// The request is the source, because transparent wrappers hide an error but pass its source on.
+// `Request` is a source so that it can still be found behind an `#[error(transparent)]` wrapper.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(#[source] Request);
@@ -54,8 +54,8 @@ pub(super) enum Request {
 }
 
 impl Failure {
-    /// No attempt can succeed: the message is dead-lettered at once. The reason is an error or a
-    /// text. If that error shows an outage of the database, the message waits instead.
+    /// Dead-letters the message at once. The reason is an error or a text. If the reason is a
+    /// database outage, the message is retried instead.
     pub fn reject(reason: impl Into<BoxError>) -> Self {
         Self(Request::Reject(reason.into()))
     }
@@ -65,14 +65,13 @@ impl Failure {
         Self(Request::Retry(reason.into()))
     }
 
-    /// The message is tried again after this pause, and never dead-lettered for it. Use it while
-    /// another service is down. To give up, look at
-    /// [`Delivery::attempt`](super::broker::Delivery::attempt).
+    /// Retries the message after this pause, without limit. Use it while another service is down.
+    /// To give up, check [`Delivery::attempt`](super::broker::Delivery::attempt).
     pub fn retry_after(pause: Duration, reason: impl Into<BoxError>) -> Self {
         Self(Request::RetryAfter(pause, reason.into()))
     }
 
-    /// Whether this is [`Failure::reject`].
+    /// Returns whether this failure was created with [`Failure::reject`].
     #[must_use]
     pub fn is_rejection(&self) -> bool {
         matches!(self.0, Request::Reject(_))

@@ -1,8 +1,7 @@
-//! An inbox from a consumer's view: a table's name, its limits, and the insert that claims
-//! messages.
+//! [`Inbox`], and the insert that "claims" a message by recording it in the inbox table.
 //!
-//! Only the insert decides whether a message is new. It is never repeated alone, because a
-//! repetition would find the row of the first attempt and report a duplicate.
+//! Only the insert decides whether a message is new. It is never retried outside its transaction,
+//! because a retry could find the first attempt's row and wrongly report a duplicate.
 
 use std::{
     sync::{Arc, Mutex},
@@ -18,24 +17,24 @@ use crate::{
     name::{InvalidTable, QualifiedName},
 };
 
-/// Whether a message was recorded now or before.
+/// The result of inserting a message into the inbox: the message is new or a duplicate.
 #[must_use = "a duplicate must not be processed"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Claim {
-    /// The transaction has recorded the message. Do the work in it, and commit.
+    /// The message is new and is now recorded. Do its work in the same transaction, and commit.
     New,
-    /// The message was processed before, or it is a repetition within its batch. Acknowledge it.
+    /// The message was processed before, or occurs earlier in the same batch. Acknowledge it.
     Duplicate,
 }
 
-/// An inbox table and how to use it. It holds no connection and is cheap to clone.
+/// The name and settings of an inbox table. It holds no connection and is cheap to clone.
 ///
 /// Any table with a unique key can be an inbox. Its key and the types of its columns are read from
 /// the database at the first use.
 ///
 /// # Examples
-/// The table of `inboxd init` needs only its name. Another table needs the column for the id, and
-/// each [`Message`] sets the other columns.
+/// For a table created by `inboxd init`, the name is enough. For another table, name the id column,
+/// and set the other columns on each [`Message`].
 /// ```
 /// use inboxd::consumer::{Inbox, Message, MessageId};
 ///
@@ -51,26 +50,24 @@ pub enum Claim {
 #[derive(Debug, Clone)]
 pub struct Inbox {
     pub(super) name: QualifiedName,
-    /// The name in logs and metrics.
     pub(super) label: Arc<str>,
     pub(super) id_column: String,
     pub(super) lock_timeout: Duration,
-    /// Whether statements stay prepared.
     pub(super) persistent: bool,
     retention: Option<TimeDelta>,
     table: Arc<Mutex<Option<Arc<Table>>>>,
 }
 
 impl Inbox {
-    /// The most messages in one batch. Each holds a lock until its transaction ends, and the
-    /// server's lock table is shared.
+    /// The maximum number of messages in a batch. Each takes an entry in PostgreSQL's shared lock
+    /// table until its transaction ends.
     pub const MAX_BATCH: usize = 1_000;
 
     /// An inbox table, written as in SQL: `inbox`, or `sales."Order Inbox"`. The schema is `public`
     /// if it is left out.
     ///
     /// # Errors
-    /// If this cannot be the name of an inbox.
+    /// Fails if `table` is not a valid name for an inbox table.
     pub fn new(table: &str) -> Result<Self, InvalidTable> {
         let name = QualifiedName::parse_inbox(table)?;
         Ok(Self {
@@ -94,40 +91,38 @@ impl Inbox {
     /// Bounds the wait for a message that another transaction is processing. The default is 5
     /// seconds.
     ///
-    /// [`Inbox::process`] sets it as `lock_timeout` of its transactions, so it holds for the
-    /// handler's statements as well.
+    /// [`Inbox::process`] sets it as the transaction's `lock_timeout`, so it also applies to the
+    /// handler's statements.
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = timeout;
         self
     }
 
-    /// Keeps no prepared statements, which a pooler in transaction mode may mix up between clients,
-    /// as pgbouncer before 1.21 does. Use `persistent(false)` for the queries of your handlers as
-    /// well.
+    /// Avoids named prepared statements, which break with a pooler in transaction mode, such as
+    /// pgbouncer before 1.21. Use `persistent(false)` for your handlers' queries as well.
     #[must_use]
     pub fn without_prepared_statements(mut self) -> Self {
         self.persistent = false;
         self
     }
 
-    /// States that the inbox is partitioned by `message_id` and keeps this many days. A message
-    /// without a partition is then [`ErrorKind::OutsideRetention`] if its own time explains that,
-    /// instead of [`ErrorKind::NoPartition`].
+    /// Declares that the inbox is partitioned by `message_id` and keeps this many days. If a
+    /// message has no partition because its id is too old, too far ahead or not a UUIDv7, the error
+    /// is then [`ErrorKind::OutsideRetention`] instead of [`ErrorKind::NoPartition`].
     #[must_use]
     pub fn partitioned_by_message_id(mut self, retention_days: u32) -> Self {
         self.retention = Some(TimeDelta::days(retention_days.into()));
         self
     }
 
-    /// Records a message in a transaction of your own, which [`commit`](super::commit()) should
-    /// end.
+    /// Records a message in your own transaction. End that with [`commit`](super::commit()).
     ///
-    /// Set `lock_timeout` in it, or the call waits for as long as another transaction takes to
-    /// process the message.
+    /// Set `lock_timeout` in the transaction. Otherwise this call waits without limit while another
+    /// transaction is processing the same message.
     ///
     /// # Errors
-    /// If the message was not recorded. The transaction can only be rolled back then.
+    /// Fails if the message could not be recorded. You must then roll back the transaction.
     ///
     /// # Examples
     /// ```no_run
@@ -154,11 +149,11 @@ impl Inbox {
 
     /// Records several messages with one statement, and returns their claims in the same order.
     ///
-    /// It takes a statement for each message if the role lacks the privilege `select`, if row
-    /// security applies, or if the key has other types than UUIDs, texts, integers and enums.
+    /// It falls back to one statement per message if the role lacks `select`, if row security
+    /// applies, or if a key column is not a UUID, text, integer or enum.
     ///
     /// # Errors
-    /// If no message was recorded. The transaction can only be rolled back then. After
+    /// Fails if the batch could not be recorded. You must then roll back the transaction. After
     /// [`ErrorKind::Database`], claim the messages one at a time to find the one at fault.
     pub async fn claim_batch(
         &self,
@@ -185,7 +180,7 @@ impl Inbox {
             Ok(claims) => return Ok(claims),
             Err(error) => error,
         };
-        // A migration may have changed the table.
+        // Discard the cached columns and keys, because a migration may have changed the table.
         if let ErrorKind::Unusable | ErrorKind::Misconfigured | ErrorKind::Rejected = error.kind() {
             *lock(&self.table) = None;
         }
@@ -196,7 +191,7 @@ impl Inbox {
             _ => error,
         };
         match error.disposition() {
-            // The other messages may be valid.
+            // Do not reject a whole batch for one bad message, because the others may be valid.
             Disposition::Reject if messages.len() > 1 => Err(error.with_kind(ErrorKind::Database)),
             _ => Err(error),
         }
@@ -211,7 +206,7 @@ impl Inbox {
         Ok(table)
     }
 
-    /// Whether a message belongs to a day that the inbox no longer has, or does not have yet.
+    /// Whether any id is not a UUIDv7, is older than the retention, or is over a day in the future.
     fn is_any_outside_retention(&self, messages: &[Message]) -> bool {
         let Some(retention) = self.retention else {
             return false;

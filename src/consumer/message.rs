@@ -7,7 +7,7 @@ use super::MessageId;
 /// A message as the inbox records it. [`Inbox`](super::Inbox) has an example.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The same for every delivery of the message.
+    /// The id of the message. It must be the same in every delivery.
     pub id: MessageId,
     /// A topic, subject or routing key. It is stored if the table has a column `topic`.
     pub topic: String,
@@ -15,7 +15,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// A message from a topic.
+    /// Creates a message from its id and the topic that it came from.
     pub fn new(id: MessageId, topic: impl Into<String>) -> Self {
         Self {
             id,
@@ -24,8 +24,8 @@ impl Message {
         }
     }
 
-    /// Sets a column of the inbox, named without quotes. Set each further column of the key, and
-    /// each required column. The others get their defaults.
+    /// Sets a column of the inbox row, named without quotes. Set every key column besides the id,
+    /// and every required column. The other columns get their defaults.
     ///
     /// The value is sent as a parameter, and PostgreSQL reads its text as the column's type. That
     /// works for numbers, UUIDs, chrono's times and `serde_json::Value`.

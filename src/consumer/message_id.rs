@@ -1,4 +1,4 @@
-//! The ids of messages. Ids that unrelated messages could share are refused.
+//! Message ids. Placeholders such as an empty id are refused, as they cause false duplicates.
 
 use std::fmt;
 
@@ -36,7 +36,7 @@ impl MessageId {
     /// Takes the id that the producer gave the message.
     ///
     /// # Errors
-    /// If it is blank, or the nil or the max UUID. Producers send those in place of an id.
+    /// Fails if the id is blank, or the nil or max UUID. Producers send those when they have no id.
     pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
         let id = id.to_string();
         if id.trim().is_empty() || Uuid::try_parse(&id).is_ok_and(|id| id.is_nil() || id.is_max()) {
@@ -49,11 +49,11 @@ impl MessageId {
     /// Derives a UUIDv7 from an event's creation time and its unique name, for inboxes that are
     /// partitioned by `message_id`.
     ///
-    /// Use the time at which the event was created. The time of a delivery differs between
-    /// deliveries of one message.
+    /// Pass the time at which the event was created, not delivered. Otherwise each delivery would
+    /// get a different id, and duplicates would not be detected.
     ///
     /// # Errors
-    /// If the name is empty, or if the time is before 1970.
+    /// Fails if the name is empty, or if the time is before 1970.
     pub fn from_event(created_at: DateTime<Utc>, name: &str) -> Result<Self, InvalidId> {
         let name = Uuid::new_v5(&Self::NAMESPACE, Self::new(name)?.0.as_bytes());
         let (value, reason) = (created_at.to_string(), "a UUIDv7 begins in 1970");
@@ -62,8 +62,8 @@ impl MessageId {
         Ok(Self::with_time(name, millis))
     }
 
-    /// The id under which one of several consumers records the message, if they share an inbox. Its
-    /// creation time stays.
+    /// Derives a separate id for each consumer, so that consumers which share an inbox each process
+    /// the message once. A UUIDv7 keeps its timestamp.
     #[must_use]
     pub fn for_consumer(&self, consumer: &str) -> Self {
         let derived = Uuid::new_v5(&self.uuid(), consumer.as_bytes());
@@ -82,20 +82,20 @@ impl MessageId {
         DateTime::from_timestamp(i64::try_from(seconds).ok()?, nanos)
     }
 
-    /// The id as text.
+    /// Returns the message id as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The id itself if it is a UUID. Other text gives a UUIDv5 in [`MessageId::NAMESPACE`].
+    /// Returns the id as a UUID. Other text is hashed to a UUIDv5 in [`MessageId::NAMESPACE`].
     #[must_use]
     pub fn uuid(&self) -> Uuid {
         let derive = |_| Uuid::new_v5(&Self::NAMESPACE, self.0.as_bytes());
         Uuid::try_parse(&self.0).unwrap_or_else(derive)
     }
 
-    /// A UUIDv7 of this time. Its other bits are those of `id`.
+    /// Builds a UUIDv7 with the timestamp `millis`, and takes the remaining bits from `id`.
     fn with_time(id: Uuid, millis: u64) -> Self {
         let mut rest = [0; 10];
         rest.copy_from_slice(&id.as_bytes()[6..]);

@@ -11,9 +11,9 @@ const DURATION: &str = "inboxd_consumer_duration_seconds";
 const RETRIES: &str = "inboxd_consumer_retries_total";
 const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
 
-/// Describes the series of consumers to the installed recorder of the crate `metrics` 0.24.
+/// Registers descriptions of the consumer's metrics with the recorder of the crate `metrics` 0.24.
 ///
-/// Each has the label `inbox`. A reason is an [`ErrorKind`] in snake case.
+/// Every series has the label `inbox`. A reason is an [`ErrorKind`] in snake case.
 ///
 /// | series | further label |
 /// | --- | --- |

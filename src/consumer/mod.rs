@@ -1,8 +1,8 @@
 //! Exactly-once processing for consumers of a message broker.
 //!
-//! A consumer records each message in the transaction of its work. The inbox table refuses a
-//! message that was recorded before, so the work of a message that is delivered several times is
-//! committed once. Acknowledge a message only after that.
+//! A consumer inserts each message into an inbox table, in the same transaction as the message's
+//! work. The table refuses duplicates, so the work is committed once, however often the message is
+//! delivered. Acknowledge a message only after the commit.
 //!
 //! | to | use |
 //! | --- | --- |
@@ -40,7 +40,7 @@ pub use transaction::{HandlerTransaction, commit};
 
 pub use crate::name::InvalidTable;
 
-/// No code of a user runs under these locks, so a panic cannot leave their values half changed.
+/// Locks a mutex and ignores poisoning. That is safe because no user code runs under these locks.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,4 @@
-//! Messages from BEGIN to COMMIT: the inbox's record of a message and its work are committed
-//! together or not at all.
+//! Processes messages in a transaction, so the inbox row and the handler's work commit together.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +9,7 @@ use super::{
     backoff::Backoff, cause, metrics, transaction::Lease,
 };
 
-/// The attempts at a transaction that conflicts with others.
+/// How often a transaction is tried if it keeps hitting deadlocks or serialization failures.
 const MAX_ATTEMPTS: u32 = 5;
 
 const AFTER_CONFLICT: Backoff = Backoff {
@@ -18,10 +17,10 @@ const AFTER_CONFLICT: Backoff = Backoff {
     longest: Duration::from_millis(50),
 };
 
-/// What became of a message. Acknowledge it in both cases.
+/// Whether a message was processed or skipped as a duplicate. Acknowledge it in both cases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<T> {
-    /// The handler's work is committed. This is what it returned.
+    /// The handler's work is committed. The value is the handler's result.
     Processed(T),
     /// The message was processed before. The handler did not run.
     Duplicate,
@@ -37,12 +36,12 @@ impl Inbox {
     /// future is dropped, everything is rolled back.
     ///
     /// # Errors
-    /// If the message was not processed, or if that is not known. Do not acknowledge it; see
-    /// [`Error::disposition`].
+    /// Fails if the message was not processed, or if the outcome is unknown. Do not acknowledge the
+    /// message. [`Error::disposition`] says what to do instead.
     ///
     /// # Examples
-    /// The handler can borrow, and the whole can be spawned. A closure that uses `?` must name its
-    /// error type, as `anyhow::Ok(())` or `Ok::<_, sqlx::Error>(())` do.
+    /// The handler can borrow variables, and the future can be spawned. A closure that uses `?`
+    /// must name its error type, as `anyhow::Ok(())` or `Ok::<_, sqlx::Error>(())` do.
     /// ```no_run
     /// use inboxd::consumer::{Inbox, Message, MessageId};
     ///
@@ -79,12 +78,12 @@ impl Inbox {
         Ok(outcome)
     }
 
-    /// Processes several messages in one transaction, and returns a result for each in their order.
-    /// The handler gets the indexes of the new ones, and does not run if there are none.
+    /// Processes several messages in one transaction, and returns their results in the same order.
+    /// The handler gets the indexes of the new messages, and does not run if there are none.
     ///
-    /// If a message may have caused a failure, each half of the batch is tried again on its own. So
-    /// only a poison message fails, and those before and after it are committed. An outage or
-    /// [`Failure::retry_after`](super::Failure::retry_after) fails the whole part.
+    /// If a message may have caused a failure, each half of the batch is retried separately. So
+    /// only a poison message fails, and the others are committed. After an outage or
+    /// [`Failure::retry_after`](super::Failure::retry_after), all messages of that attempt fail.
     ///
     /// # Examples
     /// ```no_run
@@ -139,7 +138,7 @@ impl Inbox {
         results
     }
 
-    /// Runs one transaction, and again after a conflict.
+    /// Processes messages in one transaction. Retries it after a deadlock or serialization failure.
     async fn transact<T, E, F>(
         &self,
         pool: &PgPool,
@@ -183,11 +182,11 @@ impl Inbox {
     }
 }
 
-/// Whether a part of the batch could succeed without waiting.
+/// Whether the error may be caused by only some messages, so that a smaller batch could succeed.
 fn is_worth_splitting(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::NoPartition => true,
-        // A policy may refuse only some of the messages.
+        // A row-security policy may refuse only some of the messages.
         ErrorKind::Unusable => cause::is_refused_by_table(error),
         ErrorKind::InProgress | ErrorKind::CommitUnknown | ErrorKind::Postponed => false,
         _ => error.disposition() != Disposition::Pause,

@@ -1,5 +1,5 @@
-//! The columns and keys of an inbox table, and the inserts that follow from them. No insert is sent
-//! unless it sets a whole unique key, because it could not recognise a duplicate.
+//! Reads the columns and keys of an inbox table, and builds its insert statements. An insert must
+//! set every column of a unique key, or duplicates would go undetected.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -16,25 +16,25 @@ const INTEGERS: [&str; 3] = ["smallint", "integer", "bigint"];
 #[derive(Debug, Default)]
 pub(super) struct Table {
     columns: BTreeMap<String, Column>,
-    /// The columns of each unique key, by a text that identifies the key.
+    /// The column names of each unique key. The map's keys only tell the unique keys apart.
     keys: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Debug)]
 struct Column {
     name: String,
-    /// As SQL, and without a length, to which a cast would cut the value.
+    /// The SQL type without a length, because a cast to `varchar(n)` silently truncates a value.
     type_name: String,
-    /// Whether `returning` gives back the same text that [`Column::text`] has sent.
+    /// Whether `returning` yields exactly the text that was sent. Batch inserts need that for keys.
     is_returned_as_sent: bool,
     may_insert: bool,
     may_select: bool,
 }
 
-/// The insert for messages that set the same columns.
+/// An insert statement for messages that all set the same columns.
 pub(super) struct Insert<'a> {
     inbox: &'a Inbox,
-    /// The key's columns come first.
+    /// The columns to insert. The first `key_length` of them form the unique key.
     columns: Vec<&'a Column>,
     key_length: usize,
 }
@@ -68,7 +68,7 @@ impl Table {
         Ok(table)
     }
 
-    /// The unique keys that contain the id. There is at least one.
+    /// Returns the unique keys that include the id column. Fails if there is none.
     pub(super) fn keys_with_id(&self, inbox: &Inbox) -> Result<Vec<&Vec<String>>, Error> {
         let (table, id) = (&inbox.label, &inbox.id_column);
         let keys: Vec<_> = self.keys.values().filter(|key| key.contains(id)).collect();
@@ -85,7 +85,7 @@ impl Table {
         Ok(keys)
     }
 
-    /// The insert for the id, the topic and these further columns.
+    /// Plans an insert of the id, the topic and the columns in `names`. They must cover a key.
     pub(super) fn plan<'a>(
         &'a self,
         inbox: &'a Inbox,
@@ -117,7 +117,7 @@ impl Table {
         })
     }
 
-    /// Inserts messages, and returns their claims in the same order.
+    /// Inserts messages into the inbox, and returns for each whether it is new or a duplicate.
     pub(super) async fn insert(
         &self,
         inbox: &Inbox,
@@ -173,7 +173,8 @@ impl Insert<'_> {
         })
     }
 
-    /// `on conflict do nothing` also skips a new message that clashes with another unique key.
+    /// Checks that a skipped message is really stored. `on conflict do nothing` also skips a new
+    /// message that violates another unique key, and that message would be lost.
     async fn confirm_duplicate(
         &self,
         connection: &mut PgConnection,
@@ -202,7 +203,7 @@ impl Insert<'_> {
         connection: &mut PgConnection,
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
-        // A message that is there twice can be new the first time only.
+        // If several messages of the batch have the same key, only the first one can be new.
         let mut first_with_key = HashMap::new();
         let mut arrays = vec![Vec::new(); self.columns.len()];
         for (index, message) in messages.iter().enumerate() {
@@ -222,14 +223,14 @@ impl Insert<'_> {
         let inserted: Vec<Vec<String>> = query.fetch_all(connection).await?;
         let mut claims = vec![Claim::Duplicate; messages.len()];
         for key in inserted {
-            let changed = || Error::caused_by(ErrorKind::Database, "the table has changed a key");
+            let changed = || Error::caused_by(ErrorKind::Database, "the insert altered a key");
             claims[*first_with_key.get(&key).ok_or_else(changed)?] = Claim::New;
         }
         Ok(claims)
     }
 
-    /// Inserts in the order of keys, so that two batches never deadlock here. Only `returning`
-    /// shows which rows are new: Citus counts duplicates as inserted.
+    /// Builds the batch insert. Rows are sorted by key, so that two batches cannot deadlock. New
+    /// rows are identified by `returning`, because Citus's row count includes duplicates.
     fn batch_statement(&self) -> String {
         let key = self.key();
         format!(
@@ -260,7 +261,7 @@ impl Insert<'_> {
 }
 
 impl Column {
-    /// A value as the server reads it. UUIDs and integers get the form in which it writes them.
+    /// Encodes a value as text. UUIDs and integers are normalised to match PostgreSQL's output.
     fn text(&self, value: &[u8]) -> Result<String, Error> {
         if self.type_name == "bytea" {
             let halves = value.iter().flat_map(|byte| [byte >> 4, byte & 15]);
@@ -280,7 +281,6 @@ impl Column {
     }
 }
 
-/// An item for each column and its number from 1, with commas.
 fn list(columns: &[&Column], item: impl Fn(usize, &Column) -> String) -> String {
     let items = (1..).zip(columns).map(|(n, column)| item(n, column));
     items.collect::<Vec<_>>().join(", ")
@@ -290,7 +290,7 @@ fn names(columns: &[&Column]) -> String {
     list(columns, |_, column| quote(&column.name))
 }
 
-/// Numbered values with the types of the columns, such as `$1::uuid, $2::text`.
+/// Builds numbered placeholders cast to the columns' types, such as `$1::uuid, $2::text`.
 fn casts(prefix: &str, columns: &[&Column]) -> String {
     list(columns, |n, column| {
         format!("{prefix}{n}::{}", column.type_name)

@@ -16,15 +16,15 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::{Error, ErrorKind, Inbox, cause};
 
-/// The first statement fails in an aborted transaction, and the second outside of one. sqlx does
-/// not notice this COMMIT, so it takes the chained transaction for its own and rolls that back.
+/// `select` fails in an aborted transaction and `commit and chain` outside of one, so neither looks
+/// like a success. sqlx does not see this COMMIT, and later rolls back the empty chained one.
 const COMMIT: &str = "select; commit and chain";
 
 /// A connection that does not answer ROLLBACK in this time is closed.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The transaction in which a handler works. Use it as a connection: `query.execute(&mut
-/// *transaction)`, or pass `&mut transaction` to a function that takes `&mut PgConnection`.
+/// The transaction in which a handler works. Use it as a connection:
+/// `query.execute(&mut *transaction)`, or pass `&mut transaction` as a `&mut PgConnection`.
 ///
 /// It has the database's default isolation level. It is committed after the handler returned `Ok`,
 /// and rolled back in every other case.
@@ -45,28 +45,26 @@ impl DerefMut for HandlerTransaction {
     }
 }
 
-/// A connection of a pool with an open transaction, which is rolled back when this is dropped. Each
-/// commit begins the next transaction, so a busy consumer needs no round trip for BEGIN.
+/// A pooled connection with an open transaction, which is rolled back on drop. Each commit begins
+/// the next transaction, so a busy consumer needs no round trip for BEGIN.
 pub(super) struct Lease {
     connection: Arc<Mutex<PoolConnection<Postgres>>>,
     settings: String,
-    /// Whether a statement may be under way.
+    /// True if a statement may be running, so that a drop must wait for the rollback's answer.
     is_in_use: bool,
     pub(super) since: Instant,
 }
 
-/// The end of a transaction that has failed.
 pub(super) struct Aborted {
     pub(super) error: Error,
-    /// Whether the connection is lost.
     pub(super) is_lost: bool,
 }
 
 impl Lease {
     pub(super) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Self, Error> {
-        // Zero would mean no limit.
+        // Use at least 1 ms, because a `lock_timeout` of 0 disables the timeout.
         let milliseconds = inbox.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
-        // A refused connection is never the fault of the message.
+        // A failure to connect is an outage or a wrong setting, and never the message's fault.
         let refused = |error: sqlx::Error| match cause::in_claim(&error) {
             ErrorKind::Misconfigured | ErrorKind::Unusable => Error::from(error),
             _ => Error::caused_by(ErrorKind::Unavailable, error),
@@ -84,7 +82,7 @@ impl Lease {
         Ok(lease)
     }
 
-    /// Fails if a handler has kept the transaction.
+    /// Borrows the transaction. Fails if an earlier handler has kept its `HandlerTransaction`.
     pub(super) fn lend(&mut self) -> Result<HandlerTransaction, Error> {
         self.is_in_use = true;
         let guard = Arc::clone(&self.connection).try_lock_owned();
@@ -100,8 +98,8 @@ impl Lease {
         Ok(())
     }
 
-    /// Rolls back after an error. If the connection is lost, that is the cause, whichever error the
-    /// handler has returned.
+    /// Rolls back after an error. If the connection turns out to be lost, the error becomes an
+    /// outage, so that it does not count against the message.
     pub(super) async fn abort(mut self, mut error: Error) -> Aborted {
         let Ok(HandlerTransaction(mut connection)) = self.lend() else {
             return Aborted {
@@ -112,7 +110,7 @@ impl Lease {
         let is_lost = !roll_back(&mut connection).await;
         self.is_in_use = false;
         match error.kind() {
-            // The next connection may lead to a new primary.
+            // Do not reuse this connection: after a failover, a new one may reach the new primary.
             ErrorKind::Unavailable => connection.close_on_drop(),
             ErrorKind::Handler | ErrorKind::Rejected | ErrorKind::Database if is_lost => {
                 error = error.with_kind(ErrorKind::Unavailable);
@@ -134,7 +132,7 @@ impl Drop for Lease {
                 let connection = Arc::clone(&self.connection);
                 runtime.spawn(async move { roll_back(&mut *connection.lock().await).await });
             }
-            // Without a runtime, the connection cannot return to its pool.
+            // Without a Tokio runtime no rollback is needed: the connection is closed, not reused.
             _ => {}
         }
     }
@@ -150,7 +148,7 @@ fn queue_rollback(connection: &mut PgConnection) {
 async fn roll_back(connection: &mut PoolConnection<Postgres>) -> bool {
     let rollback = async {
         if PgTransactionManager::get_transaction_depth(connection) == 0 {
-            // sqlx does not know of a transaction whose BEGIN was cancelled.
+            // If BEGIN was cancelled midway, the server may have a transaction that sqlx missed.
             return connection.execute("rollback").await.map(drop);
         }
         queue_rollback(connection);
@@ -164,14 +162,14 @@ async fn roll_back(connection: &mut PoolConnection<Postgres>) -> bool {
     is_confirmed
 }
 
-/// Commits, and makes sure of it in the same round trip.
+/// Commits a transaction, and fails if the server rolls it back instead.
 ///
 /// If a statement failed and its error was ignored, the server answers COMMIT with ROLLBACK, and
 /// sqlx's own `commit` reports success. Use this for a transaction from a pool that contains a
 /// [`Inbox::claim`], and not for a savepoint.
 ///
 /// # Errors
-/// If the work is not committed, or if that is not known. Do not acknowledge the message.
+/// Fails if the work was not committed or the outcome is unknown. Do not acknowledge the message.
 pub async fn commit(mut transaction: Transaction<'_, Postgres>) -> Result<(), Error> {
     send_commit(&mut transaction, COMMIT.to_owned()).await
 }

@@ -1,7 +1,7 @@
-//! One health check: reads the database, sends the test inserts that are due, and judges.
+//! One health check: reads the database, sends test inserts if needed, and lists the problems.
 //!
-//! A check that follows another is cheap, and only reads. The metadata is read again, and the
-//! inboxes tested again, only after the catalog has changed or a run has ended.
+//! Repeated checks are cheap and only read. Table metadata is cached, and test inserts are repeated
+//! only after the system catalog has changed or a maintenance run has ended.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -30,10 +30,10 @@ use crate::{
     run::{Context, Metadata, Observation},
 };
 
-/// A session, and what its earlier checks have found.
+/// Runs health checks on one database session, and caches results from one check to the next.
 pub(crate) struct Checker {
     pub(crate) session: Session,
-    /// No test begins after this time. The others are left to the next check.
+    /// One check's time budget for test inserts. Inboxes left untested wait for the next check.
     time_for_tests: Duration,
     metadata: Option<(Version, Metadata)>,
     pub(crate) statistics: StatisticsByTable,
@@ -41,16 +41,16 @@ pub(crate) struct Checker {
     failed: HashMap<QualifiedName, Error>,
 }
 
-/// The metadata is valid as long as this stays the same.
+/// The cache key of the table metadata. When any field changes, the metadata is read again.
 #[derive(PartialEq, Eq)]
 struct Version {
     catalog: Value,
     last_run: Option<i64>,
-    /// A command may have changed the control schema alone.
+    /// The latest history event. It reveals commands that changed only inboxd's own tables.
     last_event: Option<i64>,
 }
 
-/// A check with a session of its own. A database that cannot be read is part of the result.
+/// Runs one health check on a new connection. A database error becomes a problem in the result.
 pub(crate) async fn check_once(context: &Context) -> Snapshot {
     let check = async {
         let session = context.database.connect().await?;
@@ -62,7 +62,6 @@ pub(crate) async fn check_once(context: &Context) -> Snapshot {
     }
 }
 
-/// The result of a check, with the facts that it is based on.
 pub(crate) struct Checked {
     pub(crate) snapshot: Snapshot,
     pub(crate) observation: Observation,
@@ -143,7 +142,7 @@ impl Checker {
             last_run,
             last_event,
         };
-        // Most events change nothing that a test would find.
+        // A new history event alone does not repeat the test inserts: it rarely affects them.
         let is_tested = |(known, _): &(Version, _)| {
             (&known.catalog, known.last_run) == (&version.catalog, last_run)
         };
@@ -169,7 +168,7 @@ impl Checker {
         Ok(found)
     }
 
-    /// Tests the inboxes that are not known to fail. A failed test is repeated in each check.
+    /// Sends test inserts to inboxes with no known failure. A failed test is repeated each check.
     async fn test(&mut self, observation: &Observation, problems: &[Problem]) -> Result<()> {
         let (start, now) = (Instant::now(), observation.now);
         let failing = problems
@@ -180,7 +179,7 @@ impl Checker {
         inboxes.retain(|inbox| !failing.contains(inbox.name()));
         self.failed
             .retain(|name, _| inboxes.iter().any(|inbox| inbox.name() == name));
-        // Otherwise slow tests would always delay the same inboxes.
+        // In a fixed order, the time budget would always run out before the same inboxes.
         fastrand::shuffle(&mut inboxes);
         for inbox in inboxes
             .into_iter()
@@ -207,7 +206,7 @@ impl Checker {
     }
 }
 
-/// The last known state, with the reason why there is no newer one.
+/// Marks the last snapshot as stale and failing, because the database could not be read.
 pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
     let mut problem = if error.kind == ErrorKind::Unreachable {
         Problem::failing(ProblemKind::Database, "The database cannot be reached")

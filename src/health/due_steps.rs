@@ -1,4 +1,5 @@
-//! The problems that show as steps which are due: missing days, blocked removals, an old filter.
+//! Reports maintenance that is due but not done: missing partitions, expired partitions that cannot
+//! be removed, and an outdated duplicate filter.
 
 use chrono::TimeDelta;
 
@@ -13,7 +14,7 @@ use crate::{
     run::Observation,
 };
 
-/// One more day is due at each midnight, which is no reason to warn before a run has had its turn.
+/// A new partition is due each midnight. A run gets this long to create it before a warning.
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 
 const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
@@ -52,7 +53,7 @@ impl<'a> DueSteps<'a> {
         problems.into_iter().flatten().collect()
     }
 
-    /// A day that somebody has detached is left out, because it is a problem of its own.
+    /// The days that need a partition, except those detached by hand: `lost_days` reports them.
     fn missing_days(&self) -> Vec<Day> {
         let is_detached = |day: &Target| {
             self.inbox
@@ -99,7 +100,8 @@ impl<'a> DueSteps<'a> {
         Some(self.with_cause(Phase::Provide, problem))
     }
 
-    /// One day that waits for a long transaction is no reason to warn.
+    /// Warns if partitions exist but are not yet open for inserts. One such day in the future is
+    /// normal, because opening a day waits for long transactions.
     fn unopened_days(&self) -> Option<Problem> {
         let Action::Open(days) = &self.due(Phase::Open).next()?.action else {
             return None;
@@ -113,7 +115,8 @@ impl<'a> DueSteps<'a> {
         })
     }
 
-    /// This happens if both clocks were far ahead for longer than the removal delay.
+    /// Reports that inboxd itself has removed today's partition. That happens if the clocks of both
+    /// host and database were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
         let is_due = self.due(Phase::Provide).next().is_some();
         let mut days = self.inbox.partitions.iter();
@@ -134,7 +137,7 @@ impl<'a> DueSteps<'a> {
         }
         let problem = Problem::warning(
             ProblemKind::Configuration,
-            "its policy or privileges cannot be changed",
+            "the policy or privileges cannot be changed",
         );
         Some(self.with_cause(Phase::Configure, problem))
     }
@@ -153,7 +156,7 @@ impl<'a> DueSteps<'a> {
         let problem = Problem::warning(ProblemKind::Removal, summary)
             .detail("Messages are not affected.")
             .remedy(remedy);
-        // The server's hint for a table that others depend on is `drop … cascade`.
+        // Omit PostgreSQL's hint: it suggests `drop … cascade`, which drops the user's objects.
         Some(errors.into_iter().fold(problem, |problem, error| {
             problem.caused_by(&Error {
                 hint: None,
@@ -182,7 +185,7 @@ impl<'a> DueSteps<'a> {
         })
     }
 
-    /// Adds why runs have not taken the steps of a phase, and the remedy for that.
+    /// Adds to a problem why maintenance has not fixed it (a pause or an error), and the remedy.
     pub(super) fn with_cause(&self, phase: Phase, problem: Problem) -> Problem {
         if let Some(pause) = &self.observation.pause {
             return problem
@@ -213,7 +216,7 @@ impl<'a> DueSteps<'a> {
         self.steps.iter().filter(move |step| step.phase == phase)
     }
 
-    /// The errors of the last run's steps that are still due.
+    /// Returns the errors of the steps that failed in the last run and still need to be done.
     fn failures(&self, phase: Phase) -> Vec<&'a Error> {
         let is_due =
             |record: &&StepRecord| self.due(phase).any(|step| step.belongs_with(&record.step));

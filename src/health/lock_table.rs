@@ -1,10 +1,10 @@
-//! Warns if an inbox has too many days for the server's lock table.
+//! Warns if an inbox has too many partitions for the server's `max_locks_per_transaction`.
 
 use super::{Problem, ProblemKind};
 use crate::{inspect::Inbox, postgres::catalog::ServerState};
 
-/// A duplicate of an old day locks each partition with its indexes. The lock table should hold
-/// that for one in this many connections.
+/// Inserting a duplicate of an old message locks every partition and its indexes. PostgreSQL's lock
+/// table should have room for one in this many connections to do that at the same time.
 const CONNECTIONS_PER_DUPLICATE: u64 = 4;
 
 pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {

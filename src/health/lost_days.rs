@@ -1,5 +1,5 @@
-//! A day that has begun and was dropped, truncated or detached is a failure, until it is back or
-//! an operator has acknowledged the loss.
+//! Reports partitions of today or earlier that somebody has dropped, truncated or detached. The
+//! inbox is failing until the partition is back or an operator has acknowledged the loss.
 
 use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 };
 
 pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps) -> Vec<Problem> {
-    // A lost day that is still attached was truncated.
+    // A partition that has lost its messages but is still attached was truncated.
     let is_gone = |day: &&Partition| matches!(day.stage, Stage::Gone | Stage::Attached);
     let (gone, detached): (Vec<_>, Vec<_>) = inbox.lost(observation.now).partition(is_gone);
     let problems = [
@@ -96,7 +96,7 @@ fn days(lost: &[&Partition]) -> Vec<Day> {
     days
 }
 
-/// `Fri 25 Dec and 2 more days`. `None` if no day is lost.
+/// Formats the lost days, such as `Fri 25 Dec and 2 more days`. Returns `None` if there are none.
 fn describe(lost: &[&Partition]) -> Option<String> {
     let days = days(lost);
     let mut text = format::date(days.first()?.start());

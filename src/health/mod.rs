@@ -1,4 +1,4 @@
-//! The health of the inboxes: one verdict for the CLI, the page, the API and the metrics.
+//! Health checks of the inboxes. The CLI, web page, API and metrics all show the same result.
 
 pub(crate) mod check;
 mod due_steps;

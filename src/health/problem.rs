@@ -1,4 +1,4 @@
-//! A problem: something that is wrong, with one cause and its remedy.
+//! A problem that a health check has found, with its severity, cause and remedy.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -12,7 +12,7 @@ use crate::{
     postgres::{Level, OpenProblem},
 };
 
-/// The state in one word.
+/// The health of an inbox or of the whole database, or the severity of a problem.
 #[derive(
     Debug,
     Clone,
@@ -30,7 +30,7 @@ use crate::{
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Status {
-    /// Nothing is wrong.
+    /// The health check has found no problem.
     #[default]
     Healthy,
     /// Messages are processed once, but something needs attention.
@@ -39,7 +39,7 @@ pub(crate) enum Status {
     Failing,
 }
 
-/// A stable name for what is wrong.
+/// The category of a problem. These names are stable, so alerts can match on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -88,27 +88,27 @@ pub(crate) enum ProblemKind {
     ChangeTrigger,
 }
 
-/// Something that is wrong, with one cause.
+/// A problem that a health check has found. Inboxes with the same cause share one problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Problem {
-    /// The kind and the first inbox, such as `missing_partition/public.inbox`.
+    /// The problem's kind and first affected inbox, such as `missing_partition/public.inbox`.
     pub(crate) id: String,
     pub(crate) kind: ProblemKind,
     pub(crate) severity: Status,
-    /// The inboxes that have it. Empty if it does not belong to an inbox.
+    /// The affected inboxes. Empty if the problem concerns the whole database.
     #[schema(value_type = Vec<String>)]
     pub(crate) inboxes: Vec<QualifiedName>,
-    /// One line, without any message of the database.
+    /// A one-line description of the problem. It never quotes an error message of the database.
     pub(crate) title: String,
     /// The title without the names of the inboxes.
     #[serde(skip)]
     pub(crate) summary: String,
-    /// When it was first seen.
+    /// When the problem was first seen.
     pub(crate) since: DateTime<Utc>,
-    /// The consequence, and the server's own message.
+    /// The consequence of the problem, and PostgreSQL's error message if there is one.
     pub(crate) detail: String,
-    /// What to do. Commands are in backticks. None of them forgets a message, switches the guard
-    /// off, or disables or drops an object that is not inboxd's.
+    /// How to fix the problem, with commands in backticks. No such command deletes a message, turns
+    /// off duplicate detection, or disables or drops an object that inboxd did not create.
     pub(crate) remedy: Option<String>,
     #[serde(skip)]
     errors: Vec<Error>,
@@ -144,7 +144,6 @@ impl Problem {
         }
     }
 
-    /// Adds a line to the detail.
     pub(crate) fn detail(mut self, text: impl AsRef<str>) -> Self {
         add_lines(&mut self.detail, text.as_ref());
         self
@@ -166,7 +165,7 @@ impl Problem {
         self.errors.contains(error)
     }
 
-    /// Adds this problem of an inbox to a list, or adds the inbox to a problem with the same cause.
+    /// Adds this problem to the list. If a listed problem has the same cause, the two are merged.
     pub(super) fn add_to(mut self, problems: &mut Vec<Self>, inbox: &QualifiedName) {
         let Some(known) = problems
             .iter_mut()
@@ -187,13 +186,12 @@ impl Problem {
         }
     }
 
-    /// The detail, followed by the remedy.
     pub(crate) fn explanation(&self) -> String {
         let remedy = self.remedy.as_deref().unwrap_or_default();
         format!("{}\n{remedy}", self.detail).trim().into()
     }
 
-    /// Its rows in `inboxd.problems`: one for each of its inboxes, or one for the database.
+    /// Converts the problem to rows of `inboxd.problems`: one per inbox, or one if it has no inbox.
     pub(crate) fn rows(&self) -> Vec<OpenProblem> {
         let row = |inbox: Option<&QualifiedName>| OpenProblem {
             key: key(self.kind, self.severity, inbox),
@@ -213,7 +211,7 @@ impl Problem {
         }
     }
 
-    /// Takes the time at which this problem was first seen, if it is among the open ones.
+    /// Sets `since` to the time of first detection, if this problem was already recorded as open.
     pub(crate) fn backdate(&mut self, open: &[OpenProblem]) {
         let rows = self.rows();
         let same = open
@@ -232,13 +230,13 @@ impl Problem {
     }
 }
 
-/// Identifies a problem from one check to the next.
+/// Returns the key by which a later health check recognises the same problem.
 pub(super) fn key(kind: ProblemKind, severity: Status, inbox: Option<&QualifiedName>) -> String {
     let inbox = inbox.map(ToString::to_string).unwrap_or_default();
     format!("{kind}/{severity}/{inbox}")
 }
 
-/// Appends the lines that a text does not have yet.
+/// Appends the lines of `more` to `text`, skipping lines that `text` already contains.
 fn add_lines(text: &mut String, more: &str) {
     for line in more.lines() {
         if !text.lines().any(|known| known == line) {

@@ -1,7 +1,7 @@
 //! The consequence and the remedy of each defect, such as a disabled trigger or a missing key.
 //!
-//! No remedy disables or drops an object that is not ours. A tool such as pg_repack may be using it
-//! to carry messages over. The remedy names the object, and leaves the decision to its owner.
+//! No remedy disables or drops an object that inboxd did not create. A tool such as pg_repack may
+//! be using it to copy rows. The remedy names the object, and its owner decides.
 
 use super::{Problem, ProblemKind as Kind};
 use crate::{
@@ -16,9 +16,9 @@ use crate::{
 const DOUBLED: &str = "Messages that are delivered again can be processed twice.";
 const FAIL: &str = "Inserts fail.";
 const CAN_FAIL: &str = "Inserts can fail.";
-const IN_CONSUMER: &str = "Its work belongs in the consumer";
+const IN_CONSUMER: &str = "Move its logic into the consumer";
 const USE_NEWEST: &str = "Use the newest inboxd that has worked on this database.";
-const LEFT_ALONE: &str = "inboxd leaves the table alone.";
+const LEFT_ALONE: &str = "inboxd does not maintain this table.";
 
 pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
     let failing = |kind, effect: &str| Problem::failing(kind, defect).detail(effect);
@@ -29,28 +29,42 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             "Run `inboxd init {flag}`. If the table was renamed, give it its old name again or \
              change the settings. If it is gone for good, run `inboxd unmanage {flag}`."
         )),
-        Defect::NotManaged | Defect::OtherPartitionKey(_) => failing(Kind::UnusableTable, LEFT_ALONE).remedy(format!(
-            "Correct the settings, or see `inboxd adopt --dry-run {flag}`. If it is meant to \
+        Defect::NotManaged | Defect::OtherPartitionKey(_) => {
+            failing(Kind::UnusableTable, LEFT_ALONE).remedy(format!(
+                "Correct the settings, or see `inboxd adopt --dry-run {flag}`. If it is meant to \
              be an ordinary table, run `inboxd unmanage {flag}`."
-        )),
+            ))
+        }
         Defect::UnknownKey => failing(Kind::UnusableTable, LEFT_ALONE)
             .remedy("Restore the columns and the trigger inboxd_key from a backup."),
         Defect::NewerVersion => failing(Kind::UnusableTable, LEFT_ALONE).remedy(USE_NEWEST),
         Defect::RenamedDayColumn(_) => failing(Kind::UnusableTable, FAIL),
         Defect::UnreadablePolicy => warning(
             Kind::Unreadable,
-            "It is damaged, or another version of inboxd has stored it. It is left as it is, \
+            "The policy is damaged, or is from another version of inboxd. Until it is readable, \
              settings have no effect, and no day is removed.",
         )
         .remedy(format!(
             "{USE_NEWEST} If that does not help, correct inboxd's line in the comment of the \
              partition column, or delete the line to get the last known policy back."
         )),
-        Defect::Guard(GuardDefect::Outdated) => warning(Kind::Guard, "Messages are processed once, but no day is opened or closed."),
-        Defect::Guard(defect) if defect.can_double_messages() => failing(Kind::Guard, "Inserts can fail, and messages can be processed twice."),
+        Defect::Guard(GuardDefect::Outdated) => warning(
+            Kind::Guard,
+            "Messages are processed once, but no day is opened or closed.",
+        ),
+        Defect::Guard(defect) if defect.can_double_messages() => failing(
+            Kind::Guard,
+            "Inserts can fail, and messages can be processed twice.",
+        ),
         Defect::Guard(_) => failing(Kind::Guard, CAN_FAIL),
-        Defect::MissingChangeTrigger(_) => warning(Kind::ChangeTrigger, "The trigger inboxd_change is missing or was changed."),
-        Defect::MissingCtidCheck => warning(Kind::CtidCheck, "The trigger inboxd_update or inboxd_delete is missing or was changed."),
+        Defect::MissingChangeTrigger(_) => warning(
+            Kind::ChangeTrigger,
+            "The trigger inboxd_change is missing or was changed.",
+        ),
+        Defect::MissingCtidCheck => warning(
+            Kind::CtidCheck,
+            "The trigger inboxd_update or inboxd_delete is missing or was changed.",
+        ),
         Defect::UnprotectedDays(days) => warning(Kind::RowSecurity, "").detail(format!(
             "A role that may read {} directly sees the rows that the policies hide.",
             format::list(days)
@@ -60,39 +74,77 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             format::list(tables)
         )),
         Defect::MissingKey { .. } => failing(Kind::MissingKey, DOUBLED)
-            .remedy("This keeps one row of each message, and blocks inserts while it works."),
-        Defect::NarrowedKey(_) => failing(Kind::MissingKey, "Messages with the same id are skipped, although the rest of their key differs."),
-        Defect::OtherUniqueIndexes(indexes) => failing(Kind::ForeignIndex, "A new message fails or is skipped if it has the same values in that index.")
-            .remedy(ask_owner("index", indexes, "Only the key of an inbox can be unique")),
-        Defect::BeforeTriggers(triggers) => failing(Kind::ForeignTrigger, "A message that it drops counts as processed. It also fires for duplicates.")
-            .remedy(ask_owner("trigger", triggers, IN_CONSUMER)),
-        Defect::AfterTriggers(triggers) => warning(
-            Kind::AfterTrigger,
-            "The row of an earlier day's duplicate moves to today. Row triggers see a delete and an \
-             insert, and statement triggers an update.",
+            .remedy("This keeps one row of each message, and blocks inserts while it runs."),
+        Defect::NarrowedKey(_) => failing(
+            Kind::MissingKey,
+            "Messages with the same id are skipped, although the rest of their key differs.",
+        ),
+        Defect::OtherUniqueIndexes(indexes) => failing(
+            Kind::ForeignIndex,
+            "A new message fails or is skipped if it has the same values in that index.",
+        )
+        .remedy(ask_owner(
+            "index",
+            indexes,
+            "Only the key of an inbox can be unique",
+        )),
+        Defect::BeforeTriggers(triggers) => failing(
+            Kind::ForeignTrigger,
+            "If the trigger skips a row, that message counts as processed. The trigger also \
+             fires for duplicates.",
         )
         .remedy(ask_owner("trigger", triggers, IN_CONSUMER)),
-        Defect::Rules(rules) => failing(Kind::ForeignRule, "Inserts with `on conflict` fail, and others can be lost.")
-            .remedy(ask_owner("rule", rules, IN_CONSUMER)),
-        Defect::DayConstraints(found) => failing(Kind::ForeignConstraint, CAN_FAIL)
-            .remedy(ask_owner("constraint", found, "It belongs on the inbox itself")),
-        Defect::UnmarkedDays(_) => warning(Kind::Unmarked, "The day is never removed, its holds are lost, and a truncation is not noticed."),
-        Defect::ExhaustedSequences(names) => failing(Kind::Sequence, FAIL).remedy(format!("Change {} and its column to bigint.", format::list(names))),
-        Defect::UnloggedDays(_) => failing(Kind::Unlogged, "Its messages are lost in a crash or a failover."),
-        Defect::ForcedRowSecurity => failing(Kind::RowSecurity, "The insert of a duplicate fails.").remedy(
-            "Let consumers connect as a role that does not own the inbox. The policies then \
-             hold for them without being forced, and you can stop forcing them.",
+        Defect::AfterTriggers(triggers) => warning(
+            Kind::AfterTrigger,
+            "The row of an earlier day's duplicate moves to today. Row triggers see a delete and \
+             an insert, and statement triggers an update.",
+        )
+        .remedy(ask_owner("trigger", triggers, IN_CONSUMER)),
+        Defect::Rules(rules) => failing(
+            Kind::ForeignRule,
+            "Inserts with `on conflict` fail, and others can be lost.",
+        )
+        .remedy(ask_owner("rule", rules, IN_CONSUMER)),
+        Defect::DayConstraints(found) => failing(Kind::ForeignConstraint, CAN_FAIL).remedy(
+            ask_owner("constraint", found, "Define it on the parent table"),
         ),
-        Defect::DefaultPartition(partition) => warning(Kind::DefaultPartition, "PostgreSQL cannot detach partitions concurrently while it exists.")
-            .remedy(format!("Move its rows elsewhere, and detach {partition}.")),
+        Defect::UnmarkedDays(_) => warning(
+            Kind::Unmarked,
+            "The day is never removed, its holds are lost, and a truncation is not noticed.",
+        ),
+        Defect::ExhaustedSequences(names) => failing(Kind::Sequence, FAIL).remedy(format!(
+            "Change {} and its column to bigint.",
+            format::list(names)
+        )),
+        Defect::UnloggedDays(_) => failing(
+            Kind::Unlogged,
+            "Unlogged rows are lost in a crash or a failover.",
+        ),
+        Defect::ForcedRowSecurity => failing(Kind::RowSecurity, "The insert of a duplicate fails.")
+            .remedy(
+                "Let consumers connect as a role that does not own the inbox. The policies then \
+             hold for them without being forced, and you can stop forcing them.",
+            ),
+        Defect::DefaultPartition(partition) => warning(
+            Kind::DefaultPartition,
+            "PostgreSQL cannot detach partitions concurrently while it exists.",
+        )
+        .remedy(format!("Move its rows elsewhere, and detach {partition}.")),
         Defect::OtherOwner { .. } => failing(Kind::OtherOwner, "Inserts and runs can fail."),
-        Defect::NoAccess(missing) => failing(Kind::Access, "Inserts fail. If a consumer is gone for good, take it out of consumer_roles.")
-            .remedy(Vec::from_iter(missing.iter().filter_map(advice_on_access)).join(" ")),
+        Defect::NoAccess(missing) => failing(
+            Kind::Access,
+            "Inserts fail. If a consumer is gone for good, take it out of consumer_roles.",
+        )
+        .remedy(Vec::from_iter(missing.iter().filter_map(advice_on_access)).join(" ")),
         Defect::ClosedDatabase(_) => failing(Kind::ClosedDatabase, "Consumers cannot connect."),
-        Defect::TriggersOff(setting) => failing(Kind::TriggersOff, DOUBLED).remedy(advice_on_setting(setting)),
-        Defect::HarmfulSetting(setting @ SessionSetting { name, value, .. }) => {
-            failing(Kind::Setting, &format!("New sessions have {name} = {value}.")).remedy(advice_on_setting(setting))
+        Defect::TriggersOff(setting) => {
+            failing(Kind::TriggersOff, DOUBLED).remedy(advice_on_setting(setting))
         }
+        Defect::HarmfulSetting(setting @ SessionSetting { name, value, .. }) => failing(
+            Kind::Setting,
+            &format!("New sessions have {name} = {value}."),
+        )
+        .remedy(advice_on_setting(setting)),
     };
     let statements = remedy_sql::cure(defect, inbox);
     if !statements.is_empty() {
@@ -102,7 +154,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
     problem
 }
 
-/// The remedy for access that no grant gives back.
+/// Returns advice for a consumer role whose access to the inbox cannot be restored by a `grant`.
 fn advice_on_access((role, access): &(Identifier, MissingAccess)) -> Option<String> {
     match access {
         MissingAccess::Existence => Some(format!(
@@ -120,8 +172,8 @@ fn advice_on_setting(setting: &SessionSetting) -> String {
         return "Then let the consumers connect again.".into();
     }
     format!(
-        "Run `alter system reset {}` and `select pg_reload_conf()`. If the setting stays, remove it \
-         from postgresql.conf or from the server's command line.",
+        "Run `alter system reset {}` and `select pg_reload_conf()`. If the setting stays, remove \
+         it from postgresql.conf or from the server's command line.",
         setting.name
     )
 }
@@ -143,15 +195,14 @@ pub(super) fn of_publication(inbox: &Inbox, name: &Identifier, risk: SubscriberR
     let effect = format!("{risk}. While it is stopped, its slot keeps WAL on this server.");
     problem.detail(effect).remedy(format!(
         "Give subscribers a publication that lists whole tables, includes deletes, and has the \
-         option publish_via_partition_root. The steps are in docs/replication.md. If all readers \
-         cope, as change data capture does with new tables, run \
+         option publish_via_partition_root. The steps are in docs/replication.md. If all of the \
+         publication's readers can handle new tables, as change data capture tools can, run \
          `inboxd acknowledge --publication {} {}`.",
         format::shell_word(&name.0),
         format::inbox_flag(inbox.name())
     ))
 }
 
-/// A remedy that consists of statements.
 pub(super) fn run_sql(statements: impl IntoIterator<Item = Sql>) -> String {
     format!("Run `{}`.", Sql::join(statements, "; "))
 }

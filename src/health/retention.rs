@@ -21,7 +21,8 @@ pub(super) fn unknown(inbox: &Inbox) -> Option<Problem> {
     })
 }
 
-/// The warning lasts for the removal delay, and as long as the affected days can still be saved.
+/// Warns that the retention was shortened. The warning lasts for the removal delay, and after that
+/// while any partition that the old retention would have kept is still attached.
 pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
     let (policy, change) = (inbox.policy(), inbox.stored.shortened?);
     let former = Policy {
@@ -38,7 +39,7 @@ pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
                 format::time(*at)
             )
         }
-        None if now < change.at + policy.removal_delay => "No day is old enough yet.".into(),
+        None if now < change.at + policy.removal_delay => "No partition is affected yet.".into(),
         None => return None,
     };
     let summary = format!(

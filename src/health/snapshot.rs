@@ -1,5 +1,4 @@
-//! Everything that is known at one moment: `GET /v1/status`, and what the page, metrics and CLI
-//! show.
+//! The result of one health check. `GET /v1/status`, the web page, metrics and CLI all show it.
 
 use std::collections::BTreeMap;
 
@@ -36,97 +35,97 @@ pub(crate) enum Measure {
 /// The state of all inboxes.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub(crate) struct Snapshot {
-    /// The verdict.
+    /// The overall health: the severity of the worst problem, or healthy if there is none.
     pub(crate) status: Status,
-    /// When the database was last read, by its own clock. `None` if it never was.
+    /// When the database was last read, by the database's clock. `None` if it was never read.
     pub(crate) observed_at: Option<DateTime<Utc>>,
-    /// Whether the database could not be read again since then.
+    /// True if the latest check could not read the database, so the data here is out of date.
     pub(crate) stale: bool,
-    /// What is wrong, the worst first. One problem has one cause.
+    /// The current problems, the most severe first. Inboxes with the same cause share one problem.
     pub(crate) problems: Vec<Problem>,
-    /// The inboxes, by name.
+    /// The inboxes, sorted by name.
     pub(crate) inboxes: Vec<InboxView>,
     /// The inboxes that get no test insert, because inboxd is not connected as their owner.
     #[schema(value_type = Vec<String>)]
     pub(crate) untested: Vec<QualifiedName>,
-    /// The last run that has finished.
+    /// The last maintenance run that has finished.
     pub(crate) last_run: Option<RunRecord>,
-    /// The pause of the maintenance.
+    /// The end and the reason of the current pause. `None` if maintenance is not paused.
     pub(crate) paused: Option<Pause>,
     /// The latest events of the history, newest first.
     pub(crate) events: Vec<Event>,
 }
 
-/// One inbox.
+/// The health, settings, statistics and partitions of one inbox.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub(crate) struct InboxView {
-    /// The name of the table.
+    /// The name of the inbox table.
     #[schema(value_type = String)]
     pub(crate) name: QualifiedName,
-    /// The verdict on this inbox.
+    /// The health of this inbox: the severity of its worst problem, or healthy.
     pub(crate) status: Status,
     /// The column that decides a row's partition.
     #[schema(value_type = String)]
     pub(crate) partition_by: PartitionBy,
     /// The columns that identify a message.
     pub(crate) key: Vec<String>,
-    /// The stored policy. `None` if the table is not an inbox.
+    /// The inbox's stored settings, such as its retention. `None` if the table is not an inbox.
     #[schema(value_type = Option<Object>)]
     pub(crate) policy: Option<Policy>,
-    /// How long a message is remembered, at least. `None` if that is not known.
+    /// The minimum number of days for which duplicates are detected. `None` if unknown.
     pub(crate) retention_days: Option<u64>,
-    /// The time until the last partition ends. `None` if that is never, or not known.
+    /// The seconds until the inbox runs out of partitions. `None` if it never does, or if unknown.
     pub(crate) runway_seconds: Option<i64>,
-    /// The size on disk, with the filter.
+    /// The size of all partitions and of the duplicate filter on disk.
     pub(crate) bytes: Option<i64>,
-    /// The dead rows in its days. Rollbacks, updates and duplicates of earlier days leave them.
+    /// The dead rows in all partitions, left by rollbacks, updates and duplicates of earlier days.
     pub(crate) dead_rows: Option<i64>,
-    /// How often its days have been vacuumed.
+    /// The total number of vacuums of the inbox's current partitions.
     pub(crate) vacuums: Option<i64>,
-    /// The days on hold, with the reasons.
+    /// The days that an operator has protected from removal with a hold, each with its reason.
     #[schema(value_type = Object)]
     pub(crate) holds: BTreeMap<Day, String>,
-    /// Why a number is `None`, by the name of its field.
+    /// For each statistic that is `None`, the name of its field and the reason why it is unknown.
     #[schema(value_type = Object)]
     pub(crate) unknown: BTreeMap<Measure, &'static str>,
-    /// Committed new messages in the last minute.
+    /// The number of new messages that were committed in the last minute.
     pub(crate) new_per_minute: Option<u64>,
-    /// Duplicates in the last minute. Those that end in a unique violation are not counted.
+    /// The duplicates skipped in the last minute. Those that raise a unique violation are left out.
     pub(crate) duplicates_per_minute: Option<u64>,
-    /// New messages since the start of the process, if they can be counted.
+    /// The number of new messages since this process started. `None` if they cannot be counted.
     #[serde(skip)]
     pub(crate) messages: Option<u64>,
-    /// Duplicates since the start of the process, if they can be counted.
+    /// The number of duplicates since this process started. `None` if they cannot be counted.
     #[serde(skip)]
     pub(crate) duplicates: Option<u64>,
-    /// New messages in each minute of the last hour, as far as they were counted.
+    /// The new messages per minute, oldest first, for up to an hour since the service started.
     pub(crate) last_hour: Vec<u64>,
-    /// The partitions, by day.
+    /// The partitions of the inbox, oldest first, including missing and lost ones.
     pub(crate) partitions: Vec<PartitionView>,
 }
 
-/// One partition, or one that is missing.
+/// A partition of an inbox. It may also be one that should exist but is missing.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub(crate) struct PartitionView {
-    /// The first day of its range, or the last if it has no lower bound.
+    /// The first day that the partition covers, or its last day if it has no lower bound.
     #[schema(value_type = Option<String>)]
     pub(crate) day: Option<Day>,
-    /// The name of the table.
+    /// The name of the partition's table.
     pub(crate) table: String,
     pub(crate) state: PartitionState,
-    /// The inclusive lower bound.
+    /// The start of the partition's time range, inclusive.
     pub(crate) from: Option<DateTime<Utc>>,
-    /// The exclusive upper bound.
+    /// The end of the partition's time range, exclusive.
     pub(crate) to: Option<DateTime<Utc>>,
     /// The estimated number of rows.
     pub(crate) rows_estimate: Option<i64>,
     pub(crate) dead_rows: Option<i64>,
     pub(crate) vacuums: Option<i64>,
-    /// The size on disk.
+    /// The size of the partition on disk.
     pub(crate) bytes: Option<i64>,
-    /// When a run removes it. `None` if none does.
+    /// When maintenance will remove the partition. `None` if no removal is planned.
     pub(crate) removal_at: Option<DateTime<Utc>>,
-    /// Why it is kept.
+    /// The reason that an operator gave for holding the partition. `None` if it is not on hold.
     pub(crate) hold: Option<String>,
 }
 
@@ -137,30 +136,31 @@ pub(crate) struct PartitionView {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum PartitionState {
-    /// For a day to come.
+    /// The partition is for a future day.
     Ahead,
-    /// New messages go there now.
+    /// New messages are inserted into this partition now.
     Today,
-    /// It remembers messages.
+    /// The partition's day is over, and its messages are still within the retention.
     Past,
-    /// The retention is over, and it is about to be removed.
+    /// The partition's retention is over, and it will be removed after the removal delay.
     Expiring,
-    /// An operator keeps it.
+    /// An operator has put the partition on hold, so it is not removed.
     Held,
-    /// It was dropped, truncated or detached, and nobody has acknowledged that.
+    /// The partition was dropped, truncated or detached, and nobody has acknowledged the loss.
     Lost,
-    /// There should be one.
+    /// The partition should exist, but has not been created or attached.
     #[default]
     Missing,
 }
 
 impl Snapshot {
-    /// The number of events in a snapshot.
     pub(crate) const EVENTS: u8 = 8;
 
-    /// Its problems, for the history. `scope` is that of the check which has made the snapshot.
+    /// Returns the problems in the form that the history records. `scope` names the inboxes that
+    /// were checked, so that problems of other inboxes are not recorded as ended.
     pub(crate) fn findings(&self, scope: Scope) -> Findings {
-        // Another process may have sent a test insert that this one cannot send.
+        // If this process may not send a test insert, it must not end the problem that another
+        // process has recorded for a failed one.
         let test_key = |inbox| problem::key(ProblemKind::TestInsert, Status::Failing, Some(inbox));
         let untested = Vec::from_iter(self.untested.iter().map(test_key));
         let is_stale = self.stale;
@@ -177,7 +177,7 @@ impl Snapshot {
         }
     }
 
-    /// Adds a problem that was found elsewhere.
+    /// Adds a problem that was found outside the health check, and updates the overall status.
     pub(crate) fn add(&mut self, problem: Problem) {
         self.problems.insert(0, problem);
         self.problems
@@ -234,7 +234,6 @@ impl PartitionView {
         }
     }
 
-    /// `Fri 25 Dec`
     pub(crate) fn date(&self) -> String {
         match (self.from, self.to) {
             (Some(from), _) => date(from),
@@ -243,7 +242,6 @@ impl PartitionView {
         }
     }
 
-    /// `Fri 25 Dec: missing`
     pub(crate) fn label(&self) -> String {
         match &self.hold {
             Some(reason) => format!("{}: {}, {reason}", self.date(), self.state),
@@ -320,7 +318,6 @@ impl InboxView {
         self.forget_rates("Only `inboxd serve` counts messages.");
     }
 
-    /// `7 days`, or `unknown`.
     pub(crate) fn retention(&self) -> String {
         let retention = self.policy.as_ref().and_then(|policy| policy.retention);
         retention.map_or("unknown".into(), format::duration)
@@ -330,7 +327,7 @@ impl InboxView {
         self.set_rates(Err(reason), Err(reason));
     }
 
-    /// Sets the messages and the duplicates per minute, or why each is not known.
+    /// Sets the new messages and duplicates per minute. An `Err` is the reason why one is unknown.
     pub(crate) fn set_rates(
         &mut self,
         new: Result<u64, &'static str>,
@@ -349,7 +346,7 @@ impl InboxView {
     }
 }
 
-/// The partitions that a run would create or attach, without the lost ones.
+/// The partitions that the next run would create or attach, except those reported as lost.
 fn missing_partitions(inbox: &Inbox, observation: &Observation) -> Vec<PartitionView> {
     let (now, mut partitions) = (observation.now, Vec::new());
     for step in plan(inbox, observation.conditions_without_pause()) {

@@ -1,4 +1,4 @@
-//! The outcome of inserts, whatever its cause: an inbox is stalled if its writers have been waiting
+//! Detects a stalled inbox, whatever the cause: the transactions that write to it have been waiting
 //! for seconds, and none of them has committed.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -15,30 +15,31 @@ use crate::{
     run::Observation,
 };
 
-/// How long writers are watched, and how long our own commit may take.
+/// An inbox counts as stalled after this long without a commit. Also limits inboxd's test commit.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The polls in a row that may find nobody waiting, as between a timeout and the next attempt.
+/// A stall continues through this many consecutive polls that find no waiting transaction, because
+/// a consumer that has timed out needs a moment to retry.
 const MAX_GAP: u32 = 5;
 
 const MAX_NAMED: usize = 3;
 
 const SUMMARY: &str = "consumers wait, and nothing commits";
 
-/// The problems of stalled inboxes, by the oid of their tables.
+/// The problem to report for each stalled inbox, by the oid of the inbox table.
 pub(super) type Stalls = BTreeMap<u32, Problem>;
 
-/// An inbox in which nothing is known to have committed since the watch began.
+/// An inbox that may be stalled: no commit has been seen in it since polling began.
 struct Suspect {
     committed_rows: i64,
-    /// The writers at the last poll that found one waiting or in doubt.
+    /// The inbox's writing transactions, from the last poll in which one seemed to be waiting.
     writers: Vec<Writer>,
     polls_without: u32,
 }
 
-/// Returns at once unless some writer waits, or may be waiting unseen.
+/// Finds the stalled inboxes. It polls for two seconds only if a transaction seems to be waiting.
 pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<Stalls> {
     let inboxes = Vec::from_iter(found.inboxes.iter().map(|inbox| inbox.parent.oid));
     let (mut stalls, mut in_doubt) = (Stalls::new(), Vec::new());
@@ -50,7 +51,7 @@ pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<S
             stalls.insert(inbox, of_waits(&waits));
         }
     }
-    // From outside, a commit that hangs looks like a slow handler. Only a commit shows which it is.
+    // A hanging commit can look like a slow consumer. A test commit tells the two apart.
     in_doubt.extend(inboxes.iter().filter(|_| found.server.lacks_standby));
     if !in_doubt.is_empty() && !Store::open(session).await?.can_commit(PATIENCE).await? {
         for inbox in in_doubt {
@@ -60,7 +61,7 @@ pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<S
     Ok(stalls)
 }
 
-/// The inboxes that always have a writer which is waiting or in doubt, and no sign of a commit.
+/// Polls for two seconds, and returns the inboxes in which writers kept waiting and none committed.
 async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, Suspect>> {
     let (start, mut last) = (Instant::now(), stalls::writers(session, inboxes).await?);
     let suspect = |writer: &Writer| Suspect {
@@ -85,11 +86,11 @@ async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, S
 
 impl Suspect {
     fn is_still_stalled(&mut self, before: &[&Writer], now: &[&Writer]) -> bool {
-        // A writer that was waiting for a lock and is gone has probably timed out.
+        // A transaction that ends while it waits for a lock has probably timed out, not committed.
         let has_committed = |old: &&Writer| {
             (old.wait.is_none() || old.is_committing) && now.iter().all(|one| one.id != old.id)
         };
-        // Short transactions fall between two polls. The count of rows shows their commits.
+        // Short transactions can begin and commit between two polls. The row count reveals them.
         let has_new_rows = now
             .iter()
             .any(|one| one.committed_rows != self.committed_rows);
@@ -113,7 +114,7 @@ fn of_waits(waits: &[String]) -> Problem {
 }
 
 fn of_commit() -> Problem {
-    let detail = "A small write of inboxd's own did not commit within 2 seconds.";
+    let detail = "A small test write by inboxd did not commit within 2 seconds.";
     Problem::failing(ProblemKind::Stall, SUMMARY)
         .detail(detail)
         .remedy(

@@ -1,4 +1,4 @@
-//! The verdict on states that are made up. `tests/behaviour/verdict.rs` makes them for real.
+//! Tests the health rules without a database. `tests/behaviour/health/verdict.rs` uses a real one.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn day(offset: i64) -> Day {
     "2026-12-22".parse::<Day>().unwrap().plus(offset)
 }
 
-/// Healthy inboxes at noon, each after a change.
+/// Builds `count` healthy inboxes as seen at noon, and applies `change` to each.
 fn inboxes(count: usize, change: impl Fn(&mut Inbox)) -> Evidence {
     let mut evidence = Evidence::default();
     evidence.observation.now = day(0).start() + TimeDelta::hours(12);
@@ -47,7 +47,7 @@ fn add_day(inbox: &mut Inbox, offset: i64, stage: Stage) {
     );
 }
 
-/// The last run tried what is due now, and the server refused it.
+/// Adds a last run in which every step that is due failed with "permission denied".
 fn refused(mut evidence: Evidence) -> Evidence {
     let observation = &evidence.observation;
     let mut steps: Vec<_> = observation

@@ -1,4 +1,4 @@
-//! The verdict on what was observed. It is pure, and its rules are on [`judge`].
+//! Turns the facts read from the database into a list of problems. [`judge`] lists the rules.
 
 use std::{cmp::Reverse, collections::HashMap};
 
@@ -25,21 +25,21 @@ pub(super) struct Evidence {
     pub(super) last_run: Option<RunRecord>,
 }
 
-/// Returns the problems, the worst first. Findings with one cause are one problem.
+/// Returns the problems, the most severe first. Inboxes with the same cause share one problem.
 ///
 /// Failing, because inserts fail or messages can be lost or processed twice:
-/// 1. The table does not fit, or differs from what inboxd would have made, except as in warning 5.
-/// 2. It has no partition for this moment.
+/// 1. The table is not a usable inbox, or has a defect that breaks inserts or deduplication.
+/// 2. The inbox has no partition for the current time.
 /// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, or a
 ///    test insert has failed.
-/// 4. A day that has begun is lost or detached, and nobody has acknowledged that.
+/// 4. A partition of today or earlier is lost or detached, and nobody has acknowledged that.
 ///
 /// Warnings:
-/// 1. A partition is missing for a time to come, or the last day has to take later messages.
+/// 1. A future partition is missing, or the last partition has to take later days' messages.
 /// 2. The last run failed, or one of its steps failed and is still due.
 /// 3. The retention is unknown or was shortened, or is too long for the lock table.
 /// 4. The clocks of database and host differ, or the database has no inbox.
-/// 5. The table differs from what inboxd would have made, but each message is processed once.
+/// 5. The table has a defect, but each message is still processed once.
 /// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     let Observation {
@@ -83,7 +83,7 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     problems
 }
 
-/// The problems of one inbox. Those that keep runs from working come first.
+/// Returns the problems of one inbox. Defects of the table come first, as they can block runs.
 fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     let observation = &evidence.observation;
     let due = DueSteps::new(inbox, observation, evidence.last_run.as_ref());
@@ -91,7 +91,7 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     for defect in &inbox.defects {
         let problem = remedies::explain(defect, inbox.name());
         found.push(match defect {
-            // One repair serves all damage to the guard.
+            // Report only the first defect of the guard trigger: one repair fixes all of them.
             Defect::Guard(damage) if inbox.guard_defects().next() != Some(damage) => continue,
             Defect::Guard(_) => due.with_cause(Phase::RepairGuard, problem),
             Defect::MissingChangeTrigger(_) => due.with_cause(Phase::Configure, problem),
@@ -130,12 +130,12 @@ fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
     let mut blockers = evidence.blockers.iter();
     let cause = format!("{}.", blockers.find(|one| one.locks(&inbox.parent))?);
     let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock").detail(cause);
-    Some(problem.remedy("They go on once that transaction ends."))
+    Some(problem.remedy("Inserts continue once that transaction ends."))
 }
 
 fn failed_insert(inbox: &Inbox, error: &Error) -> Problem {
     if error.kind != ErrorKind::AcceptedTwice {
-        // The shards of Citus are checked without an insert, also by a superuser.
+        // Citus shards are checked even when no test insert can be sent, so use another kind.
         let is_distributed = inbox.parent.is_distributed();
         let kind = if is_distributed {
             ProblemKind::Insert

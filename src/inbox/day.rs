@@ -1,4 +1,4 @@
-//! UTC calendar days: the unit in which partitions come and go.
+//! UTC calendar days. An inbox has one partition for each day.
 
 use std::{fmt, str::FromStr};
 
@@ -22,12 +22,11 @@ use serde_with::{DeserializeFromStr, SerializeDisplay};
 pub(crate) struct Day(NaiveDate);
 
 impl Day {
-    /// The day that contains an instant.
     pub(crate) fn containing(instant: DateTime<Utc>) -> Self {
         Self(instant.date_naive())
     }
 
-    /// This day moved by a number of days. It stops at the ends of the calendar.
+    /// Adds a number of days, which may be negative. Saturates instead of overflowing.
     pub(crate) fn plus(self, days: i64) -> Self {
         let distance = Days::new(days.unsigned_abs());
         Self(if days < 0 {
@@ -47,12 +46,11 @@ impl Day {
         self.plus(1).start()
     }
 
-    /// The days since 1970-01-01.
+    /// The number of days since 1970-01-01.
     pub(crate) fn number(self) -> i64 {
         (self.start() - DateTime::UNIX_EPOCH).num_days()
     }
 
-    /// `YYYY_MM_DD`, as in the names of partitions.
     pub(crate) fn underscored(self) -> String {
         self.0.format("%Y_%m_%d").to_string()
     }

@@ -1,8 +1,9 @@
-//! The state of an inbox's guard, and its transitions. It is stored as the function's comment.
+//! The state of the guard, the trigger that finds duplicates in other days' partitions. The state
+//! is stored as the comment on the trigger's function.
 //!
 //! Invariant: `filter.until <= closed_before <= first_open <= last_day`, and each day from
 //! `first_open` to `last_day` has a partition. Every message from before `filter.until` is in the
-//! filter, and no transaction can add one.
+//! filter (a table of key hashes), and no transaction can insert another one into those days.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,36 +12,37 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bound, Day, Range, marker};
 
-/// The value of the guard's sequence after rows have bypassed the guard. As a [`Day::number`], it
-/// is beyond all days.
+/// The guard's sequence normally holds the latest day with inserts. It is set to this value, later
+/// than any real day, when rows were inserted without the check for duplicates.
 pub(crate) const BYPASSED: i32 = 1_000_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct GuardState {
-    /// See [`marker::VERSION`]. An older guard has other hashes in its locks and its filter.
+    /// See [`marker::VERSION`]. A guard of an older version hashes keys differently.
     #[serde(default)]
     pub(crate) version: u32,
-    /// The names and types in the function's text, to notice a change.
+    /// The table's name, key columns and key types at installation, to detect a later change.
     pub(crate) signature: String,
-    /// The checksum of the function's body, as it was installed with this state.
+    /// The checksum of the guard function's body at installation, to detect edits by hand.
     #[serde(default)]
     pub(crate) checksum: String,
-    /// The seed of the hashes in locks and filter. Each inbox has its own.
+    /// The seed for hashing message keys, for advisory locks and the filter. It differs per inbox.
     pub(crate) seed: i64,
-    /// The bounds of the default of `inbox_day`.
+    /// The first and the last day that the default of `inbox_day` can return.
     pub(crate) open: OpenDays,
-    /// The guard refuses earlier days.
+    /// The guard rejects a new row whose `inbox_day` is before this day.
     pub(crate) closed_before: Day,
-    /// The days that trial inserts visit. A day is in here before it is opened.
+    /// The days that the guard checks for rows which an old snapshot cannot see. A day is added
+    /// here before inserts may use it.
     pub(crate) known_days: BTreeSet<Day>,
-    /// Without a filter, the guard searches everywhere.
+    /// The table of key hashes of the closed days. Without it, the guard searches all partitions.
     pub(crate) filter: Option<Filter>,
-    /// Whether `inboxd repair` waits for a new filter, which is then built also during a pause.
+    /// Whether `inboxd repair` asked for a new filter. It is built even if maintenance is paused.
     #[serde(default)]
     pub(crate) is_filter_requested: bool,
-    /// When the days before each of these were closed.
+    /// Maps a day to the time at which all earlier days were closed to inserts.
     pub(crate) closings: BTreeMap<Day, DateTime<Utc>>,
-    /// The transactions that may use an older function. `None` until they have been listed.
+    /// Transactions that may still run the previous guard function. `None` until a run lists them.
     pub(crate) old_transactions: Option<BTreeSet<String>>,
 }
 
@@ -52,18 +54,18 @@ pub(crate) struct OpenDays {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Filter {
-    /// The end of the name of its table.
+    /// The suffix of the filter's table name, such as 3 for `inbox_filter_3`.
     pub(crate) number: u32,
     pub(crate) buckets: i64,
     pub(crate) until: Day,
-    /// [`Relation::attachment`] of each partition when it was built.
+    /// Each partition's `Relation::attachment` when the filter was built, to detect a re-attach.
     pub(crate) attachments: Vec<String>,
-    /// [`Day::number`] of the latest future day that had rows at the last reset, or 0.
+    /// The latest future day that had rows when the guard was last reset, as [`Day::number`], or 0.
     pub(crate) latest_day: i64,
 }
 
 impl GuardState {
-    /// A guard with one open day, which searches everywhere.
+    /// A new guard that accepts rows for one day. It has no filter yet, so it searches all days.
     pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
             version: marker::VERSION,
@@ -82,7 +84,7 @@ impl GuardState {
         self.version < marker::VERSION
     }
 
-    /// When a range was closed. `None` while it can still get rows.
+    /// When the partition with this range was closed to inserts. `None` while it can get rows.
     pub(crate) fn closed_at(&self, range: Range) -> Option<DateTime<Utc>> {
         let mut closings = self.closings.iter();
         closings
@@ -90,9 +92,10 @@ impl GuardState {
             .map(|(_, at)| *at)
     }
 
-    /// The days to open, given those that are attached: all that follow today without a gap.
+    /// The days that inserts may use: the unbroken series of attached partitions around today.
     ///
-    /// The default never avoids today's partition, because its messages would be new elsewhere.
+    /// If today's partition is detached, keep sending inserts to it, so that they fail. In another
+    /// day, a duplicate of one of its messages would be accepted.
     pub(crate) fn days_to_open(&self, attached: &BTreeSet<Day>, today: Day) -> OpenDays {
         let today = today.max(self.open.first_open);
         let Some(last_day) = last_without_gap(attached, today, 1) else {
@@ -114,18 +117,18 @@ impl GuardState {
         }
     }
 
-    /// Closing, part 1: the default of `inbox_day` no longer chooses the days before `day`.
+    /// Step 1 of closing past days: the default of `inbox_day` stops returning days before `day`.
     pub(crate) fn move_default_to(&mut self, day: Day) {
         self.open.first_open = self.open.current(day);
     }
 
-    /// Closing, part 2: the guard refuses rows for the days that the default no longer chooses.
+    /// Step 2 of closing past days: the guard rejects rows for days before the first open day.
     pub(crate) fn refuse_past_days(&mut self) {
         self.closed_before = self.open.first_open;
     }
 
-    /// Closing, part 3: the guard trusts a filter of the closed days. `oldest` is the start of the
-    /// oldest partition. Earlier closings are no longer needed.
+    /// Step 3 of closing past days: the guard starts to use the filter that was built from them.
+    /// Closing times before `oldest`, the start of the oldest partition, are discarded.
     pub(crate) fn use_filter(&mut self, filter: Filter, now: DateTime<Utc>, oldest: Bound) {
         self.closings.entry(filter.until).or_insert(now);
         self.closings
@@ -133,7 +136,7 @@ impl GuardState {
         (self.filter, self.is_filter_requested) = (Some(filter), false);
     }
 
-    /// Makes the guard accept rows from `day` on again, after a clock that was ahead has closed it.
+    /// Reopens the days from `day` on, which were closed too early because the clock was ahead.
     pub(crate) fn accept_from(&mut self, day: Day) {
         self.closed_before = self.closed_before.min(day);
         if let Some((_, at)) = self.closings.split_off(&day).pop_first() {
@@ -143,20 +146,20 @@ impl GuardState {
 }
 
 impl OpenDays {
-    /// The day that the default chooses.
+    /// The day that new rows get: today, clamped to the open days.
     pub(crate) fn current(self, today: Day) -> Day {
         today.max(self.first_open).min(self.last_day)
     }
 }
 
-/// The last day that is reached from `start` in this direction without a gap.
+/// Walks through consecutive `days` from `start`, forward (1) or back (-1), and returns the last.
 fn last_without_gap(days: &BTreeSet<Day>, start: Day, direction: i64) -> Option<Day> {
     let walk = std::iter::successors(Some(start), |day| Some(day.plus(direction)));
     walk.take_while(|day| days.contains(day)).last()
 }
 
 impl Filter {
-    /// Whether the guard relies on this filter for some messages of the range.
+    /// Whether the range includes closed days, whose keys the guard looks up in this filter.
     pub(crate) fn covers(&self, range: Range) -> bool {
         range.from < Bound::At(self.until.start())
     }
@@ -191,7 +194,7 @@ mod tests {
                     prop_assert!(day >= state.closed_before);
                 }
                 if created > 0 && today >= closed_before {
-                    // Each new day takes its own messages, and the days before today take none.
+                    // Inserts can reach the newest partition, and all days before today are closed.
                     let last = today.plus(created - 1);
                     prop_assert_eq!(state.open.current(last), last);
                     prop_assert_eq!(state.closed_before, today);

@@ -1,6 +1,6 @@
-//! The comments that mark objects as ours, and the state that they carry.
+//! The SQL comments that mark objects as managed by inboxd, and the JSON state stored in them.
 //!
-//! A comment follows its object through renames, dumps and the loss of the control schema, and
+//! A comment follows its object through renames, dumps and the loss of the schema `inboxd`, and
 //! only the owner can change it. So policy, holds and the guard's state are stored in comments.
 
 use std::collections::BTreeMap;
@@ -10,19 +10,19 @@ use serde_json::Value;
 
 use super::Day;
 
-/// The whole comment of a partition that may be removed, and the start of all our others.
+/// Every comment that inboxd writes starts with this text. Most partitions have only this text.
 pub(crate) const MARKER: &str = "Managed by inboxd";
 
-/// The version of the policy and of the guard's state. inboxd 0.3 stored none, which counts as 0.
+/// The format version of the stored policy and guard state. A missing version (0.3) counts as 0.
 pub(crate) const VERSION: u32 = 1;
 
-/// One line: the marker, and the state as JSON.
+/// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.
 pub(crate) fn encode(state: &impl Serialize) -> String {
     format!("{MARKER}: {}", serde_json::json!(state))
 }
 
-/// Finds the state in a comment, which may have the user's own lines too. `None` also if the state
-/// is damaged or newer than this program.
+/// Parses inboxd's JSON from an SQL comment, which may also contain the user's own lines. `None` if
+/// the JSON is missing, is invalid, or was written by a newer inboxd.
 pub(crate) fn decode<T: DeserializeOwned>(comment: &str) -> Option<T> {
     serde_json::from_str(json(comment).filter(|_| !is_newer(comment))?).ok()
 }
@@ -31,7 +31,7 @@ pub(crate) fn has_state(comment: &str) -> bool {
     json(comment).is_some()
 }
 
-/// Whether a newer inboxd has written the state in a comment.
+/// Whether the JSON in an SQL comment was written by a newer version of inboxd.
 pub(crate) fn is_newer(comment: &str) -> bool {
     let state = json(comment).and_then(|json| serde_json::from_str::<Value>(json).ok());
     state.is_some_and(|state| state["version"].as_u64() > Some(VERSION.into()))
@@ -42,7 +42,6 @@ fn json(comment: &str) -> Option<&str> {
     lines.find_map(|line| line.strip_prefix(MARKER)?.strip_prefix(':'))
 }
 
-/// The lines of a comment that are not ours.
 pub(crate) fn users_lines(comment: Option<&str>) -> Vec<&str> {
     let lines = comment.unwrap_or_default().lines();
     lines.filter(|line| !line.starts_with(MARKER)).collect()
@@ -52,10 +51,12 @@ pub(crate) fn users_lines(comment: Option<&str>) -> Vec<&str> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PartitionMarker {
-    /// The reason of each hold. An adopted table has many days, and each can be held.
+    /// The days that an operator has protected from removal, each with the reason. There can be
+    /// several, because an adopted table is one partition with many days.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) holds: BTreeMap<Day, String>,
-    /// Whether it was truncated, or replaces a day that was dropped, until that is acknowledged.
+    /// Whether the partition has lost rows: it was truncated, or replaces one that was dropped.
+    /// `inboxd acknowledge` clears the flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_damaged: bool,
 }

@@ -1,5 +1,4 @@
-//! The names of the objects that inboxd makes for an inbox, such as
-//! `inboxd_partitions.inbox_guard`.
+//! The names of the objects that inboxd creates, such as `inboxd_partitions.inbox_guard`.
 
 use serde::Deserialize;
 
@@ -8,7 +7,7 @@ use super::{Day, QualifiedName};
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct ObjectNames {
-    /// The schema of the partitions, and the name that the inbox had when it got its guard.
+    /// The partitions' schema, and the inbox's name at the time these objects were first created.
     pub(crate) prefix: QualifiedName,
 }
 
@@ -26,8 +25,8 @@ impl ObjectNames {
         self.prefix.with_suffix("latest")
     }
 
-    /// The partitioned table to which the filters belong. A restore that drops it also drops the
-    /// filters that are newer than its dump.
+    /// The parent table of the filter tables. When a restore drops it, filters that were created
+    /// after the dump are dropped with it.
     pub(crate) fn filter_parent(&self) -> QualifiedName {
         self.prefix.with_suffix("filter")
     }
@@ -40,7 +39,7 @@ impl ObjectNames {
         self.prefix.with_suffix("guard")
     }
 
-    /// The default of `inbox_day`.
+    /// The function that the default of the column `inbox_day` calls.
     pub(crate) fn day_function(&self) -> QualifiedName {
         self.prefix.with_suffix("day")
     }
@@ -50,12 +49,12 @@ impl ObjectNames {
         self.prefix.with_suffix("keep_key")
     }
 
-    /// The function of the change trigger.
+    /// The trigger function that records a truncated partition or a modified filter table.
     pub(crate) fn note_change(&self) -> QualifiedName {
         self.prefix.with_suffix("note_change")
     }
 
-    /// The function that refuses a statement which addresses rows by `ctid` alone.
+    /// The function that rejects an update or delete by `ctid` alone, which could hit other days.
     pub(crate) fn check_ctid(&self) -> QualifiedName {
         self.prefix.with_suffix("check_ctid")
     }

@@ -1,4 +1,4 @@
-//! The life of a partition, from what the catalog has now and what earlier runs have seen.
+//! The state of a partition, combined from the catalog and from what earlier runs recorded.
 
 use std::time::Duration;
 
@@ -11,46 +11,47 @@ use super::{Identifier, PartitionMarker, QualifiedName, Range};
 pub(crate) struct Partition {
     pub(crate) name: QualifiedName,
     pub(crate) range: Range,
-    /// The later of its end and its closing. `None` while it can still get rows.
+    /// When the partition's retention starts to count: at the end of its range, or when it was
+    /// closed to inserts if that was later. `None` while it can still get rows.
     pub(crate) retained_from: Option<DateTime<Utc>>,
     pub(crate) stage: Stage,
-    /// `None` if the partition is not ours. Such a partition is never removed.
+    /// inboxd's table comment, parsed. A partition without it is never removed.
     pub(crate) marker: Option<PartitionMarker>,
-    /// `None` unless the last run found it expired.
+    /// How long the partition has been expired. `None` unless the last run found it expired.
     pub(crate) expiry: Option<Expiry>,
     pub(crate) comment: Option<String>,
     pub(crate) oid: u32,
-    /// Empty unless it is detached.
+    /// The names of the columns. They are only read for a detached partition.
     pub(crate) columns: Vec<Identifier>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Attached,
-    /// Its concurrent detach has begun and has not been finalized.
+    /// `detach partition … concurrently` has begun and has not been finalized.
     Detaching(DetachedBy),
     Detached(DetachedBy),
-    /// Somebody dropped the table, or detached one that has neither our marker nor our trigger.
+    /// The table was dropped, or was detached and has lost both inboxd's comment and its trigger.
     Gone,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DetachedBy {
     Run,
-    /// The person may want the table, so it is not dropped.
+    /// Somebody detached the partition by hand and may want its rows, so inboxd never drops it.
     Person,
 }
 
-/// How long every run has found a partition expired.
+/// How long a partition has been expired, as seen by consecutive maintenance runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Expiry {
-    /// The time that counts towards the removal delay.
+    /// The partition may be removed once this time reaches the policy's `removal_delay`.
     #[serde(with = "crate::duration")]
     pub(crate) lasted: Duration,
     pub(crate) last_seen: DateTime<Utc>,
 }
 
-/// A row of `inboxd.partitions`.
+/// A partition as the last run recorded it in the table `inboxd.partitions`.
 #[derive(Debug, Clone, Deserialize, Serialize)]
 pub(crate) struct PartitionRow {
     pub(crate) name: QualifiedName,
@@ -61,7 +62,6 @@ pub(crate) struct PartitionRow {
 }
 
 impl Partition {
-    /// A partition that a run has just created.
     pub(crate) fn new(name: QualifiedName, range: Range) -> Self {
         let marker = Some(PartitionMarker::default());
         Self {
@@ -91,13 +91,13 @@ impl Partition {
             .is_some_and(|marker| !marker.holds.is_empty())
     }
 
-    /// Such a table has our messages, but is no longer ours. A run neither attaches nor replaces
-    /// it, until an operator restores the marker or acknowledges the loss.
+    /// Whether the partition was detached and has lost inboxd's comment. A run neither attaches nor
+    /// replaces it until an operator restores the comment or acknowledges the loss.
     pub(crate) fn is_detached_and_unmarked(&self) -> bool {
         matches!(self.stage, Stage::Detached(_)) && self.marker.is_none()
     }
 
-    /// Whether a run has begun to remove it.
+    /// Whether a run has started to detach this partition in order to remove it.
     pub(crate) fn is_removing(&self) -> bool {
         matches!(
             self.stage,

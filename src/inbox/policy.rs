@@ -14,7 +14,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Policy {
-    /// How long a message is remembered, at least. `None` if it is unknown: nothing expires then.
+    /// The minimum time that a message is kept. `None` if unknown, in which case nothing expires.
     #[serde(with = "crate::duration")]
     pub(crate) retention: Option<Duration>,
     /// The number of days after today that have a partition.
@@ -25,14 +25,14 @@ pub(crate) struct Policy {
     pub(crate) removal_delay: Duration,
     pub(crate) consumer_roles: Vec<Identifier>,
     pub(crate) partition_schema: Identifier,
-    /// An SQL condition. A day with a matching row is not removed.
+    /// An SQL condition. An expired partition is not removed while one of its rows matches it.
     pub(crate) keep_while: Option<String>,
     #[serde(default, skip_serializing)]
     pub(crate) maintenance: Maintenance,
 }
 
-/// Version 0.3 stored this setting. A policy with its other value, `report`, is left unreadable, so
-/// that a service which only reported does not begin to drop days after an upgrade.
+/// A removed setting that 0.3 stored. Its other value, `report`, deliberately fails to parse, so
+/// that an upgrade does not start to drop partitions where inboxd only used to report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Maintenance {
@@ -64,7 +64,6 @@ pub(crate) enum OnExpiry {
     Keep,
 }
 
-/// The policy of a new inbox.
 impl Default for Policy {
     fn default() -> Self {
         Self {
@@ -81,7 +80,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// The policy of an inbox whose own was lost. It creates days and removes none.
+    /// The fallback when the stored policy is lost: partitions are created, and none is removed.
     pub(crate) fn unknown() -> Self {
         Self {
             retention: None,
@@ -89,7 +88,7 @@ impl Policy {
         }
     }
 
-    /// When the retention of a partition ends. `None` if that is not known yet.
+    /// When a partition expires. `None` if it can still get rows, or if the retention is unknown.
     pub(crate) fn expires_at(&self, partition: &Partition) -> Option<DateTime<Utc>> {
         Some(partition.retained_from? + self.retention?)
     }

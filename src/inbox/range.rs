@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::Day;
 
-/// One end of a range.
+/// The lower or upper bound of a partition: `MINVALUE`, a point in time, or `MAXVALUE`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) enum Bound {
@@ -31,7 +31,7 @@ impl Bound {
         }
     }
 
-    /// Reads one end of a partition's bound, which is a date or a UUIDv7.
+    /// Parses one value of a partition bound: a date, a UUIDv7, `MINVALUE` or `MAXVALUE`.
     fn parse(text: &str) -> Option<Self> {
         let instant = match text.trim_matches('\'') {
             "MINVALUE" | "-infinity" => return Some(Self::Min),
@@ -45,7 +45,7 @@ impl Bound {
     }
 }
 
-/// The text of a `timestamptz`.
+/// Formats a bound as a `timestamptz` literal.
 impl From<Bound> for String {
     fn from(bound: Bound) -> Self {
         match bound {
@@ -88,13 +88,13 @@ impl Range {
         self.from < other.to && other.from < self.to
     }
 
-    /// The first day, or the last one if there is no lower bound.
+    /// The first day of the range, or its last day if the range has no lower bound.
     pub(crate) fn day(self) -> Option<Day> {
         let last = self.to.instant().map(|to| to - TimeDelta::microseconds(1));
         self.from.instant().or(last).map(Day::containing)
     }
 
-    /// The days that a partition's rows can have. An unbounded one counts as a single day.
+    /// The days that the range covers. A range that lacks a bound counts as a single day.
     pub(crate) fn days(self) -> impl Iterator<Item = Day> {
         let next = move |day: &Day| {
             self.to
@@ -105,7 +105,7 @@ impl Range {
         std::iter::successors(self.day(), next)
     }
 
-    /// Reads what `pg_get_expr(relpartbound, oid)` prints in UTC. `None` for a default partition.
+    /// Parses the output of `pg_get_expr(relpartbound, oid)`. `None` for a default partition.
     pub(crate) fn parse(bound: &str) -> Option<Self> {
         let inner = bound.strip_prefix("FOR VALUES FROM (")?.strip_suffix(')')?;
         let (from, to) = inner.split_once(") TO (")?;
@@ -122,7 +122,7 @@ impl From<Day> for Range {
     }
 }
 
-/// The lowest UUIDv7 of an instant. It begins with 48 bits of Unix time in milliseconds (RFC 9562).
+/// The lowest UUID for a point in time. A UUIDv7 begins with 48 bits of Unix time in milliseconds.
 pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
     let milliseconds = u128::try_from(instant.timestamp_millis()).unwrap_or(0);
     Uuid::from_u128(milliseconds << 80)

@@ -60,13 +60,13 @@ pub(crate) struct Settings {
     #[arg(long, env = "INBOXD_KEEP_WHILE", value_name = "CONDITION")]
     pub(crate) keep_while: Option<String>,
 
-    // Accepted only so that the error can name its replacement.
+    // This setting was removed. It is still parsed so that the error can name its replacement.
     #[arg(long, env = "INBOXD_MAINTENANCE", hide = true)]
     pub(crate) maintenance: Option<String>,
 }
 
 impl Settings {
-    /// These settings, with `fallback` for those that are missing.
+    /// Fills each missing setting with its value from `fallback`.
     pub(crate) fn or(self, fallback: Self) -> Self {
         Self {
             table: self.table.or(fallback.table),
@@ -82,12 +82,12 @@ impl Settings {
         }
     }
 
-    /// The key of each invalid setting, and what is wrong with it. No text repeats a value.
+    /// The name of each invalid setting, and its error. Values are never shown: they may be secret.
     pub(crate) fn errors(&self) -> Vec<(&'static str, &'static str)> {
         let mut errors = Policy::default().with(self).out_of_range();
         let reason = self.table.as_ref().and_then(QualifiedName::unfit_for_inbox);
         errors.extend(reason.map(|reason| ("table", reason)));
-        // This may be a connection string in the wrong place, which the server's error would repeat.
+        // A connection string pasted here by mistake would leak its password in PostgreSQL's error.
         let mut roles = self.consumer_roles.iter().flatten();
         if roles.any(|role| role.contains(['\0', '=', '/'])) {
             errors.push(("consumer_roles", "expected the names of roles"));
@@ -102,7 +102,6 @@ impl Settings {
 }
 
 impl Policy {
-    /// This policy, changed by the settings.
     pub(crate) fn with(&self, settings: &Settings) -> Self {
         let (settings, mut policy) = (settings.clone(), self.clone());
         policy.retention = settings.retention.or(policy.retention);
@@ -126,12 +125,12 @@ impl Policy {
     }
 }
 
-/// The inboxes that a command works on, and the settings that it has for them.
+/// The inboxes that a command works on, and the policy settings that were given for them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Scope {
-    /// Later settings outrank earlier ones. Those without a table apply to all inboxes.
+    /// Later entries override earlier ones. An entry without a table applies to all inboxes.
     pub(crate) settings: Vec<Settings>,
-    /// `None` if the command works on all inboxes.
+    /// The one inbox that the command is limited to. `None` if it works on all inboxes.
     pub(crate) only: Option<QualifiedName>,
 }
 
@@ -154,7 +153,7 @@ impl Scope {
         ))
     }
 
-    /// Names a table, as an empty section `[[inbox]]` would.
+    /// Adds a table without settings, as an `[[inbox]]` section with only `table` would.
     pub(crate) fn add_table(&mut self, table: QualifiedName) {
         self.settings.push(Settings {
             table: Some(table),

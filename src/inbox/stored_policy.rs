@@ -16,29 +16,31 @@ use super::{Bound, Identifier, Policy, QualifiedName, Settings, marker};
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct StoredPolicy {
-    /// See [`marker::VERSION`].
+    /// The version of this JSON format. See [`marker::VERSION`].
     #[serde(default)]
     pub(crate) version: u32,
-    /// The key of the inbox in the control schema.
+    /// Identifies the inbox in the tables of the schema `inboxd`, even after a rename.
     pub(crate) id: Uuid,
-    /// The name at the last run. `create table … (like inbox including all)` copies the comment.
+    /// The table's name at the last run. It reveals a rename, or a copy of this comment by `create
+    /// table … (like inbox including all)`.
     pub(crate) table: QualifiedName,
     pub(crate) key: Vec<Identifier>,
-    /// The number of further unique keys that the table had when it was adopted.
+    /// How many unique indexes the table had, besides the message key, when it became an inbox.
     pub(crate) other_keys: usize,
     pub(crate) policy: Policy,
-    /// For each consumer role, the last role that was seen to log in with its privileges.
+    /// For each consumer role, a member that could log in, to notice if it loses that access.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) logins: BTreeMap<Identifier, Identifier>,
-    /// The publications whose readers cope with the inbox, as an operator has confirmed.
+    /// The publications that an operator has confirmed as safe, so inboxd does not warn about them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) acknowledged_publications: BTreeSet<Identifier>,
     pub(crate) shortened: Option<Shortened>,
-    /// The end of the latest removed day of a UUIDv7 inbox. No earlier day is created again.
+    /// In a UUIDv7 inbox, the end of the newest removed partition. No earlier partition is created
+    /// again, because it would be empty and accept duplicates.
     pub(crate) removed_until: Bound,
 }
 
-/// The last time that the retention became shorter.
+/// When the retention was last shortened, and its value before that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Shortened {
     #[serde(with = "crate::duration")]
@@ -62,7 +64,7 @@ impl StoredPolicy {
         }
     }
 
-    /// Whether the values are in range. Somebody may have edited them.
+    /// Whether the stored values are in range. Somebody may have edited the comment by hand.
     pub(crate) fn is_valid(&self) -> bool {
         let former = Policy {
             retention: self.shortened.map(|was| was.from),
@@ -73,13 +75,14 @@ impl StoredPolicy {
             && former.out_of_range().is_empty()
     }
 
-    /// Applies explicit settings, and records a shorter retention for the verdict.
+    /// Applies settings to the policy. A shorter retention is recorded, so health checks can warn.
     pub(crate) fn change(&mut self, settings: &Settings, now: DateTime<Utc>) {
         let changed = self.policy.with(settings);
         if let (Some(old), Some(new)) = (self.policy.retention, changed.retention)
             && old != new
         {
-            // A correction within the delay is compared with the retention before the mistake.
+            // If the retention was already shortened within `removal_delay`, compare with its
+            // original value. Correcting a mistake then clears the warning.
             let recent = self
                 .shortened
                 .filter(|last| now < last.at + self.policy.removal_delay);
@@ -89,7 +92,7 @@ impl StoredPolicy {
         self.policy = changed;
     }
 
-    /// The comment that stores this, and keeps the user's part of the present one.
+    /// Builds the column comment: the user's lines of the `present` comment, then the policy.
     pub(crate) fn to_comment(&self, present: Option<&str>) -> String {
         let ours = marker::encode(self);
         [marker::users_lines(present), vec![&ours]]

@@ -1,6 +1,6 @@
-//! Whether consumers can still insert: their roles, privileges, policies and session settings.
+//! Checks that consumers can still insert: their roles, privileges, policies and session settings.
 //!
-//! Only `consumer_roles` must be able to. Any other role may have lost its access on purpose.
+//! Only the roles in `consumer_roles` are checked. Others may have lost their access on purpose.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     inbox::{Identifier, QualifiedName, StoredPolicy},
 };
 
-/// The first insert of a session compiles the guard, which takes some milliseconds.
+/// A shorter timeout can cancel a session's first insert, which has to compile the guard trigger.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A requirement for inserts that a role does not meet.
@@ -25,12 +25,12 @@ pub(crate) enum MissingAccess {
     Sequence(QualifiedName),
     OwnersPrivileges,
     InsertPolicy,
-    /// A restrictive policy refuses every row.
+    /// The named restrictive row-level security policy rejects every row that the role inserts.
     ExemptionFrom(Identifier),
 }
 
-/// For each consumer role, a role that logs in with its privileges, or the last one that did.
-/// A group that never had a member is no defect.
+/// Maps each consumer role to a member that can log in, or else to the last member that could. A
+/// role that never had such a member is left out, so it is not reported as a defect.
 pub(super) fn logins(table: &Parent, stored: &StoredPolicy) -> BTreeMap<Identifier, Identifier> {
     let login_of = |group: &Identifier| {
         let last = stored.logins.get(group);
@@ -43,27 +43,27 @@ pub(super) fn logins(table: &Parent, stored: &StoredPolicy) -> BTreeMap<Identifi
     BTreeMap::from_iter(stored.policy.consumer_roles.iter().filter_map(login_of))
 }
 
-/// What the owner and the consumer roles lack for inserts.
+/// Lists the privileges and other access that the owner and the consumer roles lack for inserts.
 pub(super) fn missing(table: &Parent, stored: &StoredPolicy) -> Vec<(Identifier, MissingAccess)> {
     let mut missing = Vec::new();
     let mut add = |role: &Identifier, found: Vec<MissingAccess>| {
         missing.extend(found.into_iter().map(|access| (role.clone(), access)));
     };
-    add(&table.owner.name, lacks_of_owner(table));
+    add(&table.owner.name, missing_for_owner(table));
     for group in &granted_roles(table, stored) {
         let Some(facts) = find_role(table, group) else {
             add(group, vec![MissingAccess::Existence]);
             continue;
         };
-        add(group, lacks_of_group(table, facts));
+        add(group, missing_for_group(table, facts));
         if let Some(login) = stored.logins.get(group) {
-            add(login, lacks_of_login(table, login, group));
+            add(login, missing_for_login(table, login, group));
         }
     }
     missing
 }
 
-/// The settings of roles that switch the guard off, or that make the inserts of consumers fail.
+/// The role and database settings that disable the guard trigger or make consumers' inserts fail.
 pub(super) fn harmful_settings<'a>(
     table: &'a Parent,
     stored: &StoredPolicy,
@@ -85,14 +85,14 @@ pub(super) fn harmful_settings<'a>(
     harmful
 }
 
-/// The consumer roles of the policy, without new ones that have not got their privileges yet.
+/// The policy's consumer roles, except newly added ones that have not been granted privileges yet.
 fn granted_roles(table: &Parent, stored: &StoredPolicy) -> Vec<Identifier> {
     let mut groups = table.stored_consumer_roles();
     groups.retain(|group| stored.policy.consumer_roles.contains(group));
     groups
 }
 
-/// The group and its members, without the owner, who may be a member only to administer it.
+/// A group role and its members, except the table's owner, who may only be its administrator.
 fn members<'a>(
     table: &'a Parent,
     group: &Identifier,
@@ -106,7 +106,7 @@ fn find_role<'a>(table: &'a Parent, name: &Identifier) -> Option<&'a RoleFacts> 
     table.roles.iter().find(|role| role.name == *name)
 }
 
-fn lacks_of_owner(table: &Parent) -> Vec<MissingAccess> {
+fn missing_for_owner(table: &Parent) -> Vec<MissingAccess> {
     let schemas = table.schemas_closed_to_owner.iter().cloned();
     let privileges = table
         .owner_lacks_rights
@@ -117,7 +117,7 @@ fn lacks_of_owner(table: &Parent) -> Vec<MissingAccess> {
         .collect()
 }
 
-fn lacks_of_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
+fn missing_for_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
     let mut lacks = Vec::new();
     if !group.may_use_schema {
         lacks.push(MissingAccess::Usage(Identifier(table.name.schema.clone())));
@@ -141,7 +141,7 @@ fn lacks_of_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
     lacks
 }
 
-fn lacks_of_login(table: &Parent, login: &Identifier, group: &Identifier) -> Vec<MissingAccess> {
+fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> Vec<MissingAccess> {
     let Some(role) = find_role(table, login) else {
         return vec![MissingAccess::Existence];
     };

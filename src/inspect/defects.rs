@@ -1,5 +1,5 @@
-//! The one definition of a sound inbox: its differences from what inboxd would have made.
-//! `init`, `adopt`, the plan and the verdict all use it.
+//! Finds the defects of an inbox: the ways in which it differs from what inboxd would create.
+//! `init`, `adopt`, the planner and the health checks all use this one definition.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,9 @@ use super::{
 };
 use crate::inbox::{Day, Identifier, PartitionBy, QualifiedName, StoredPolicy, marker};
 
-/// A difference between a table and what inboxd would have made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Defect {
-    // The table does not fit, and is left alone.
+    // With one of these defects, the table cannot be used as an inbox, and inboxd leaves it alone.
     #[error("the table does not exist")]
     NoTable,
     #[error("the table is not an inbox")]
@@ -26,10 +25,10 @@ pub(crate) enum Defect {
     #[error("the columns of the key are unknown or gone")]
     UnknownKey,
 
-    // A run repairs these.
+    // The next maintenance run repairs the following defects.
     #[error(transparent)]
     Guard(GuardDefect),
-    #[error("a truncated day would not be noticed")]
+    #[error("the trigger that detects a truncated partition is missing or was changed")]
     MissingChangeTrigger(Vec<QualifiedName>),
     #[error("a delete by ctid would also hit other days")]
     MissingCtidCheck,
@@ -43,7 +42,7 @@ pub(crate) enum Defect {
         tables: Vec<QualifiedName>,
     },
 
-    // These need a person.
+    // An operator has to repair the following defects by hand.
     #[error("its stored policy cannot be read")]
     UnreadablePolicy,
     #[error("inboxd 0.3 has given days a key on the id alone")]
@@ -97,7 +96,7 @@ impl Defect {
     }
 }
 
-/// The key of a table that has the shape of an inbox, or the reason why it does not have that shape.
+/// Checks that a table is partitioned and keyed as an inbox must be, and returns its key.
 pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
     let state = table
         .guard_function()
@@ -117,7 +116,7 @@ pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, De
     }
 }
 
-/// The defects of a table that fits.
+/// Lists the defects of a table that has passed the basic checks in [`fit`].
 pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
     let is_guarded = table.is_guarded();
     let can_change_rows = |trigger: &Trigger| trigger.is_before() && trigger.is_for_each_row();
@@ -162,7 +161,7 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
             .map(|found| Defect::DefaultPartition(found.name.clone())),
     ];
     let mut defects = Vec::from_iter(found.into_iter().flatten());
-    // A change of owner also takes privileges away. That is not reported twice.
+    // A change of owner also removes privileges. Report only the new owner, which is the cause.
     if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
         defects.extend(non_empty(access::missing(table, stored)).map(Defect::NoAccess));
         let closed = Defect::ClosedDatabase(table.database.clone());
@@ -186,12 +185,12 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
 }
 
 fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
-    // An adopted table with partitions has no key.
+    // An adopted table that is itself partitioned takes no new rows, and needs no unique index.
     let needs_key = |day: &Relation| !(day.is_partitioned && day.is_adopted());
     let days = days_where(table, |day| needs_key(day) && !key.is_unique_in(day))?;
     Some(Defect::MissingKey {
         key: key.clone(),
-        // Without a guard, the key is the parent's.
+        // A UUIDv7 inbox has its unique index on the parent, so the parent is reported.
         tables: if table.is_guarded() {
             days
         } else {
@@ -200,7 +199,7 @@ fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
     })
 }
 
-/// Version 0.3 took the id for the whole key of a UUIDv7 inbox, and made it each day's primary key.
+/// Finds primary keys on the id alone, which 0.3 put on UUIDv7 partitions despite a wider key.
 fn narrowed_key(table: &Parent, key: &Key) -> Option<Defect> {
     let indexes = table
         .attached()
@@ -249,7 +248,7 @@ fn day_constraints(table: &Parent, closed_before: Option<Day>) -> Option<Defect>
             if constraint.table == day.name {
                 is_open(day, closed_before)
             } else {
-                // A duplicate's row leaves its day, so a foreign key to a closed day matters too.
+                // Foreign keys to closed days matter too: the guard moves rows out of them.
                 table.is_guarded()
             }
         };
@@ -283,7 +282,7 @@ fn users_triggers(table: &Parent, matters: impl Fn(&Trigger) -> bool) -> Option<
         .map(|day| (&day.name, &day.triggers));
     let mut found = Vec::new();
     for (name, triggers) in days.chain([(&table.name, &table.triggers)]) {
-        // A statement trigger on a day does not fire for statements on the inbox.
+        // A statement trigger on a partition does not fire for statements on the parent.
         let fires = |one: &&Trigger| one.is_for_each_row() || *name == table.name;
         let active = triggers.iter().filter(|one| one.is_enabled).filter(fires);
         let harmful = active.filter(|trigger| is_users(trigger) && matters(trigger));

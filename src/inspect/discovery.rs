@@ -11,27 +11,27 @@ use crate::inbox::{
     Partition, PartitionRow, Policy, QualifiedName, Scope, Stage, StoredPolicy, marker,
 };
 
-/// The tables that are or should be inboxes.
+/// The catalog facts about all tables that are inboxes, or are expected to be.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Candidates {
     pub(crate) tables: Vec<Parent>,
-    /// The tables with our marker or our change trigger that are not partitions.
+    /// Detached partitions: standalone tables that have inboxd's comment or its truncate trigger.
     pub(crate) detached: Vec<Relation>,
     pub(crate) publications: Vec<Publication>,
 }
 
-/// What earlier runs have remembered about the inboxes, in the control schema and in memory.
+/// The state that earlier runs saved about the inboxes, in the schema `inboxd` and in memory.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Remembered {
     /// A copy of each policy, as the last run saw it.
     pub(crate) inboxes: Vec<StoredPolicy>,
     pub(crate) partitions: HashMap<Uuid, Vec<PartitionRow>>,
-    /// The inboxes for which this process has stored its settings already. It does so only once, so
-    /// that replicas with different settings do not change a policy back and forth.
+    /// The inboxes to which this process has already applied its settings. It does so only once, so
+    /// that two processes with different settings do not keep overwriting each other's policy.
     pub(crate) configured: HashSet<Uuid>,
 }
 
-/// A table that should be an inbox and is left alone.
+/// A table that is expected to be an inbox, but is missing or unsuitable. inboxd leaves it alone.
 #[derive(Debug, Clone)]
 pub(crate) struct UnusableTable {
     pub(crate) name: QualifiedName,
@@ -40,11 +40,11 @@ pub(crate) struct UnusableTable {
 
 /// Decides which tables are inboxes, by these rules.
 ///
-/// 1. A table is an inbox if `init` or `adopt` has marked it, whatever the settings name.
+/// 1. A table is an inbox if `init` or `adopt` has marked it, even if the settings do not name it.
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
-///    must be trusted with the control schema.
-/// 3. A name that the settings or the control schema have, and that is not an inbox, is a unusable.
-///    So is an ordinary table that has taken the name of a renamed inbox, and its consumers.
+///    must be allowed to write to the schema `inboxd`.
+/// 3. A table that the settings or the schema `inboxd` name, and that is not an inbox, is unusable.
+///    So is an ordinary table that has taken over the name of a renamed inbox.
 pub(crate) fn discover(
     mut candidates: Candidates,
     mut remembered: Remembered,
@@ -53,7 +53,7 @@ pub(crate) fn discover(
 ) -> (Vec<Inbox>, Vec<UnusableTable>) {
     let mut expected = scope.named_tables();
     let (mut inboxes, mut unusable_tables) = (Vec::<Inbox>::new(), Vec::new());
-    // A copy of an inbox has the same id, so the original comes first.
+    // A copied table has the same inbox id in its comment. Sort the original first, to keep its id.
     candidates
         .tables
         .sort_by_cached_key(|table| match table.stored_policy() {
@@ -106,11 +106,11 @@ pub(crate) fn discover(
     (inboxes, unusable_tables)
 }
 
-/// The policy with the table, or else its copy in the control schema, or else the unknown one.
+/// Reads the policy from the column comment, or else from its copy in the schema `inboxd`.
 fn policy_of(table: &Parent, remembered: &Remembered) -> StoredPolicy {
     let name = table.name.clone();
     let copy = remembered.inboxes.iter().find(|known| known.table == name);
-    // Others can write the copy, so its roles count only if they have their privileges already.
+    // Other roles can edit the copy, so trust only the consumer roles that already have privileges.
     let copy = copy.cloned().map(|mut copy| {
         let consumers = &table.readers() - &table.backup_roles();
         copy.policy
@@ -120,7 +120,7 @@ fn policy_of(table: &Parent, remembered: &Remembered) -> StoredPolicy {
         copy
     });
     if table.has_unreadable_policy() {
-        // The copy may be older than the policy, and lack a reason to keep a day.
+        // Do not use the copy: it may be outdated, and drop partitions that the policy would keep.
         let id = Uuid::new_v5(&Uuid::nil(), name.to_string().as_bytes());
         return StoredPolicy::new(copy.map_or(id, |copy| copy.id), name, Policy::unknown());
     }
@@ -170,7 +170,7 @@ fn assemble(
     };
     inbox.apply_closings();
     let mut partitions = std::mem::take(&mut inbox.partitions);
-    // A day that no run can bring back matters only as long as its messages are needed.
+    // Forget a dropped or abandoned partition, unless it held messages that have not expired yet.
     let is_taken = |day: &Partition| day.stage == Stage::Gone || day.is_detached_and_unmarked();
     partitions.retain(|day| !is_taken(day) || inbox.is_lost(day, now));
     inbox.partitions = partitions;

@@ -1,4 +1,4 @@
-//! Compares our own objects with those that inboxd would have made. A run repairs each difference.
+//! Checks the guard's triggers, functions, sequence and filter. A run repairs any difference.
 
 use sha2::{Digest, Sha256};
 
@@ -9,20 +9,19 @@ pub(crate) const CHECK_CTID: &str = include_str!("../../sql/partitions/check_cti
 pub(crate) const KEEP_KEY: &str = include_str!("../../sql/guard/keep_key.sql");
 pub(crate) const NOTE_CHANGE: &str = include_str!("../../sql/partitions/note_change.sql");
 
-/// The name and the type of each column of a filter. Version 0.3 had only the first two.
+/// The name and type of each column of a filter table. inboxd 0.3 created only the first two.
 pub(crate) const FILTER_COLUMNS: [(&str, &str); 3] = [
     ("bucket", "bigint"),
     ("fingerprints", "bytea"),
     ("number", "integer"),
 ];
 
-// The attributes with which our functions are created, as `Function::attributes` has them.
+// The expected attributes of inboxd's functions, in the format of `Function::attributes`.
 const PLAIN: &str = "volatile";
 const OF_DAY: &str = "stable";
 const OF_GUARD: &str = "volatile definer";
 const OF_NOTE_CHANGE: &str = "volatile definer search_path=pg_catalog, pg_temp";
 
-/// A defect of the guard.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GuardDefect {
     #[error("the guard is missing or disabled")]
@@ -31,7 +30,7 @@ pub(crate) enum GuardDefect {
     Default,
     #[error("the function {0} is missing or was changed")]
     Function(QualifiedName),
-    #[error("a name or a type in the guard has changed")]
+    #[error("a name or a key type has changed since the guard was installed")]
     Renamed,
     #[error("a privilege that the guard needs was revoked")]
     Privileges,
@@ -48,14 +47,15 @@ pub(crate) enum GuardDefect {
 }
 
 impl GuardDefect {
-    /// A rename and a revoked privilege only make inserts fail. An older guard still works.
+    /// Whether the defect lets duplicates in. A rename or a revoked privilege only makes inserts
+    /// fail, and an older guard still works.
     pub(crate) fn can_double_messages(&self) -> bool {
         !matches!(self, Self::Renamed | Self::Privileges | Self::Outdated)
     }
 }
 
 impl Parent {
-    /// Whether the default's function has other days than the guard's state.
+    /// Whether the default of `inbox_day` allows a different range of days than the stored state.
     pub(crate) fn has_other_day_function(&self) -> bool {
         let objects = self.objects.as_ref();
         let function = objects.and_then(|ours| ours.function(&ours.names.day_function()));
@@ -76,8 +76,8 @@ impl GuardState {
 }
 
 impl Filter {
-    /// Whether every partition is new to it, as after a restore or `pg_upgrade`. Those copy the
-    /// filter together with the days, so it is still right.
+    /// Whether all partitions were attached after the filter was built, as after a restore or
+    /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
     pub(crate) fn is_restored(&self, table: &Parent) -> bool {
         let is_known = |day: &Relation| {
             let prefix = format!("{}/", day.attach_version);
@@ -94,7 +94,7 @@ impl Filter {
     }
 }
 
-/// The damage to the guard of a table that is partitioned by `inbox_day`.
+/// Lists the guard's defects, for a table that is partitioned by `inbox_day`.
 pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
         return vec![
@@ -112,7 +112,7 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     let filter = state.filter.as_ref().filter(|one| !one.is_restored(table));
     let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
-    // The guard of version 0.3 lacks the newer triggers and their function, and is exact all the same.
+    // A guard from inboxd 0.3 lacks the newer triggers, but still refuses all duplicates.
     let is_old = state.is_outdated();
     let (keeps_key, keep_key) = function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN);
     let has_triggers =
@@ -147,7 +147,7 @@ fn has_function(ours: &OwnObjects, name: &QualifiedName, checksum: &str, attribu
     found.is_some_and(|found| found.checksum == checksum && found.attributes == attributes)
 }
 
-/// The least that a guard of any version needs to be exact.
+/// Whether the guard's insert trigger exists, and is enabled on the parent and on all partitions.
 fn has_guard_trigger(table: &Parent, objects: &OwnObjects) -> bool {
     let is_guard = |trigger: &&Trigger| trigger.function == objects.names.guard();
     let copies = table.partitions.iter().flat_map(|day| &day.triggers);
@@ -157,7 +157,7 @@ fn has_guard_trigger(table: &Parent, objects: &OwnObjects) -> bool {
 
 fn has_all_triggers(table: &Parent, objects: &OwnObjects, key: &Key) -> bool {
     let expected = Trigger::of_guard(&objects.names);
-    // A day's copy is among its triggers only if it is not enabled like the original.
+    // A partition lists a cloned trigger only if it is enabled differently from the parent's.
     let mut copies = table.partitions.iter().flat_map(|day| &day.triggers);
     expected
         .iter()
@@ -167,8 +167,8 @@ fn has_all_triggers(table: &Parent, objects: &OwnObjects, key: &Key) -> bool {
         && copies.all(|copy| expected.iter().all(|ours| ours.name != copy.name))
 }
 
-/// See `sql/guard/report_bypass.sql`. After a repair the sequence keeps its value until the
-/// reset, so that value is damage only while a filter is in use.
+/// Whether rows were inserted without the guard's check (see `sql/guard/report_bypass.sql`). The
+/// sequence stays at `BYPASSED` for a while after a repair, so that counts only with a filter.
 fn is_bypassed(objects: &OwnObjects, state: &GuardState) -> bool {
     let sequence = objects.relation(&objects.names.sequence());
     sequence.and_then(Relation::marker) == Some(PartitionMarker::damaged())
@@ -210,7 +210,7 @@ fn has_filter(objects: &OwnObjects, state: &GuardState) -> bool {
         .is_some_and(is_intact)
 }
 
-/// `None` if all our days have the change trigger, and its function is intact.
+/// The partitions that lack the truncate trigger. `None` if all have it and its function is intact.
 pub(super) fn days_without_change_trigger(table: &Parent) -> Option<Vec<QualifiedName>> {
     let is_intact = table.objects.as_ref().is_some_and(|ours| {
         let checksum = body_checksum(NOTE_CHANGE);
@@ -236,7 +236,7 @@ pub(super) fn has_ctid_check(table: &Parent) -> bool {
     })
 }
 
-/// The checksum of the last function in a statement, whose last line is its dollar quote.
+/// The SHA-256 of the last function body in an SQL script. The script must end with its `$tag$`.
 pub(crate) fn body_checksum(statement: &str) -> String {
     let quote = statement.lines().last().unwrap_or_default();
     hex::encode(Sha256::digest(
@@ -244,7 +244,7 @@ pub(crate) fn body_checksum(statement: &str) -> String {
     ))
 }
 
-/// The server stores this function parsed, and prints it in this form.
+/// The expected checksum of the `inbox_day` default function, in the form that PostgreSQL prints.
 fn day_checksum(open: OpenDays) -> String {
     hex::encode(Sha256::digest(format!(
         "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \

@@ -8,26 +8,26 @@ use crate::inbox::{
     QualifiedName, Settings, Stage, StoredPolicy, marker,
 };
 
-/// Everything that the plan and the verdict know about one inbox at one moment.
+/// Everything that the planner and the health checks know about one inbox.
 #[derive(Debug, Clone)]
 pub(crate) struct Inbox {
     pub(crate) parent: Parent,
     pub(crate) partition_by: PartitionBy,
     pub(crate) key: Key,
-    /// This process's explicit settings.
+    /// The settings that this process was given in flags, variables or the configuration file.
     pub(crate) settings: Settings,
-    /// The policy as a run of this process leaves it, with its explicit settings applied.
+    /// The stored policy with this process's settings applied. The next run stores the result.
     pub(crate) stored: StoredPolicy,
-    /// In the order of their ranges, without a default partition.
+    /// The partitions, sorted by range. A default partition is not included.
     pub(crate) partitions: Vec<Partition>,
-    /// The detached days without our marker, of all inboxes. Their names are still in use.
+    /// Detached partitions of any inbox that lost inboxd's comment. Their names are still taken.
     pub(crate) abandoned_days: Vec<QualifiedName>,
     pub(crate) guard: Option<GuardState>,
     pub(crate) defects: Vec<Defect>,
 }
 
 impl Inbox {
-    /// The inbox that `init` or `adopt` is about to make of a table.
+    /// Describes the inbox that a table will be after `init` or `adopt`.
     pub(crate) fn planned(
         mut table: Parent,
         key: Key,
@@ -54,7 +54,7 @@ impl Inbox {
         }
     }
 
-    /// The inbox that `inboxd init` is about to create.
+    /// Describes the table that `inboxd init` will create, whose key is `message_id uuid`.
     pub(crate) fn with_default_table(
         stored: StoredPolicy,
         settings: Settings,
@@ -79,7 +79,7 @@ impl Inbox {
         };
         let mut inbox = Self::planned(table, Key { columns: vec![id] }, stored, settings);
         if inbox.parent.is_guarded() {
-            // A subscriber needs this from the first duplicate on, and the rows are small.
+            // Logical replication needs this to follow the rows that the guard moves.
             inbox.parent.replica_identity = ReplicaIdentity::Full;
         }
         inbox
@@ -100,7 +100,7 @@ impl Inbox {
         existing.unwrap_or(ObjectNames { prefix })
     }
 
-    /// The filter that the guard trusts. `None` if it searches all days, or if there is no guard.
+    /// The guard's filter of key hashes. `None` if there is no guard, or it searches all days.
     pub(crate) fn filter(&self) -> Option<&Filter> {
         self.guard.as_ref()?.filter.as_ref()
     }
@@ -117,7 +117,8 @@ impl Inbox {
         })
     }
 
-    /// `None` if the change trigger is intact, and empty if only its function is damaged.
+    /// The partitions that lack the trigger which detects `truncate`. The list is empty if only the
+    /// trigger's function is damaged, and `None` if nothing is wrong.
     pub(crate) fn days_without_change_trigger(&self) -> Option<&[QualifiedName]> {
         self.defects.iter().find_map(|defect| match defect {
             Defect::MissingChangeTrigger(days) => Some(&days[..]),
@@ -125,20 +126,21 @@ impl Inbox {
         })
     }
 
-    /// Why a stored message could be accepted again now. `None` if the inbox is exact.
+    /// Why the inbox could accept a duplicate right now. `None` if it refuses all duplicates.
     pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
         let defect = self.defects.iter().find(|one| one.can_double_messages());
         let lost = self.lost(now).next().map(|day| match day.stage {
             Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
             _ => format!(
-                "{} was dropped or truncated. Unless restored, its messages are still new",
+                "{} was dropped or truncated. Unless it is restored, its messages count as new",
                 day.name
             ),
         });
         defect.map(ToString::to_string).or(lost)
     }
 
-    /// Lets each day's retention count from its closing. The last day may have grown for weeks.
+    /// Starts each partition's retention when it was closed to inserts. While inboxd is down, the
+    /// last partition may get rows for weeks, and those must not expire early.
     pub(crate) fn apply_closings(&mut self) {
         if self.partition_by == PartitionBy::InboxDay {
             for day in &mut self.partitions {
@@ -149,7 +151,7 @@ impl Inbox {
         }
     }
 
-    /// Whether the comment has exactly this policy. A removal compares the same text under a lock.
+    /// Whether the column comment holds exactly this policy. A removal rechecks that under a lock.
     pub(crate) fn is_policy_stored(&self) -> bool {
         let comment = self.parent.policy_comment.as_ref();
         comment.is_some_and(|comment| comment.contains(&marker::encode(&self.stored)))
@@ -181,7 +183,7 @@ impl Inbox {
             .filter(move |day| self.is_lost(day, now))
     }
 
-    /// The end of the runway, which is not before `now`. `None` if it has no end.
+    /// When the partitions created in advance run out (`now` at the earliest). `None` if never.
     pub(crate) fn runway_end(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
         let mut end = Bound::At(self.insert_time(now));
         for partition in self.attached() {
@@ -193,7 +195,7 @@ impl Inbox {
         end.min(last.unwrap_or(end)).max(Bound::At(now)).instant()
     }
 
-    /// Whether a message of this moment has a partition.
+    /// Whether a message that is inserted now has a partition to go to.
     pub(crate) fn accepts_messages(&self, now: DateTime<Utc>) -> bool {
         self.parent.default_partition().is_some()
             || self
@@ -201,14 +203,14 @@ impl Inbox {
                 .any(|day| day.range.contains(self.insert_time(now)))
     }
 
-    /// An instant of the day that takes the messages of this moment.
+    /// A time within the partition that a message inserted at `now` goes to.
     pub(crate) fn insert_time(&self, now: DateTime<Utc>) -> DateTime<Utc> {
         self.guard.as_ref().map_or(now, |guard| {
             guard.open.current(Day::containing(now)).start()
         })
     }
 
-    /// An inbox with a stored policy and these days, for tests of pure code.
+    /// Builds an inbox with a stored policy and partitions for these days, for unit tests.
     #[cfg(test)]
     pub(crate) fn example(name: &str, policy: Policy, days: impl IntoIterator<Item = Day>) -> Self {
         let stored = StoredPolicy::new(uuid::Uuid::nil(), name.parse().unwrap(), policy);

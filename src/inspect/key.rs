@@ -1,4 +1,4 @@
-//! The key of an inbox: the columns that identify a message. No other type knows them.
+//! The key of an inbox: the columns that identify a message, and so define a duplicate.
 
 use std::fmt;
 
@@ -11,15 +11,15 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// `None` if the table lacks one of the columns.
+    /// Looks up the named columns. `None` if there are no names, or if the table lacks a column.
     pub(crate) fn new(table: &Parent, names: &[Identifier]) -> Option<Self> {
         let found = names.iter().map(|name| table.column(name).cloned());
         let columns = found.collect::<Option<Vec<_>>>()?;
         (!columns.is_empty()).then_some(Self { columns })
     }
 
-    /// The key of an inbox. The trigger's columns come first, because they follow a rename. They
-    /// count only if a day has that key, because somebody may have replaced the trigger.
+    /// Finds an inbox's key. It prefers the columns of the trigger `inboxd_key`, which follow
+    /// renames. In case that trigger was replaced, a partition must have a unique index on them.
     pub(crate) fn of(table: &Parent) -> Option<Self> {
         match table.partition_by()? {
             PartitionBy::MessageId => Self::with_id(table),
@@ -34,8 +34,8 @@ impl Key {
         }
     }
 
-    /// The key of a UUIDv7 inbox: the stored one while the table has it, or else the table's own.
-    /// It is the id alone only if no key is known, because a narrower key would skip new messages.
+    /// Finds a UUIDv7 inbox's key: the stored key if it still has an index, or else another unique
+    /// key. The id alone is the last resort: a key that is too narrow would skip new messages.
     fn with_id(table: &Parent) -> Option<Self> {
         let stored = table.stored_policy();
         let stored = stored.and_then(|stored| Self::new(table, &stored.key));
@@ -49,8 +49,8 @@ impl Key {
             .or_else(|| Self::new(table, table.range_column.as_slice()))
     }
 
-    /// The unique keys of a UUIDv7 table that contain its id, the shortest first. They are those of
-    /// the parent if it has any, or else those of its partitions.
+    /// The unique keys that contain the UUIDv7 column, the shortest first. They come from the
+    /// parent's indexes if it has any, or else from those of the partitions.
     pub(crate) fn all_with_id(table: &Parent) -> Vec<Self> {
         let has_id = |index: &&Index| {
             index.is_plain()
@@ -69,14 +69,14 @@ impl Key {
         keys.flatten().collect()
     }
 
-    /// The column that has the UUIDv7: `message_id`, or else the last UUID of the key.
+    /// The column that holds the UUIDv7: `message_id`, or else the key's last UUID column.
     pub(crate) fn id_column(&self) -> Option<Identifier> {
         let uuids = self.columns.iter().filter(|column| column.is_uuid());
         let id = uuids.max_by_key(|column| column.name.0 == "message_id")?;
         Some(id.name.clone())
     }
 
-    /// Whether both have the same columns, in any order.
+    /// Whether two keys have the same columns, in any order.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.columns.len() == other.columns.len() && self.is_within(&other.names())
     }
@@ -99,7 +99,7 @@ impl Key {
         self.find_index(&partition.unique_indexes).is_some()
     }
 
-    /// The index that makes exactly this key unique.
+    /// Finds a unique index on exactly the key's columns.
     pub(crate) fn find_index<'a>(&self, indexes: &'a [Index]) -> Option<&'a Index> {
         indexes.iter().find(|index| {
             index.is_plain()
@@ -108,7 +108,7 @@ impl Key {
         })
     }
 
-    /// How many other unique keys every partition of a table has.
+    /// Counts the unique indexes besides the key, in the partition that has the fewest.
     pub(crate) fn count_other_keys(&self, table: &Parent) -> usize {
         let days = table.partitions.iter().filter(|day| !day.is_partitioned);
         days.map(|day| self.other_indexes(day).count())
@@ -116,7 +116,7 @@ impl Key {
             .unwrap_or_default()
     }
 
-    /// The unique indexes with which two different messages can conflict, the oldest first.
+    /// The unique indexes on which two messages with different keys can conflict, the oldest first.
     pub(crate) fn other_indexes<'a>(
         &self,
         partition: &'a Relation,
@@ -128,7 +128,6 @@ impl Key {
     }
 }
 
-/// `(consumer, message_id)`
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&crate::format::tuple(&self.names()))

@@ -1,5 +1,4 @@
-//! Turns the facts of the catalog into inboxes, each with its defects. Nothing here reads a clock
-//! or a database.
+//! Builds each inbox, with its defects, from catalog facts. Nothing here reads a clock or database.
 
 mod access;
 mod defects;

@@ -1,11 +1,11 @@
-//! Lists the partitions of an inbox, by matching the catalog with the rows that the last run stored.
-//! A stored row without a table is a day that somebody has dropped.
+//! Lists an inbox's partitions by matching the catalog with the rows in `inboxd.partitions`. A row
+//! without a table reveals a partition that somebody has dropped.
 
 use super::{Parent, Relation};
 use crate::inbox::{DetachedBy, Expiry, Partition, PartitionRow, Range, Stage};
 
 impl Partition {
-    /// All partitions of a table, in their order. `detached` has the days of all inboxes.
+    /// Lists a table's partitions by range. `detached` has the detached partitions of all inboxes.
     pub(super) fn list(
         table: &Parent,
         detached: &[Relation],
@@ -18,8 +18,8 @@ impl Partition {
             let Some(range) = relation.range() else {
                 continue;
             };
-            // A rename keeps the oid, and a restore keeps the marker. An empty table that somebody
-            // has created in the place of a day has neither.
+            // Recognize a known partition by its oid (after a rename) or by inboxd's comment (after
+            // a restore). An empty table that somebody created in its place has neither.
             let is_same = |seen: &mut PartitionRow| {
                 seen.is_table(relation)
                     || (seen.name == relation.name || seen.range == range)
@@ -49,7 +49,7 @@ impl Partition {
         Self::found(relation, range, stage, seen.and_then(|seen| seen.expiry))
     }
 
-    /// `None` if a run has completed its removal.
+    /// Describes a recorded partition that is no longer attached. `None` if a run has removed it.
     fn outside_table(relation: Option<&Relation>, seen: PartitionRow) -> Option<Self> {
         let stage = Stage::Detached(seen.detached_by());
         relation

@@ -1,4 +1,4 @@
-//! Our objects can be read by the roles that can read the inbox, and written by its owner alone.
+//! Checks that inboxd's objects have the inbox's read privileges, and no writer but the owner.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,8 @@ use super::{Function, Grant, Parent, Relation};
 use crate::inbox::Identifier;
 
 impl Parent {
-    /// The roles that can read every row. Row-level security does not apply to partitions.
+    /// The roles that can read every row of the inbox. Only they may read partitions directly,
+    /// because the inbox's row-level security does not apply there.
     pub(crate) fn readers(&self) -> BTreeSet<&Identifier> {
         let sees_all = |grant: &&Grant| !self.has_row_security || grant.bypasses_row_security;
         BTreeSet::from_iter(
@@ -16,7 +17,7 @@ impl Parent {
         )
     }
 
-    /// The readers that are not consumers. They may dump the control schema too.
+    /// The roles that can read the inbox but not insert. They may also dump the schema `inboxd`.
     pub(crate) fn backup_roles(&self) -> BTreeSet<&Identifier> {
         &self.readers() - &self.granted("INSERT").map(|grant| &grant.role).collect()
     }
@@ -27,7 +28,7 @@ impl Parent {
             .filter(move |one| one.privilege == privilege)
     }
 
-    /// Our functions that others could call with the owner's rights.
+    /// inboxd's trigger functions that other roles may execute, possibly with the owner's rights.
     pub(crate) fn functions_with_wrong_privileges(&self) -> impl Iterator<Item = &Function> {
         let day = self.objects.as_ref().map(|ours| ours.names.day_function());
         self.functions().filter(move |found| {
@@ -37,7 +38,7 @@ impl Parent {
         })
     }
 
-    /// Our relations whose privileges break the rule of this module.
+    /// inboxd's tables and sequence whose grants are not exactly `select` for the inbox's readers.
     pub(crate) fn relations_with_wrong_privileges(&self) -> Vec<&Relation> {
         let readers = self.readers();
         let is_wrong = |relation: &&Relation| {

@@ -1,12 +1,12 @@
-//! A day is like its table. PostgreSQL passes neither row-level security nor the replica identity
-//! on to partitions, so this module finds the differences, and a run removes them.
+//! Finds partitions whose row-level security or replica identity differs from the parent's.
+//! PostgreSQL passes neither on to partitions, so a maintenance run has to set them.
 
 use super::{Parent, ReplicaIdentity};
 use crate::inbox::QualifiedName;
 
 const POSTGRESQL_18: u32 = 180_000;
 
-/// The properties that one table must get. `None` stands for one that is right already.
+/// The changes that one table needs. A property that is already correct is `None`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Adjustment {
     pub(crate) table: QualifiedName,
@@ -15,9 +15,9 @@ pub(crate) struct Adjustment {
 }
 
 impl Parent {
-    /// The changes that make all days like the inbox. One of the inbox itself comes first.
+    /// The changes that make the partitions match the parent. A change to the parent comes first.
     ///
-    /// Row-level security is enabled without policies, so only the owner can read a day directly.
+    /// Partitions get row-level security without policies, so only the owner reads them directly.
     pub(crate) fn adjustments(&self) -> Vec<Adjustment> {
         let own = Adjustment {
             table: self.name.clone(),
@@ -45,7 +45,7 @@ impl Parent {
             .collect()
     }
 
-    /// The replica identity for a day, which may have an index that can serve as one.
+    /// The replica identity that a partition needs, given whether it has an index to identify rows.
     pub(crate) fn identity_of_day(&self, has_index: bool) -> ReplicaIdentity {
         match self.needed_identity() {
             ReplicaIdentity::Nothing => ReplicaIdentity::Nothing,
@@ -60,8 +60,8 @@ impl Parent {
         self.server_version >= POSTGRESQL_18 && self.columns.iter().any(|one| one.is_generated)
     }
 
-    /// A subscriber of the root finds a changed row by the identity of the parent, which usually
-    /// has no primary key. The move of a duplicate is such a change, whatever the user has chosen.
+    /// The replica identity that the parent needs. With `publish_via_partition_root`, a subscriber
+    /// uses it to find the rows that the guard moves, and the parent usually has no primary key.
     fn needed_identity(&self) -> ReplicaIdentity {
         let lacks_identity = match self.replica_identity {
             ReplicaIdentity::Default => !self.unique_indexes.iter().any(|index| index.is_primary),
@@ -69,7 +69,7 @@ impl Parent {
             ReplicaIdentity::Full | ReplicaIdentity::Index => false,
         };
         let mut publications = self.publications.iter();
-        // With a column list, the full identity would make every update fail.
+        // If a publication has a column list, `replica identity full` would make every update fail.
         if lacks_identity
             && publications.clone().any(|one| one.is_via_root)
             && !publications.any(|one| one.has_column_list(self))

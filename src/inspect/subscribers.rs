@@ -1,4 +1,4 @@
-//! The publications that include an inbox, and whether a subscriber can follow them.
+//! Checks whether the publications that include an inbox are safe for logical replication.
 
 use super::{Inbox, Parent, Publication};
 use crate::inbox::Identifier;
@@ -6,13 +6,13 @@ use crate::inbox::Identifier;
 /// Why the subscriber of a publication would stop, or miss messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubscriberRisk {
-    #[error("It gets a new table each day. A subscriber stops at a table that it does not have")]
+    #[error("The publication gets a new table each day, which stops a subscriber that lacks it")]
     NewTables,
-    #[error("It has single days, and not the inbox. A subscriber misses the other days' messages")]
+    #[error("The publication lists single days, not the inbox, so a subscriber misses other days")]
     SingleDays,
     #[error(
-        "It leaves out deletes. The move of a duplicate then arrives as a second insert, which \
-         stops a subscriber that has a primary key"
+        "The publication leaves out deletes. When a duplicate's row moves to another day, it \
+         arrives as a second insert, which stops a subscriber that has a primary key"
     )]
     NoDeletes,
     #[error(
@@ -24,7 +24,7 @@ pub(crate) enum SubscriberRisk {
 }
 
 impl Publication {
-    /// Those that include a table, one of its partitions, or the schema of our objects.
+    /// The publications that include the table, one of its partitions, or the partitions' schema.
     pub(crate) fn of_table(all: &[Self], table: &Parent) -> Vec<Self> {
         let ours = table.objects.as_ref().map(|ours| &ours.names.prefix.schema);
         let matters = |one: &&Self| {
@@ -35,7 +35,7 @@ impl Publication {
         all.iter().filter(matters).cloned().collect()
     }
 
-    /// `None` if a subscriber can follow it. The inbox may be one that is only planned.
+    /// How this publication would break a subscriber, if at all. The inbox need not exist yet.
     pub(crate) fn risk(&self, inbox: &Inbox) -> Option<SubscriberRisk> {
         let table = &inbox.parent;
         if self.is_for_all_tables || self.schemas.contains(&inbox.object_names().prefix.schema) {
@@ -50,14 +50,15 @@ impl Publication {
         } else if self.omits_deletes {
             Some(SubscriberRisk::NoDeletes)
         } else {
-            // The days' primary key serves as well, unless the subscriber may use another key.
+            // The partitions' primary key can identify a row, unless the key is nullable or the
+            // subscriber may use another unique key.
             let needs_full = inbox.key.is_nullable() || inbox.stored.other_keys > 0;
             (self.has_column_list(table) || needs_full && table.has_unpublished_column())
                 .then_some(SubscriberRisk::NoFullIdentity)
         }
     }
 
-    /// Whether it lists the table itself, and not only its schema or all tables.
+    /// Whether the publication lists the table by name, rather than through a schema or all tables.
     pub(crate) fn names(&self, table: &Parent) -> bool {
         self.tables.contains(&table.oid)
     }
@@ -77,7 +78,7 @@ impl Publication {
 }
 
 impl Inbox {
-    /// The publications that a subscriber cannot follow, without those that were acknowledged.
+    /// The publications that would break a subscriber, except those an operator has acknowledged.
     pub(crate) fn risky_publications(&self) -> Vec<(&Identifier, SubscriberRisk)> {
         let known = &self.stored.acknowledged_publications;
         let publications = self.parent.publications.iter();

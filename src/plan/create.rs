@@ -1,4 +1,4 @@
-//! Which partitions are missing, and their names.
+//! Plans the creation of missing partitions, and chooses their names.
 
 use chrono::{DateTime, Utc};
 
@@ -8,12 +8,12 @@ use crate::{
     inspect::Inbox,
 };
 
-/// The partitions that inserts need, now and in the next days. Each ends by the next midnight.
+/// Plans the partitions that inserts need now and in the next days. None extends past midnight UTC.
 pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let now = conditions.now;
     let (first, end) = needed(inbox, conditions);
     let covers_its_range = |partition: &&Partition| {
-        // A past day stays missing until it is restored, or its loss is acknowledged.
+        // Do not recreate a dropped past partition: an empty one would hide the loss of its rows.
         let is_lost =
             partition.stage == Stage::Gone && partition.range.ends_by(inbox.insert_time(now));
         matches!(partition.stage, Stage::Attached | Stage::Detaching(_))
@@ -58,7 +58,7 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps
 }
 
-/// The start and the end of the time that needs partitions.
+/// The start and the end of the period that must be covered by partitions.
 fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
     let (policy, now) = (inbox.policy(), conditions.now);
     let today = Day::containing(now);
@@ -74,7 +74,8 @@ fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
     )
 }
 
-/// `inbox_2026_12_22`, or with the time behind it if that name is taken or would mislead.
+/// Names a new partition `inbox_2026_12_22`. Its start time is appended (`…_1500`) if that name is
+/// taken, or if the partition does not start at midnight.
 fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
     let name = inbox.object_names().partition(day);

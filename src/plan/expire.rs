@@ -1,4 +1,4 @@
-//! When a partition expires, and when its removal delay is over.
+//! Decides when a partition has expired, and when it may be removed.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::{
     inspect::Inbox,
 };
 
-/// Removes the expired partitions, also if an earlier run got halfway.
+/// Plans the removal of expired partitions, including removals that an earlier run left unfinished.
 pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let step = |action, reason: &str| Step::new(inbox, Phase::Remove, action, reason);
     let mut steps = Vec::new();
-    // PostgreSQL allows one pending detach at a time, so it comes first.
+    // PostgreSQL allows only one pending detach per table, so finalize an interrupted one first.
     for partition in &inbox.partitions {
         if matches!(partition.stage, Stage::Detaching(_))
             && reason_to_attach(partition, inbox, conditions).is_none()
@@ -49,7 +49,7 @@ fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Par
     })
 }
 
-/// The end of the latest UUIDv7 day that is removed, by an earlier run or by this one.
+/// For a UUIDv7 inbox, the end of the newest partition that this run or an earlier one removes.
 pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
     if inbox.partition_by != PartitionBy::MessageId {
         return inbox.stored.removed_until;
@@ -62,10 +62,10 @@ fn is_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
     removal_at(partition, inbox, now).is_some_and(|at| at <= now)
 }
 
-/// How long a partition has been found expired after this run. `None` if it is retained or held.
+/// How long a partition has been expired as of this run. `None` if it is unexpired or on hold.
 ///
-/// The time between two runs counts for at most half of the removal delay. So a clock that leaps,
-/// or a restored backup, cannot use up the delay at once.
+/// The gap between two runs counts for at most half of `removal_delay`. So at least three runs must
+/// find a partition expired, and one wrong clock or restored backup cannot drop it.
 pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>) -> Option<Expiry> {
     if policy.retains(partition, now) || partition.is_held() {
         return None;
@@ -82,7 +82,7 @@ pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>)
     })
 }
 
-/// When a run may remove a partition, if every run until then finds it expired. `None` if never.
+/// The earliest time at which a run may remove a partition. `None` if no removal is scheduled.
 pub(crate) fn removal_at(
     partition: &Partition,
     inbox: &Inbox,
@@ -97,7 +97,7 @@ pub(crate) fn removal_at(
     Some(earliest.max(now + policy.removal_delay.saturating_sub(lasted)))
 }
 
-/// Why a partition that is detached, or being detached, must stay.
+/// Why a detached or half-detached partition must be attached again. `None` if it need not be.
 pub(super) fn reason_to_attach(
     partition: &Partition,
     inbox: &Inbox,

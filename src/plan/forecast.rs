@@ -1,4 +1,4 @@
-//! The forecast: the steps of future runs, if nothing else changes an inbox.
+//! Predicts the steps of future runs, assuming that nothing else changes the inbox.
 
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -7,7 +7,7 @@ use crate::inspect::Inbox;
 
 pub(crate) const MAX_FORECAST_DAYS: u16 = 366;
 
-/// The steps of a run now and of hourly runs in the next days, each with its time.
+/// Simulates a run now and one every hour for `days` days. Returns each step with its time.
 pub(crate) fn forecast(
     mut inbox: Inbox,
     mut conditions: Conditions,
@@ -23,7 +23,7 @@ pub(crate) fn forecast(
     steps
 }
 
-/// Changes the inbox as a run changes the database, and returns the steps.
+/// Plans one run, applies its steps to the inbox in memory, and returns them.
 pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Step> {
     let steps = plan(inbox, conditions);
     for partition in &mut inbox.partitions {
@@ -32,8 +32,8 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     for step in &steps {
         step.action.simulate(inbox, conditions.now);
     }
-    // The catalog's facts would make each run plan the same repairs, so they are forgotten. Only
-    // the schema of our objects is kept, for the names of new days.
+    // Clear the catalog facts, or every simulated run would plan the same repairs again. Keep only
+    // the partitions' schema, which the names of new partitions need.
     inbox.parent.partitions.clear();
     inbox.parent.descendants.clear();
     inbox.parent.publications.clear();

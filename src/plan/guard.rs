@@ -1,4 +1,4 @@
-//! When days are opened for inserts, when they are closed, and when the guard is reset.
+//! Decides when days are opened for inserts, when they are closed, and when the guard is reset.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::{
     inspect::Inbox,
 };
 
-/// The time after midnight at which the closing of a day can begin.
+/// How long after midnight UTC a run may close the previous day to inserts.
 const CLOSE_AFTER: TimeDelta = TimeDelta::minutes(1);
 
-/// Opens the days that are attached, or that the `earlier` steps attach.
+/// Plans to let inserts use the attached partitions, including those that `earlier` steps add.
 pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Option<Step> {
     let guard = inbox.guard.as_ref()?;
     let is_open = |range: &Range| !range.ends_by(guard.closed_before.start());
@@ -24,20 +24,21 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     let attached = BTreeSet::from_iter(ranges.filter(is_open).flat_map(Range::days));
     let days = guard.days_to_open(&attached, Day::containing(now));
     let reason = format!(
-        "inserts can use them until {}",
+        "inserts can use the partitions until {}",
         format::date(days.last_day.start())
     );
-    // If a dropped day cannot be created again, this step lowers the last day.
+    // Also due if a dropped partition could not be recreated: inserts must then stop short of it.
     let is_due = adds_day || days != guard.open || !attached.is_subset(&guard.known_days);
     is_due.then(|| Step::new(inbox, Phase::Open, Action::Open(days), reason))
 }
 
-/// A guard that is exact but slow or out of step searches everywhere, until it has a new filter.
+/// Plans a reset after a clock jump, a restore or unchecked inserts. The guard then searches all
+/// partitions until it has a new filter.
 pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let (guard, objects) = (inbox.guard.as_ref()?, inbox.parent.objects.as_ref()?);
     let today = Day::containing(now);
     let step = |reopen, reason| Step::new(inbox, Phase::Close, Action::Reset { reopen }, reason);
-    // A clock that is a day behind does no harm, so the next day counts as today.
+    // A clock that has gone back by one day does no harm. Reopen days only after a larger jump.
     if guard.open.first_open > today.plus(1)
         && inbox.attached().any(|day| day.range == today.into())
     {
@@ -57,7 +58,7 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     (objects.latest_day? > filter.latest_day.max(expected)).then(|| {
         step(
             None,
-            "an insert was dated ahead, which slows down the others",
+            "a row was inserted into a future day, which slows down other inserts",
         )
     })
 }
@@ -65,7 +66,7 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
 pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let guard = inbox.guard.as_ref()?;
     let until = guard.open.current(Day::containing(now - CLOSE_AFTER));
-    let reason = "new messages need no search in earlier days";
+    let reason = "with the filter, inserts of new messages need not search past days";
     let is_due = inbox.filter().is_none_or(|filter| filter.until < until);
     is_due.then(|| Step::new(inbox, Phase::Close, Action::Filter { until }, reason))
 }

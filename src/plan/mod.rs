@@ -1,4 +1,4 @@
-//! The plan of a run: a pure function from an inbox to the steps that are due.
+//! The planner: a pure function from the state of an inbox to the maintenance steps that are due.
 
 mod create;
 mod expire;

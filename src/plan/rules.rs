@@ -8,23 +8,23 @@ use crate::{
 
 /// Decides what a run does with one inbox, by these rules.
 ///
-/// 1. A changed policy is stored. One that cannot be read is left alone.
-/// 2. A detached partition that is retained or held is attached again. A removal that is no longer
-///    due is undone. During a pause, only the removals that have begun are undone. The plan then
-///    ends here, except for the filter that `inboxd repair` has asked for.
-/// 3. Our objects follow the privileges, row-level security and replica identity of the inbox.
-/// 4. The time from today to `ahead` days after it has partitions without a gap. For UUIDv7 ids it
-///    begins `retention` ago, but a day that was removed is never created again.
-/// 5. Our days and the guard are repaired. A damaged guard is not changed in any other way. It is
-///    reset if a clock or an insert was far ahead, and after a restore.
+/// 1. A changed policy is stored. A stored policy that cannot be parsed is left alone.
+/// 2. A detached partition that has not expired, or is on hold, is attached again. A removal that
+///    is no longer due is undone. During a pause, only unfinished removals are undone, and the plan
+///    ends here, except for a filter that `inboxd repair` has asked for.
+/// 3. inboxd's objects get the inbox's read privileges, row-level security and replica identity.
+/// 4. Partitions cover today and the next `ahead` days without a gap. For UUIDv7 ids they also
+///    reach back by `retention`, but a partition that was removed is never created again.
+/// 5. Partitions and the guard are repaired. A damaged guard gets no other step. An intact guard is
+///    reset after a restore, or if a clock or an insert was far in the future.
 /// 6. The days that follow today without a gap are opened for inserts.
-/// 7. A partition is removed if it has our marker and no hold, every run for `removal_delay` found
-///    it expired, and the clocks agree. Its retention counts from its
-///    closing, or from its end if that is later.
-/// 8. A minute after midnight the past days are closed and added to the filter.
+/// 7. A partition is removed if it has inboxd's comment and no hold, every run during
+///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
+///    counts from when it was closed to inserts, or from the end of its range if that is later.
+/// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
-    // Any DDL during a pause can break the replication for which it was made.
+    // A pause may protect a replication that DDL would break. So store only real policy changes.
     let is_changed = |old: StoredPolicy| old.policy != inbox.stored.policy;
     if !conditions.is_paused || inbox.parent.stored_policy().is_none_or(is_changed) {
         steps.extend(store_policy(inbox));
@@ -61,16 +61,16 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
     let reason = match inbox.parent.stored_policy() {
         _ if inbox.is_policy_stored() || inbox.parent.has_unreadable_policy() => return None,
         Some(old) if old.table != inbox.stored.table => {
-            format!("it was renamed from {}", old.table)
+            format!("the inbox was renamed from {}", old.table)
         }
         Some(old) if old.policy != inbox.stored.policy => changes(&old.policy, inbox.policy()),
         Some(old) if old.key != inbox.stored.key => "a column of its key was renamed".into(),
-        Some(old) if old.logins != inbox.stored.logins => "a consumer can log in".into(),
+        Some(old) if old.logins != inbox.stored.logins => "a login role has changed".into(),
         Some(old) if old.removed_until != inbox.stored.removed_until => {
-            "it records the days that were removed, so that they are not created again".into()
+            "record the removed days, so that they are not created again".into()
         }
-        Some(_) => "an older inboxd has stored it".into(),
-        None => "the table had none".into(),
+        Some(_) => "an older inboxd has stored the policy".into(),
+        None => "the table had no stored policy".into(),
     };
     Some(Step::new(
         inbox,
@@ -80,7 +80,7 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
     ))
 }
 
-/// `retention changes from "30days" to "7days"`
+/// Describes a policy change, such as `retention changes from "30days" to "7days"`.
 fn changes(old: &Policy, new: &Policy) -> String {
     let (old, new) = (serde_json::json!(old), serde_json::json!(new));
     let settings = new.as_object().into_iter().flatten();
@@ -99,7 +99,7 @@ fn repair_guard(inbox: &Inbox) -> Option<Step> {
     ))
 }
 
-/// Restores the change triggers, the check for `ctid`, and the keys of our days.
+/// Plans to restore missing truncate triggers, `ctid` triggers and unique indexes of partitions.
 fn repair_days(inbox: &Inbox) -> Vec<Step> {
     let mut steps = Vec::new();
     for defect in &inbox.defects {
@@ -123,7 +123,7 @@ fn repair_days(inbox: &Inbox) -> Vec<Step> {
     steps
 }
 
-/// Each table has a step of its own, so that one which is busy does not hold up the others.
+/// Plans row-level security and replica identity changes, as one independent step per table.
 fn adjust_days(inbox: &Inbox) -> Vec<Step> {
     let step = |Adjustment {
                     table,
@@ -144,11 +144,11 @@ fn follow_privileges(inbox: &Inbox) -> Option<Step> {
     let table = &inbox.parent;
     let is_wrong = !table.relations_with_wrong_privileges().is_empty()
         || table.functions_with_wrong_privileges().next().is_some();
-    let reason = "its objects are read by its readers, and written by its owner alone";
+    let reason = "copy the inbox's read privileges to its partitions, and revoke all others";
     is_wrong.then(|| Step::new(inbox, Phase::Configure, Action::SetPrivileges, reason))
 }
 
-/// Attaches the partitions that were detached although they should stay.
+/// Plans to re-attach the partitions that were detached but are still needed.
 fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
     for partition in &inbox.partitions {

@@ -12,10 +12,10 @@ use crate::{
     inspect::Inbox,
 };
 
-/// What a plan depends on besides the inbox.
+/// The planner's inputs besides the inbox: the time, the state of the clocks, and any pause.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
-    /// The database's clock.
+    /// The current time, by the database's clock.
     pub(crate) now: DateTime<Utc>,
     pub(crate) clocks_agree: bool,
     pub(crate) is_paused: bool,
@@ -48,7 +48,7 @@ pub(crate) enum Action {
     Attach(Target),
     /// Let the default of `inbox_day` choose these days.
     Open(OpenDays),
-    /// Close the days before `until`, and add their messages to the filter.
+    /// Close the days before `until` to inserts, and add hashes of their keys to the filter table.
     Filter {
         until: Day,
     },
@@ -56,24 +56,24 @@ pub(crate) enum Action {
     /// Complete a concurrent detach that was interrupted.
     Finalize(Target),
     Drop(Target),
-    /// Leave the detached table to its owner.
+    /// Keep a detached partition as an ordinary table instead of dropping it.
     Keep(Target),
     SetPrivileges,
-    /// Give a table the row-level security and the replica identity that the inbox calls for.
+    /// Set a table's row-level security and replica identity to what the inbox needs.
     Adjust {
         table: QualifiedName,
     },
-    /// Install the guard again. It searches all days until it has a new filter.
+    /// Reinstall the guard trigger. It searches all partitions until its filter is rebuilt.
     RepairGuard,
-    /// Make the guard search all days. With `reopen`, it also accepts rows from that day on again.
+    /// Make the guard search all partitions. With `reopen`, also reopen the days from that one on.
     Reset {
         reopen: Option<Day>,
     },
-    /// Restore the triggers that notice when a day is truncated.
+    /// Restore the triggers that detect when a partition is truncated.
     RepairChangeTrigger,
     /// Restore the triggers that refuse an update or a delete by `ctid` alone.
     RepairCtidCheck,
-    /// Build the unique index of a day again.
+    /// Rebuild a partition's unique index on the message key.
     RestoreKey(Target),
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct Target {
     pub(crate) range: Range,
 }
 
-/// The purpose of a step. A run completes each phase for all inboxes, the most urgent first.
+/// The phases of a run, the most urgent first. Each is completed for all inboxes before the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
@@ -120,7 +120,7 @@ impl Action {
         }
     }
 
-    /// Changes an inbox in memory as the action would change it in the database, for the forecast.
+    /// Applies the action to an inbox in memory only, so that `inboxd plan` can predict later runs.
     pub(super) fn simulate(&self, inbox: &mut Inbox, now: DateTime<Utc>) {
         let mut set_stage = |target: &Target, stage| {
             let same = inbox
@@ -137,7 +137,7 @@ impl Action {
                 inbox.partitions.sort_by_key(|day| day.range);
             }
             Self::Attach(day) => set_stage(day, Stage::Attached),
-            // If a run has begun the detach, a later step of the same plan removes the day.
+            // `Person` is harmless here: if a run began the detach, this plan also removes the day.
             Self::Detach(day) | Self::Finalize(day) => {
                 set_stage(day, Stage::Detached(DetachedBy::Person))
             }
@@ -152,7 +152,8 @@ impl Action {
                 }
             }
             Self::Filter { until } => {
-                // A service closes a day right after midnight. The forecast has only hourly runs.
+                // The service closes a day just after midnight, but simulated runs are hourly. So
+                // date the closing back to midnight.
                 let is_on_time = now - until.start() < TimeDelta::hours(2);
                 let at = if is_on_time { until.start() } else { now };
                 if let Some(guard) = &mut inbox.guard {
@@ -194,12 +195,12 @@ impl Step {
         }
     }
 
-    /// The partition that the step changes. `None` if it is about the whole inbox.
+    /// The partition that the step changes. `None` if the step concerns the whole inbox.
     pub(crate) fn target(&self) -> Option<&Target> {
         self.action.verb_and_target().1
     }
 
-    /// The table that people are told about: the one that is changed, or else the inbox.
+    /// The table to name in logs and output: the one that the step changes, or else the inbox.
     pub(crate) fn table(&self) -> &QualifiedName {
         if let Action::Adjust { table } = &self.action {
             return table;
@@ -215,7 +216,6 @@ impl Step {
     }
 }
 
-/// `drop public.inbox_2026_12_21`
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.action.verb_and_target().0, self.table())

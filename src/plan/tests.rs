@@ -1,4 +1,4 @@
-//! The plan as properties over invented inboxes, and the policy's edges as a table.
+//! Tests of the planner: examples for the edge cases, and property tests on generated inboxes.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ fn a_gap_between_local_days_is_bridged_up_to_midnight() {
     );
 }
 
-/// The actions on a day that has been found expired for the whole delay, after a change.
+/// Applies `change` to an inbox with a partition due for removal, and returns its planned actions.
 fn fate(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
     let mut conditions = Conditions::at(at("2026-12-22T12:00:00Z"));
     let mut inbox = inbox(&["2026-12-10"]);
@@ -228,7 +228,7 @@ proptest! {
             for _ in 0..hours {
                 now += TimeDelta::hours(1);
                 prop_assert!(inbox.accepts_messages(now));
-                // The simulation dates a closing shortly after midnight back to midnight.
+                // The simulation may date a day's closing up to two hours early, so allow for that.
                 last_inserts.insert(inbox.insert_time(now), now - TimeDelta::hours(2));
             }
             run(&mut inbox, now);

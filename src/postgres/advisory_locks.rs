@@ -1,4 +1,4 @@
-//! Our advisory locks. The run lock lets one run at a time work on a database.
+//! inboxd's advisory locks. The run lock lets only one maintenance run work on a database.
 
 use std::time::Duration;
 
@@ -8,34 +8,33 @@ use tokio_util::sync::CancellationToken;
 use super::{Role, Session, sql};
 use crate::error::{Error, Result};
 
-/// "inboxd" in ASCII.
+/// The key of the run lock is the word "inboxd" in ASCII.
 pub(super) const RUN_LOCK: i64 = 0x696e_626f_7864;
 
-/// Orders a new pause and the transaction that drops a partition.
+/// Makes a new pause and the drop of a partition wait for each other, so no drop misses a pause.
 pub(super) const PAUSE_LOCK: i64 = RUN_LOCK + 1;
 
-/// Lets one adoption at a time work on a database. Runs go on beside it.
+/// Lets only one `inboxd adopt` work on a database at a time. It does not block maintenance runs.
 const ADOPTION_LOCK: i64 = RUN_LOCK + 2;
 
-// `migrations/0005_control_schema.sql` uses RUN_LOCK + 3.
+// The key RUN_LOCK + 3 is taken: `migrations/0005_control_schema.sql` uses it.
 
-/// The first of the two keys of the lock under which a guard's sequence is raised.
+/// The first key of the two-key advisory lock that is held while a guard's sequence is raised.
 pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
 
-/// The first of the two keys of the lock that decides which replica posts to a webhook.
+/// The first key of the two-key advisory lock that picks the inboxd process that calls a webhook.
 const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
 
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until no other run works on this database.
 pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<()> {
     acquire_run_lock_unless(session, &CancellationToken::new())
         .await
         .map(drop)
 }
 
-/// As [`acquire_run_lock`], but gives up and returns `false` once `stop` is cancelled.
+/// Waits for the run lock. Returns `false` without the lock if `stop` is cancelled first.
 pub(crate) async fn acquire_run_lock_unless(
     session: &mut Session,
     stop: &CancellationToken,
@@ -58,7 +57,7 @@ pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// Returns whether this session has the lock of a webhook now. It keeps it until it ends.
+/// Tries to take a webhook's lock. On success, the session keeps the lock until it disconnects.
 pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<bool> {
     let try_lock = sql!(
         "select pg_try_advisory_lock({WEBHOOK_LOCKS}, {id})",
@@ -68,8 +67,8 @@ pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<b
     session.fetch_value(&Role::Login, try_lock).await
 }
 
-/// It polls, because a concurrent detach would wait for the snapshot of a waiting statement. The
-/// lock ends with the session, which the server ends if it does not hear from us for a minute.
+/// Polls for the lock. A blocking call would hold a snapshot, which the lock holder's concurrent
+/// detach would wait for. The server frees the lock if our session is idle for a minute.
 async fn acquire(
     session: &mut Session,
     lock: i64,

@@ -1,11 +1,11 @@
-//! All that is different on Citus, which keeps the rows of a distributed inbox on its workers.
+//! Support for Citus, which stores the rows of a distributed inbox on its worker nodes.
 //!
-//! 1. It distributes no table that has a trigger, so the days of a UUIDv7 inbox get none.
-//! 2. It refuses a concurrent detach.
-//! 3. It locks no rows across shards, so the test insert has no row. Each check reads from every
-//!    shard instead.
+//! 1. Citus cannot distribute a table with triggers, so a UUIDv7 inbox's partitions get none.
+//! 2. Citus refuses a concurrent detach.
+//! 3. Citus cannot lock rows across shards, so the test insert has no stored row to repeat. Each
+//!    health check reads from every shard instead.
 //! 4. The coordinator's tables are empty, so sizes and row counts come from the workers.
-//! 5. It sends the whole message that has an `alter table` to the workers, where that fails.
+//! 5. Citus forwards a whole multi-statement query with an `alter table` to the workers, and fails.
 
 use std::time::Duration;
 
@@ -19,10 +19,9 @@ use crate::{
     inspect::{Citus, Parent},
 };
 
-/// Citus itself waits half a minute for a silent worker.
+/// Without this limit, Citus would wait half a minute for a worker that does not respond.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The state of a table that is about to be created.
 pub(crate) fn of_new_table(session: &Session) -> Citus {
     if session.backend.has_citus {
         Citus::Installed
@@ -31,7 +30,7 @@ pub(crate) fn of_new_table(session: &Session) -> Citus {
     }
 }
 
-/// Reads the ids of one millisecond from every shard. A range of ids excludes no shard.
+/// Fails if a shard is unreachable. Citus must send a query for a range of ids to every shard.
 pub(crate) async fn reach_all_shards(
     session: &mut Session,
     table: &Parent,
@@ -56,7 +55,7 @@ pub(crate) async fn reach_all_shards(
         .map_err(|error| error.context("read from every shard"))
 }
 
-/// The statistics of each day. Empty unless all workers have answered.
+/// Returns the statistics of each partition, or an empty list if any worker does not respond.
 pub(super) async fn statistics<T: DeserializeOwned>(
     session: &mut Session,
     table: &Parent,
@@ -66,7 +65,7 @@ pub(super) async fn statistics<T: DeserializeOwned>(
         days = sql!(sql_file!("citus/shards"), inbox = table.oid)
     );
     let role = Role::owner_or_login(&table.owner);
-    // A worker that is away is reported by `reach_all_shards`.
+    // Errors are ignored here, because `reach_all_shards` reports an unreachable worker.
     session
         .fetch_json(&role, query, WORKER_TIMEOUT)
         .await

@@ -1,4 +1,4 @@
-//! A key in SQL: its hash and its equality, which is that of the unique index.
+//! SQL expressions that hash an inbox's key, and compare it as its unique index does.
 
 use super::{Sql, ToSql, sql};
 use crate::{
@@ -6,16 +6,16 @@ use crate::{
     inspect::{Column, Key},
 };
 
-/// The key's columns of a row such as `new`.
+/// Returns the key's columns as fields of a row variable, such as `new.message_id`.
 pub(super) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
     let field = |column: &Column| sql!("{row}.{name}", row = sql!(row), name = column.name);
     key.columns.iter().map(field).collect()
 }
 
-/// The hash of a key with these values for the filter, chained over its columns. It is null if a
-/// value is. Enums are left out, because their hashes change with a dump and restore.
+/// Returns the expression that hashes a key for the filter. The hash is null if any value is null.
+/// Enum columns are left out, because their hashes change after a dump and restore.
 ///
-/// Every name has its schema, because the guard's fast path runs with the caller's `search_path`.
+/// Every name is schema-qualified, because the guard runs this with the caller's `search_path`.
 pub(super) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
     let mut hash = seed.to_sql();
     for (column, value) in key.columns.iter().zip(values) {
@@ -28,15 +28,15 @@ pub(super) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
     hash
 }
 
-/// The number of a key's advisory lock, from its [`hash`]. It covers the enums too.
+/// Returns the advisory lock id for a key: its [`hash`], extended by the enum columns.
 pub(super) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
     let columns = key.columns.iter().zip(values);
     let enums = columns.filter(|(column, _)| column.is_enum);
     enums.fold(hash, |seed, (_, value)| hash_row(value, &seed))
 }
 
-/// PostgreSQL's own hash of a 64-bit value folds its halves into one before it uses the seed, and
-/// that of a numeric ignores the sign. Keys such as `partition << 32 | offset` would share locks.
+/// Avoids PostgreSQL's own hashes where they collide: they XOR the halves of a 64-bit value, and
+/// ignore a numeric's sign. Keys such as `partition << 32 | offset` would then share locks.
 fn hash_column(column: &Column, value: &Sql, seed: &Sql) -> Sql {
     let base = &column.base_type;
     let built_in = (base.schema == "pg_catalog").then_some(base.name.as_str());
@@ -74,12 +74,12 @@ fn unless_null(value: &Sql, hash: &Sql) -> Sql {
     sql!("case when {value} is not null then {hash} end", value, hash)
 }
 
-/// Whether the row `stored` has a key with these values.
+/// Returns the SQL condition that the row aliased `stored` has a key with these values.
 pub(super) fn matches(key: &Key, values: &[Sql]) -> Sql {
     let conditions = key.columns.iter().zip(values).map(|(column, value)| {
         let (name, base) = (&column.name, &column.base_type);
-        // An extension's operator, such as that of citext, is in the schema of its type. The casts
-        // leave no room for an overload there.
+        // An extension type such as citext has its `=` in its own schema. The casts force an exact
+        // match, so that nobody can substitute an overloaded operator there.
         let template = match (base.schema.as_str(), column.is_enum) {
             ("pg_catalog", _) => "stored.{name} = {value}",
             (_, true) => "stored.{name}::{base} = {value}::{base}",
@@ -96,14 +96,12 @@ pub(super) fn matches(key: &Key, values: &[Sql]) -> Sql {
     Sql::join(conditions, " and ")
 }
 
-/// The values of a key from their texts.
 pub(super) fn literals(key: &Key, texts: &[String]) -> Vec<Sql> {
     let literal =
         |(column, text): (&Column, _)| sql!("{text}::{base}", text, base = column.base_type);
     key.columns.iter().zip(texts).map(literal).collect()
 }
 
-/// Makes the key unique in a table.
 pub(crate) fn constraint(key: &Key) -> Sql {
     let template = if key.is_nullable() {
         "add unique ({key})"

@@ -1,4 +1,4 @@
-//! Finds and deletes the row of a message, by the texts of its key.
+//! Finds or deletes the row of one message, given the values of its key as strings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -7,17 +7,17 @@ use utoipa::ToSchema;
 use super::{Role, Session, Sql, key_sql, script::STATEMENT_TIMEOUT, sql};
 use crate::{error::Result, inbox::QualifiedName, inspect::Inbox};
 
-/// Longer values are payloads, which a token that may only read the status should not see.
+/// Longer values are hidden, because they may be payloads that a read-only token must not see.
 const MAX_VALUE_BYTES: u32 = 100;
 
-/// A message that an inbox remembers.
+/// A message that is stored in an inbox.
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Message {
     #[schema(value_type = String)]
     pub(crate) inbox: QualifiedName,
     #[schema(value_type = String)]
     pub(crate) partition: QualifiedName,
-    /// Its columns, without JSON, bytes and long texts.
+    /// The row's columns, except JSON, XML, binary and long values.
     #[schema(value_type = Object)]
     pub(crate) row: Map<String, Value>,
 }
@@ -56,7 +56,7 @@ pub(crate) async fn find(
         .await
 }
 
-/// Deletes a message under the guard's lock. `event` is inserted along with it.
+/// Deletes a message while holding the guard's lock on its key, and records `event` if it existed.
 pub(crate) async fn delete(
     session: &mut Session,
     inbox: &Inbox,

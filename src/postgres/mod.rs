@@ -1,4 +1,4 @@
-//! Everything that talks to PostgreSQL. It reads facts and applies decisions, and makes none.
+//! The service's access to PostgreSQL. It reads the catalog and executes plans, but plans nothing.
 
 pub(crate) mod advisory_locks;
 pub(crate) mod catalog;

@@ -1,4 +1,4 @@
-//! The statements that remedies show to an operator. inboxd never executes them itself.
+//! The SQL that health reports suggest to an operator as a fix. inboxd never executes it.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::{
     inspect::{Column, Defect, Inbox, Key, MissingAccess, SessionSetting, TableObject},
 };
 
-/// The statements that cure a defect. Empty if a run repairs it, or if no statement can.
+/// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.
 pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
     match defect {
         Defect::RenamedDayColumn(name) => vec![sql!(
@@ -53,9 +53,9 @@ pub(crate) fn grant_create(schema: &str, role: &Identifier) -> Sql {
     sql!("grant create on schema {schema} to {role}", schema, role)
 }
 
-/// Adds the columns to a detached day that the inbox has got since, so that it can be attached.
+/// Adds the columns that the inbox gained while a partition was detached, so it can be reattached.
 pub(crate) fn add_missing_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
-    // If the day has a column that the inbox lacks, a column may have been renamed instead.
+    // If the partition has a column that the inbox lacks, it may be a rename, so suggest nothing.
     let is_renamed = day
         .columns
         .iter()
@@ -89,7 +89,7 @@ fn add_key(table: &QualifiedName, key: &Key) -> Sql {
     )
 }
 
-/// A run cannot do this, because it acts as the owner, who may not take another role's objects.
+/// Returns objects to the inbox's owner. A run cannot: it acts as that owner, who lacks the right.
 fn hand_over(
     owner: &Identifier,
     tables: &[QualifiedName],
@@ -136,7 +136,7 @@ fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Op
     })
 }
 
-/// `None` for a setting of the server, whose reset cannot be part of a transaction.
+/// Resets a setting. `None` for a server-wide one, since `alter system` fails in a transaction.
 fn reset(setting: &SessionSetting) -> Option<Sql> {
     let SessionSetting {
         name,

@@ -1,4 +1,4 @@
-//! Tries again if a lock was not free. The last error names the sessions that were in the way.
+//! Retries work that could not get a lock. The final error names the blocking sessions.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,9 @@ use crate::{
     inspect::Parent,
 };
 
-/// The time in which the sessions that have queued behind an attempt can do their work.
+/// This delay lets the sessions that queued behind the failed attempt do their work.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// The attempts at one piece of work that needs locks on an inbox.
 pub(super) struct Attempts<'a> {
     pub(super) parent: &'a Parent,
     pub(super) retries_left: usize,
@@ -21,8 +20,8 @@ pub(super) struct Attempts<'a> {
 }
 
 impl Attempts<'_> {
-    /// Takes the error of an attempt that began at `start`. Returns when the next attempt may begin,
-    /// or returns the error if there is none.
+    /// Handles a failed attempt that began at `start`. Sleeps before the retry, or returns the
+    /// error if it is not a lock conflict or no retries are left.
     pub(super) async fn wait_after(
         &mut self,
         session: &mut Session,
@@ -44,7 +43,7 @@ impl Attempts<'_> {
     }
 }
 
-/// Executes a script that any user of the inbox can block.
+/// Executes a script, and retries it if a transaction that uses the inbox blocks it.
 pub(crate) async fn execute(
     session: &mut Session,
     script: &Script,

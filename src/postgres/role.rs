@@ -1,7 +1,7 @@
 //! A statement runs as the owner of the tables that it uses, whichever role has connected.
 //!
-//! So new objects belong to that owner, and the owner's triggers, defaults and checks do not run
-//! with the rights of the connected role. SECURITY.md has the limits of this protection.
+//! New objects therefore belong to that owner, and the owner's triggers, defaults and checks do not
+//! run with the rights of the connected role. SECURITY.md describes the limits of this protection.
 
 use serde::Deserialize;
 
@@ -10,29 +10,28 @@ use crate::{inbox::Identifier, inspect::Owner};
 
 #[derive(Debug, Clone)]
 pub(crate) enum Role {
-    /// The connected role. It reads the catalog.
+    /// The role that inboxd logged in as. Catalog queries use it.
     Login,
     Owner(Identifier),
 }
 
-/// The role that has connected.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Login {
     pub(crate) name: Identifier,
-    /// It differs if the role or the URL has the setting `role`.
+    /// `current_user` after login. It differs from `name` if the setting `role` is configured.
     pub(crate) default_role: Identifier,
-    /// Whether it is a superuser, or may become one.
+    /// Whether the login role is a superuser, or can become one with `set role`.
     pub(crate) is_superuser: bool,
     may_create_temporary_functions: bool,
 }
 
 impl Role {
-    /// For statements that create or change objects. They fail if the role is not available.
+    /// The role for DDL. The statements fail if the login role may not `set role` to the owner.
     pub(crate) fn owner(owner: &Owner) -> Self {
         Self::Owner(owner.name.clone())
     }
 
-    /// For statements on rows, for which a grant is enough.
+    /// The role for reading and writing rows: the owner if possible, or else the login role.
     pub(crate) fn owner_or_login(owner: &Owner) -> Self {
         if owner.is_available {
             Self::owner(owner)
@@ -52,8 +51,8 @@ impl ToSql for Role {
 }
 
 impl Login {
-    /// Wraps a statement for another role in a `security definer` function of that role. With
-    /// `set role` alone, the role's code could get our rights back with `reset role`.
+    /// Wraps a statement in a `security definer` function of the role that should run it. With only
+    /// `set role`, that role's triggers could regain the login role's rights with `reset role`.
     pub(super) fn confine(&self, role: &Role, statement: &Sql, is_query: bool) -> Sql {
         match role {
             Role::Owner(owner) if *owner != self.name && self.may_create_temporary_functions => {

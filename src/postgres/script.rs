@@ -1,16 +1,15 @@
-//! Statements with their role, their timeouts and their transactions. A run executes a script, and
-//! `inboxd plan --sql` prints the same one.
+//! A script is a list of transactions and standalone statements, with one role and its timeouts.
 
 use std::{fmt, time::Duration};
 
 use super::{Role, Sql, sql};
 
-/// For a lock that blocks no insert. It is longer than most business transactions.
+/// The timeout for locks that block no inserts. It outlasts most application transactions.
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// For a statement that reads whole days.
+/// The timeout for statements that scan whole partitions.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, Clone)]
@@ -62,7 +61,7 @@ set {scope} role to {role}",
         )]
     }
 
-    /// The statements as a person runs them in `psql`.
+    /// Returns the script in a form that an operator can run in `psql`.
     pub(crate) fn statements(&self) -> Vec<Sql> {
         let mut statements = vec![sql!("set search_path = pg_catalog, pg_temp")];
         statements.extend(self.settings("session"));

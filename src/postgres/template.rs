@@ -1,6 +1,6 @@
-//! Statements as text, built from a constant template and values that quote themselves.
+//! Builds SQL text from a constant template, and quotes each value according to its type.
 //!
-//! A text always becomes a literal, and only a name's own type becomes an identifier.
+//! To prevent SQL injection, a string always becomes a literal. Only name types become identifiers.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 /// The dollar quote of all templates. It is made longer if a value contains it.
 const DOLLAR_QUOTE: &str = "$body$";
 
-/// A statement, or a part of one.
+/// An SQL statement or fragment in which all values are already quoted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
 pub(crate) struct Sql(String);
 
@@ -32,7 +32,6 @@ macro_rules! sql {
     };
 }
 
-/// The text of a file in the folder `sql`.
 macro_rules! sql_file {
     ($path:literal) => {
         include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/sql/", $path, ".sql"))
@@ -84,17 +83,16 @@ impl Sql {
         Self::join(values.iter().map(set), "\n")
     }
 
-    /// The text of an array, such as `{1, 2}`.
+    /// Formats numbers as a PostgreSQL array, such as `{1, 2}`.
     pub(crate) fn array(numbers: Vec<impl ToSql>) -> String {
         format!("{{{}}}", numbers.to_sql())
     }
 
-    /// A literal with a value as JSON.
     pub(crate) fn json(value: &impl Serialize) -> Self {
         serde_json::json!(value).to_string().to_sql()
     }
 
-    /// A definition that the server itself has written, such as that of an index.
+    /// Takes SQL text without quoting it. Only for trusted text, such as `pg_get_indexdef` returns.
     pub(crate) fn from_catalog(definition: &str) -> Self {
         Self(definition.to_owned())
     }
@@ -106,13 +104,12 @@ impl fmt::Display for Sql {
     }
 }
 
-/// A value that can be part of a statement.
 pub(crate) trait ToSql {
     fn to_sql(&self) -> Sql;
 }
 
 impl ToSql for str {
-    /// The result does not depend on `standard_conforming_strings`. The server refuses a NUL.
+    /// Quotes safely with any `standard_conforming_strings`. An escaped NUL makes the server fail.
     fn to_sql(&self) -> Sql {
         let escaped = self
             .replace('\\', r"\\")
@@ -139,7 +136,7 @@ to_sql! {
     Identifier => |name| Sql(quote(&name.0));
     QualifiedName => |name| Sql(name.quoted());
     bool, i32, i64, u32 => |number| Sql(number.to_string());
-    // In milliseconds, the unit of the server's timeouts.
+    // A duration is written in milliseconds, the unit of PostgreSQL's timeout settings.
     Duration => |duration| Sql(duration.as_millis().to_string());
     String, Uuid => |text| text.to_string().as_str().to_sql();
     DateTime<Utc> => |instant| instant.to_rfc3339().to_sql();

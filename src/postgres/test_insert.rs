@@ -1,5 +1,5 @@
-//! The test insert: delivers a stored message again, and rolls that back. It finds what the
-//! catalog does not show, such as a constraint that every row breaks.
+//! The test insert is a health check: it inserts a stored message again, and rolls back. It finds
+//! faults that the catalog does not show, such as a constraint that every new row violates.
 
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ use crate::{
     inspect::{Column, DAY_COLUMN, Inbox},
 };
 
-/// A consumer that delivers the same message at that moment waits for the test.
+/// The timeouts are short, because a consumer that inserts the same message waits for the test.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) enum TestOutcome {
     Passed,
-    /// A lock was not free, or the time was up. `blockers::of_inserts` reports locks that last.
+    /// The test timed out or met a lock. `blockers::of_inserts` reports long-held locks.
     Skipped,
 }
 
-/// An insert runs the owner's triggers, so a superuser does not test another role's table.
+/// A superuser does not test another role's table, because the insert runs that role's triggers.
 pub(crate) fn may_test(session: &Session, inbox: &Inbox) -> bool {
     let (owner, login) = (&inbox.parent.owner, &session.backend.login);
     owner.is_available && (!login.is_superuser || login.name == owner.name)
@@ -39,7 +39,7 @@ pub(crate) async fn test_insert(
     inbox: &Inbox,
     now: DateTime<Utc>,
 ) -> Result<TestOutcome> {
-    // The policies may refuse the owner's rows. With a guard, this is a problem of its own.
+    // Forced row-level security may refuse the owner's insert, so the test would prove nothing.
     if inbox.parent.has_row_security && inbox.parent.forces_row_security {
         return Ok(TestOutcome::Passed);
     }
@@ -55,7 +55,7 @@ pub(crate) async fn test_insert(
             report_exposure(session, inbox, &error).await?;
             Err(error)
         }
-        // The detail would quote the message, which may be confidential.
+        // Omit the error's DETAIL, which would quote the row and may be confidential.
         Err(error) => Err(Error {
             detail: None,
             ..error
@@ -63,9 +63,9 @@ pub(crate) async fn test_insert(
     }
 }
 
-/// Begins an exposure, and makes the guard search all days. The next run repairs the guard.
+/// Records that duplicates can get in, and makes the guard search all days until it is repaired.
 async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) -> Result<()> {
-    // The catalog does not show this fault, so earlier checks of the catalog prove nothing.
+    // The start time is unknown, because the earlier catalog checks could not see this fault.
     let exposure = [OpenProblem::exposure(
         inbox,
         error.message.clone(),
@@ -81,7 +81,7 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
     }));
     match session.execute_as(&inbox.parent.owner, statements).await {
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
-        // After any other error, the next test fails too and tries again.
+        // Other errors are ignored: the next test insert fails too, and repeats this report.
         _ => Ok(()),
     }
 }
@@ -91,7 +91,7 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let columns = inbox.parent.columns.iter().filter(is_given);
     let columns = Vec::from_iter(columns.map(|column| &column.name));
     let can_lock_rows = !inbox.parent.is_distributed();
-    // The latest day comes first. But a guard has nothing to do for a duplicate of today.
+    // Sample the newest day first. With a guard, today comes last: its rows do not test the guard.
     let mut days = Vec::from_iter(inbox.attached().filter(|day| {
         can_lock_rows && inbox.has_begun(day, now) && inbox.policy().retains(day, now)
     }));
@@ -108,7 +108,7 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     )
 }
 
-/// The lock keeps the row from being deleted, which would make the message new.
+/// Picks and locks a stored row. If it were deleted meanwhile, the test would see a false failure.
 fn find_sample(inbox: &Inbox, day: &Partition) -> Sql {
     sql!(
         "if not found then

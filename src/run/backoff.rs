@@ -1,7 +1,7 @@
-//! Growing pauses for a step that reads whole days, and keeps failing.
+//! Exponential backoff for maintenance steps whose failed attempts are expensive.
 //!
-//! A filter that does not fit on the disk would otherwise fill it again every minute. The pauses
-//! are stored with the run, so they hold for every replica. An operator's run ignores them.
+//! Without it, a filter table that does not fit on the disk would fill the disk every minute. Retry
+//! times are stored with the run, so they survive a restart. Manual runs ignore them.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use crate::{
 const FIRST_PAUSE: TimeDelta = TimeDelta::minutes(2);
 const LONGEST_PAUSE: TimeDelta = TimeDelta::hours(2);
 
-/// For the other steps, such as the attach of a day, which inserts may need.
+/// The longest backoff for steps that scan no partitions. Inserts may need them, as with an attach.
 const LONGEST_URGENT_PAUSE: TimeDelta = TimeDelta::minutes(8);
 
-/// A step that has timed out sooner has only waited for a lock or a transaction.
+/// A step that timed out faster than this only waited for a lock, so it gets no backoff.
 const LONG_ATTEMPT: Duration = Duration::from_secs(60);
 
-/// When to try again after a failure. `None` if the attempt has cost little.
+/// When to retry a failed step. `None` if the attempt was cheap, so the next run may retry it.
 pub(crate) fn after_failure(
     step: &Step,
     kind: &Kind,
@@ -49,14 +49,14 @@ pub(crate) fn after_failure(
     })
 }
 
-/// The record of the step's last failure, while its pause lasts.
+/// Returns the step's last failure if its backoff has not ended yet.
 pub(crate) fn postponed<'a>(
     step: &Step,
     last_run: &'a [StepRecord],
     now: DateTime<Utc>,
 ) -> Option<&'a StepRecord> {
     let (record, retry) = find(step, last_run)?;
-    // A later time comes from a clock that was ahead.
+    // Ignore a retry time beyond the longest backoff: it was set by a clock that was ahead.
     (now < retry.at && retry.at <= now + LONGEST_PAUSE).then_some(record)
 }
 

@@ -1,4 +1,4 @@
-//! What runs and commands need to work on one database.
+//! The connection settings, scope and state that runs and commands share for one database.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -14,24 +14,24 @@ use crate::{
     postgres::{Audit, Database, Event, EventKind, Sql},
 };
 
-/// One database as this process works on it. Its clones share what the process remembers.
+/// A database that this process maintains. Clones share the same in-memory state.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) database: Database,
     pub(crate) scope: Scope,
     pub(crate) audit: Audit,
-    /// After it is cancelled, no further step begins.
+    /// Cancelled on shutdown. A run then starts no further step.
     pub(crate) stop: CancellationToken,
     memory: Arc<Mutex<Memory>>,
 }
 
-/// What this process knows about each inbox, by its id.
+/// State that this process keeps in memory only, by inbox id.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// The inboxes in whose policy it has stored its settings.
+    /// The inboxes whose stored policy this process has already updated with its own settings.
     pub(super) configured: HashSet<Uuid>,
-    /// When it last saw an inbox refuse all duplicates. A service looks every few seconds, so this
-    /// is later than the time that the last run has stored.
+    /// When each inbox was last seen to refuse all duplicates. The service checks every few
+    /// seconds, so this is more recent than the time that the last run stored.
     pub(super) exact_at: HashMap<Uuid, DateTime<Utc>>,
 }
 
@@ -46,7 +46,7 @@ impl Context {
         }
     }
 
-    /// The same for one inbox, or with `None` for all.
+    /// Limits the context to one inbox. `None` selects all inboxes.
     pub(crate) fn limited_to(mut self, inbox: Option<QualifiedName>) -> Self {
         self.scope.only = inbox;
         self

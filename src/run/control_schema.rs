@@ -1,4 +1,4 @@
-//! Creates the schema `inboxd` again if it was lost, so that existing inboxes keep getting days.
+//! Recreates the schema `inboxd` if it was lost, so that existing inboxes keep getting partitions.
 
 use tokio_util::sync::CancellationToken;
 
@@ -8,7 +8,7 @@ use crate::{
     postgres::{Session, Store, advisory_locks, catalog},
 };
 
-/// Creates or upgrades the control schema if the database has inboxes, so that they get their days.
+/// Creates or upgrades the schema `inboxd`, but only if the database already has an inbox.
 pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> Result<()> {
     match Store::open(session).await {
         Err(error) if error.kind == ErrorKind::NotInitialized => {}
@@ -21,10 +21,11 @@ pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> 
     Ok(())
 }
 
-/// The marked tables whose owner this session can act as, the oldest first.
+/// The inbox tables whose owner this session can `set role` to, the oldest first.
 pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
     let mut tables = catalog::tables(session, &[]).await?.tables;
-    // Any role can mark a table, and must not get the control schema from a superuser that way.
+    // Any role can put inboxd's comment on its own table. That must not trick a superuser's inboxd
+    // into creating the schema `inboxd` for an unprivileged role.
     let is_superuser = session.backend.login.is_superuser;
     let is_trusted = |table: &Parent| {
         !is_superuser || table.owner_may_create_schemas || table.owner_may_use_control_schema

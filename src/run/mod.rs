@@ -1,4 +1,4 @@
-//! A run: it observes the database, applies the steps that are due, and records them.
+//! A maintenance run: it reads the database, applies the steps that are due, and records them.
 
 pub(crate) mod backoff;
 mod context;

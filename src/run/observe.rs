@@ -1,4 +1,4 @@
-//! Reads everything that a plan and a verdict need. It changes nothing in the database.
+//! Reads everything that planning and health checks need. It changes nothing in the database.
 
 use std::collections::HashSet;
 
@@ -16,13 +16,13 @@ use crate::{
     },
 };
 
-/// Nothing is removed while the clocks of host and database differ by more than this.
+/// No partition is removed while the host's and the database's clocks differ by more than this.
 const CLOCK_TOLERANCE: TimeDelta = TimeDelta::minutes(5);
 
-/// The database at one moment.
+/// The state of the server and of its inboxes at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct Observation {
-    /// The database's clock.
+    /// The time of the observation, by the database's clock.
     pub(crate) now: DateTime<Utc>,
     pub(crate) server: ServerState,
     pub(crate) pause: Option<Pause>,
@@ -30,8 +30,8 @@ pub(crate) struct Observation {
     pub(crate) unusable_tables: Vec<UnusableTable>,
 }
 
-/// The part of an observation that is costly to read. It changes only with the catalog, a run or a
-/// command, so health checks reuse it.
+/// The catalog facts and the rows of the schema `inboxd`. They are expensive to read and change
+/// only with DDL, a run or a command, so health checks cache them.
 #[derive(Clone)]
 pub(crate) struct Metadata {
     candidates: Candidates,
@@ -45,7 +45,7 @@ impl Context {
         metadata.observe(session, self, server).await
     }
 
-    /// Connects, and returns the inbox that a command is limited to, or the only one.
+    /// Connects, and returns the inbox that the command names, or else the database's only inbox.
     pub(crate) async fn open_inbox(&self) -> Result<(Session, Inbox)> {
         let mut session = self.database.connect().await?;
         let inbox = self.observe(&mut session).await?.only_inbox(&self.scope)?;
@@ -70,7 +70,7 @@ impl Metadata {
         })
     }
 
-    /// `server` must have been read before the metadata, so that its time is not too late.
+    /// Read `server` before the metadata, so the observation is not dated later than its facts.
     pub(crate) async fn observe(
         mut self,
         session: &mut Session,
@@ -112,7 +112,7 @@ impl Observation {
         }
     }
 
-    /// The verdict and `inboxd plan` show the steps that are due, also during a pause.
+    /// Ignores a pause, so that health checks and `inboxd plan` still show the steps that are due.
     pub(crate) fn conditions_without_pause(&self) -> Conditions {
         Conditions {
             clocks_agree: self.clock_difference().is_none(),

@@ -1,5 +1,5 @@
-//! One run: lock, observe, plan, apply, record. A step that fails stops no other change, and a
-//! second run changes nothing.
+//! One maintenance run: lock, read, plan, apply, record. A failed step does not stop unrelated
+//! steps, and repeating a successful run changes nothing.
 
 use std::time::Instant;
 
@@ -16,11 +16,11 @@ use crate::{
     },
 };
 
-/// A step can make others necessary. A repaired guard needs a new filter, and a day that was put
-/// on hold during its detach must be attached again.
+/// A run plans again after its steps, because one step can make another necessary. For example, a
+/// repaired guard needs a new filter.
 const MAX_PASSES: u32 = 6;
 
-/// A run that is recorded and has yet to do its work.
+/// A maintenance run that has its row in `inboxd.runs`. [`Run::finish`] does the work.
 pub(crate) struct Run {
     pub(crate) id: i64,
     context: Context,
@@ -51,8 +51,8 @@ impl Run {
         })
     }
 
-    /// Does the work and records it. A step that fails is in the record, and is not an error.
-    /// An automatic run leaves out the steps whose pause after a costly failure has not ended.
+    /// Applies the due steps and records the run. A failed step is recorded, not returned as `Err`.
+    /// An automatic run skips steps that are still in backoff after an expensive failure.
     pub(crate) async fn finish(mut self, is_automatic: bool) -> Result<RunRecord> {
         self.is_automatic = is_automatic;
         let error = self.work().await.err();
@@ -84,9 +84,9 @@ impl Run {
         Ok(())
     }
 
-    /// Observes, and applies the planned steps that have not failed in this run.
+    /// Reads the database, plans, and applies the steps that have not already failed in this run.
     ///
-    /// Only the first pass removes days, so that a run does not detach again what it has attached.
+    /// Only the first pass removes partitions, so a run never detaches one that it just attached.
     async fn pass(&mut self, may_remove: bool) -> Result<()> {
         let observation = self.context.observe(&mut self.session).await?;
         record::observation(&mut self.session, &self.context, &observation).await?;
@@ -113,7 +113,7 @@ impl Run {
         Ok(())
     }
 
-    /// Applies a step. One that is postponed keeps the record of its last failure, for the verdict.
+    /// Applies a step. A step in backoff returns its last failure, so health checks report it.
     async fn take(&mut self, step: Step, inbox: &Inbox, now: DateTime<Utc>) -> Result<StepRecord> {
         let postponed = backoff::postponed(&step, &self.steps_of_last_run, now);
         if let Some(record) = postponed.filter(|_| self.is_automatic) {

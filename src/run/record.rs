@@ -1,4 +1,4 @@
-//! What a run stores: the state that it has observed, and the events of its steps.
+//! Writes a run's observations, and the history events of its steps, to the schema `inboxd`.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// The event of a step that was done. `None` if it has no event of its own.
+/// The history event for a repair or a policy change. Other steps get no event of their own.
 pub(crate) fn of_step(step: &Step, history: History) -> Option<Event> {
     let (kind, text) = match history {
         History::Routine | History::Summary(_) => return None,
@@ -25,7 +25,7 @@ pub(crate) fn of_step(step: &Step, history: History) -> Option<Event> {
     Some(Event::new(kind, Some(&step.inbox), text))
 }
 
-/// `Run 7: created inbox_2027_03_09; dropped inbox_2027_03_01`. `None` if no step was done.
+/// The history event that sums up a run, as in `Run 7: created …`. `None` if it did nothing.
 pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<Event> {
     let mut by_verb = Vec::<(&str, Vec<&String>)>::new();
     for (step, history) in done {
@@ -49,7 +49,7 @@ pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<Event> {
     Some(event)
 }
 
-/// Stores what a run has observed: the inboxes, their partitions and their exposures.
+/// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates.
 pub(crate) async fn observation(
     session: &mut Session,
     context: &Context,
@@ -61,7 +61,7 @@ pub(crate) async fn observation(
         if !inbox.parent.has_unreadable_policy() {
             statements.push(inboxes::save(&inbox.stored));
         }
-        // Time with a wrong clock, or during a pause, must not use up the removal delay.
+        // Time with a wrong clock or paused maintenance must not count towards `removal_delay`.
         if conditions.clocks_agree && !conditions.is_paused {
             statements.push(partitions::save(inbox, now));
         }

@@ -1,6 +1,6 @@
 //! One database that the service maintains, with its scheduler, its observer and their state.
 //!
-//! The tasks of a database share nothing with other tasks, except through this value.
+//! The tasks of a database share state with the HTTP handlers only through [`ManagedDatabase`].
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::{
     run::Context,
 };
 
-/// The HTTP requests that may use the database at the same time. Each opens a session of its own.
+/// The most HTTP requests that may use the database at once. Each opens its own connection.
 const MAX_REQUESTS: usize = 4;
 
 pub(super) type Tasks = JoinSet<anyhow::Result<()>>;
@@ -37,7 +37,7 @@ pub(super) struct ManagedDatabase {
 }
 
 impl ManagedDatabase {
-    /// Adds the scheduler, the observer and the webhook to `tasks`. They end with the context.
+    /// Spawns the scheduler, observer and webhook tasks. They end when `context.stop` is cancelled.
     pub(super) fn start(context: Context, config: &Config, tasks: &mut Tasks) -> Self {
         let watchdog = Watchdog::default();
         let watched = |heartbeat: &Heartbeat| {
@@ -69,13 +69,11 @@ impl ManagedDatabase {
         }
     }
 
-    /// The result of the latest health check.
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
         let snapshot = self.snapshots.clone().current().await;
         snapshot.ok_or_else(|| Error::new(ErrorKind::Unreachable, "The service is shutting down"))
     }
 
-    /// The context for a command that an HTTP request gives.
     pub(super) fn context(
         &self,
         inbox: Option<QualifiedName>,
@@ -86,13 +84,13 @@ impl ManagedDatabase {
         context
     }
 
-    /// Runs a command once there is room among the [`MAX_REQUESTS`].
+    /// Runs a command, after waiting until fewer than [`MAX_REQUESTS`] others are running.
     pub(super) async fn request<T>(&self, command: impl Future<Output = T>) -> T {
         let _permit = self.requests.acquire().await;
         command.await
     }
 
-    /// Runs a command, and then waits for a snapshot that shows its effect.
+    /// Runs a command and waits for a new health check, so the client's next read sees the change.
     pub(super) async fn change<T, E>(
         &self,
         command: impl Future<Output = Result<T, E>>,
@@ -103,7 +101,7 @@ impl ManagedDatabase {
     }
 }
 
-/// Runs a task that is safe to cancel at any moment.
+/// Runs a task until `stop` is cancelled. The task must be safe to drop at any await point.
 async fn until(
     stop: CancellationToken,
     task: impl Future<Output = anyhow::Result<()>>,

@@ -1,5 +1,5 @@
-//! The snapshot as Prometheus metrics. Each request gets a new recorder, so that the series of a
-//! removed inbox disappear.
+//! Renders the latest health check as Prometheus metrics. Each request uses a new recorder, so that
+//! the series of a removed inbox disappear.
 
 use metrics::{counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -25,12 +25,11 @@ inboxd_partitions Partitions by state.
 inboxd_messages_total Committed new messages since the start of this process.
 inboxd_duplicates_total Duplicates since the start of this process, without unique violations.";
 
-/// The metrics in Prometheus' text format.
 pub(super) fn render(snapshot: &Snapshot) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     with_local_recorder(&recorder, || {
         for (name, text) in DESCRIPTIONS.lines().filter_map(|line| line.split_once(' ')) {
-            // The recorder keeps a description by its name, whatever the type of the metric is.
+            // `describe_gauge!` works for counters too: descriptions are stored by name only.
             describe_gauge!(name, text);
         }
         record(snapshot);

@@ -1,6 +1,6 @@
-//! Observes the database, and keeps one snapshot. By default it is at most 15 seconds old.
+//! The observer task: repeats the health check, and publishes the latest result as a snapshot.
 //!
-//! A problem that a run can repair is shown only after a run has tried to repair it.
+//! If maintenance can fix a problem, the observer starts a run before it reports the problem.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,18 +26,18 @@ use crate::{
     run::Context,
 };
 
-/// Together with the default interval, below 15 seconds.
+/// The time limit of a health check. With the default interval, snapshots are under 15 seconds old.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
-/// The last part of the timeout belongs to the second check, after a run.
+/// The part of [`TIMEOUT`] that is reserved for checking again after a run has attempted a repair.
 const SECOND_CHECK: Duration = Duration::from_secs(2);
 
-/// With many inboxes, the test inserts after a run are spread over several checks.
+/// One check's time budget for test inserts. With many inboxes, the rest wait for later checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
 
 type CheckResult = Result<Checked>;
 
-/// Reads the current snapshot, from any task.
+/// A handle through which other tasks read the result of the latest health check.
 #[derive(Clone)]
 pub(super) struct Snapshots {
     receiver: watch::Receiver<Option<Arc<Snapshot>>>,
@@ -45,18 +45,17 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    /// The current snapshot. Right after the start it waits for the first one.
+    /// Returns the latest snapshot. Right after startup, it waits for the first health check.
     pub(super) async fn current(&mut self) -> Option<Arc<Snapshot>> {
         self.receiver.wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// Waits for the next snapshot.
     pub(super) async fn next(&mut self) -> Option<Arc<Snapshot>> {
         self.receiver.changed().await.ok()?;
         self.receiver.borrow_and_update().clone()
     }
 
-    /// Waits for a snapshot that begins after this call.
+    /// Requests a new health check, and waits until its result is published.
     pub(super) async fn refresh(&self) {
         let (waiter, dropped) = oneshot::channel();
         if self.refresh.send(waiter).await.is_ok() {
@@ -70,7 +69,7 @@ pub(super) struct Observer {
     cron: Cron,
     runs: Runs,
     sender: watch::Sender<Option<Arc<Snapshot>>>,
-    /// The requests that wait for the next snapshot. Dropping a sender wakes its request.
+    /// Callers of [`Snapshots::refresh`] that are waiting. Dropping a sender wakes its caller.
     refresh: mpsc::Receiver<oneshot::Sender<()>>,
     checker: Option<Checker>,
     recorder: Recorder,
@@ -79,7 +78,6 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    /// An observer that starts runs through `runs`, and the reader of its snapshots.
     pub(super) fn new(context: Context, cron: Cron, runs: Runs) -> (Self, Snapshots) {
         let (sender, receiver) = watch::channel(None);
         let (refresh, waiters) = mpsc::channel(8);
@@ -97,7 +95,7 @@ impl Observer {
         (observer, Snapshots { receiver, refresh })
     }
 
-    /// Publishes a snapshot after each interval, each refresh and each run.
+    /// Checks health in a loop: after each interval, on request, and after each maintenance run.
     pub(super) async fn run(mut self, interval: Duration) -> anyhow::Result<()> {
         let mut waiters = Vec::new();
         loop {
@@ -114,7 +112,7 @@ impl Observer {
         }
     }
 
-    /// Checks, lets a run repair what it can, and checks again.
+    /// Checks health. If maintenance is needed, starts a run and checks again afterwards.
     async fn observe(&mut self) -> Snapshot {
         let deadline = Instant::now() + TIMEOUT;
         let mut result = self.check(deadline).await;
@@ -138,7 +136,7 @@ impl Observer {
         snapshot
     }
 
-    /// A session that fails, is silent or is read-only is replaced.
+    /// Runs one health check. A connection that fails, times out or is read-only is not reused.
     async fn check(&mut self, deadline: Instant) -> CheckResult {
         let last = self.checker.take();
         let attempt = async {
@@ -189,7 +187,7 @@ impl Observer {
             return;
         };
         let flush = self.recorder.flush(&mut checker.session, snapshot);
-        // The next check tries again.
+        // If the history cannot be written now, the next health check retries.
         if let Ok(Err(error)) = timeout_at(deadline, flush).await {
             tracing::debug!(%error, "could not write the history");
         }

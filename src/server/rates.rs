@@ -1,5 +1,5 @@
-//! Messages and duplicates per minute, from the counters that PostgreSQL keeps for every table.
-//! Consumers pay nothing for this, and no server setting is needed. The rules are on [`count`].
+//! Derives messages and duplicates per minute from PostgreSQL's table statistics. This adds no work
+//! to inserts, and needs no special server setting. [`count`] has the rules.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -13,11 +13,11 @@ use crate::{
     run::Observation,
 };
 
-/// What was counted in each inbox since the start of this process.
+/// The counts of new messages and duplicates in each inbox since this process started.
 #[derive(Default)]
 pub(super) struct Rates {
     before: StatisticsByTable,
-    /// The sums at the checks of the last hour.
+    /// For each inbox, the running totals at every health check of the last hour.
     sums: HashMap<QualifiedName, VecDeque<Sum>>,
 }
 
@@ -28,13 +28,13 @@ struct Sum {
     duplicates: u64,
 }
 
-/// Returns the new messages and the duplicates between two checks. `days` has the growth of each
-/// day's counters, and `guard_calls` that of the filter's index scans.
+/// Returns the numbers of new messages and duplicates between two checks. `days` has the increase
+/// of each partition's statistics, and `guard_calls` the increase of index scans on the filter.
 ///
-/// 1. The guard reads the filter once for each row. A row that it has seen and that was not
-///    inserted is a duplicate, if a stored row was found too. Otherwise a check has refused it.
-/// 2. Inserted rows count as far as the live rows have grown, so rollbacks do not.
-/// 3. A duplicate of an earlier day moves a row, which is an insert but not a new message.
+/// 1. The guard trigger scans the filter once per row. Scans without an insert are duplicates, up
+///    to the number of stored rows that were fetched. The rest were refused for other reasons.
+/// 2. Inserts count only up to the increase in live rows, which excludes rolled-back inserts.
+/// 3. A duplicate of an earlier day moves a row to today. That insert is not a new message.
 fn count(days: &[Statistics], guard_calls: i64) -> (u64, u64) {
     let sum = |part: fn(&Statistics) -> i64| days.iter().map(part).sum::<i64>();
     let duplicates = (guard_calls - sum(|day| day.inserted)).clamp(0, sum(|day| day.fetched));
@@ -47,7 +47,7 @@ fn count(days: &[Statistics], guard_calls: i64) -> (u64, u64) {
 }
 
 impl Rates {
-    /// Takes the counters of a check, and writes the rates into its inboxes.
+    /// Adds the table statistics of one health check, and writes the resulting rates into `views`.
     pub(super) fn add(
         &mut self,
         observation: &Observation,
@@ -72,7 +72,7 @@ impl Rates {
                     .ok_or("Counting has just begun.")
             };
             let duplicates = match &inbox.guard {
-                None => Err("A UUIDv7 inbox has no guard that would count them."),
+                None => Err("Duplicates are not counted in a UUIDv7 inbox."),
                 Some(guard) if guard.filter.is_none() => Err("The filter is being built."),
                 Some(_) => per_minute(now.duplicates - then.duplicates),
             };
@@ -87,7 +87,7 @@ impl Rates {
     fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> (u64, u64) {
         let growth_of = |oid| Some(growth(self.before.get(oid)?, statistics.get(oid)?));
         let days = Vec::from_iter(inbox.attached().filter_map(|day| growth_of(&day.oid)));
-        // A run reads the old filter when it builds a new one, so only the current one counts.
+        // Count scans of the current filter table only: a run scans the old one to rebuild it.
         let current = inbox
             .filter()
             .map(|one| inbox.object_names().filter(one.number));
@@ -97,7 +97,7 @@ impl Rates {
     }
 }
 
-/// How the counters of a table have grown between two checks. They fall if somebody resets them.
+/// Returns the increase of a table's statistics between two checks. A reset counts as no increase.
 fn growth(before: &Statistics, now: &Statistics) -> Statistics {
     Statistics {
         live: now.live - before.live,
@@ -115,7 +115,7 @@ fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static st
     } else if observation.server.is_read_only {
         Some("A read-only server counts no inserts.")
     } else {
-        (inbox.parent.is_distributed()).then_some("Citus counts on its workers.")
+        (inbox.parent.is_distributed()).then_some("Citus keeps these statistics on its workers.")
     }
 }
 
@@ -126,13 +126,12 @@ fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, (messages, duplicates): (
         messages: last.messages + messages,
         duplicates: last.duplicates + duplicates,
     };
-    // After a step of the clock, the rates begin again.
+    // Drop totals older than an hour, and totals from the future if the clock was set back.
     sums.retain(|sum| sum.at < at && sum.at > at - TimeDelta::minutes(62));
     sums.push_back(sum);
     sum
 }
 
-/// The last sum until an instant.
 fn sum_at(sums: &VecDeque<Sum>, instant: DateTime<Utc>) -> Option<Sum> {
     let end = sums.partition_point(|sum| sum.at <= instant);
     sums.get(end.checked_sub(1)?).copied()

@@ -1,7 +1,7 @@
-//! Records the problems that the observer sees, and writes each event as one line of the log.
+//! Writes the start and end of each problem to the history, and each history event to the log.
 //!
-//! Problems are logged at once, because the database may be their cause. Other events are logged
-//! from the history, so the log also has the commands that were given elsewhere.
+//! Problems are logged at once, because the database may be down. Other events are read from the
+//! history table, so the log also shows commands that other processes have run.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -16,18 +16,18 @@ use crate::{
     postgres::{Event, EventKind, Level, OpenProblem, Session, Store},
 };
 
-/// The number of changes that are kept in memory while the database accepts no writes.
+/// While the history cannot be written, up to this many changes of health are queued in memory.
 const MAX_UNRECORDED: usize = 100;
 
-/// The events that are logged after one check, at most.
+/// The maximum number of history events that are read and logged after one health check.
 const MAX_NEW_EVENTS: u32 = 1_000;
 
 pub(super) struct Recorder {
     started: DateTime<Utc>,
-    /// The problems whose beginning is logged. `None` before the first check.
+    /// The problems that were logged as begun and have not ended. `None` before the first check.
     open: Option<Vec<OpenProblem>>,
     unrecorded: VecDeque<Findings>,
-    /// The latest events. Ids alone would not do, because a new control schema repeats them.
+    /// The id and time of events already logged. Ids restart if the schema `inboxd` is recreated.
     seen: Option<HashSet<(i64, DateTime<Utc>)>>,
 }
 
@@ -41,7 +41,7 @@ impl Recorder {
         }
     }
 
-    /// Dates the problems of a snapshot, and logs those that have begun or ended.
+    /// Logs the problems that have begun or ended, and sets when each problem was first seen.
     pub(super) fn note(&mut self, snapshot: &mut Snapshot) {
         let is_first = self.open.is_none();
         let open = self.open.get_or_insert_default();
@@ -50,8 +50,8 @@ impl Recorder {
         }
         let findings = snapshot.findings(Scope::default());
         let changes = findings.changes(open);
-        // Replicas may disagree, for example about the clock. If each wrote after every check, they
-        // would end and begin the problem for ever. So each writes only when its own view changes.
+        // Write only when this process's own findings change. Two inboxd processes may disagree,
+        // for example about the clock, and would otherwise close and reopen a problem for ever.
         if is_first || !changes.is_empty() {
             self.unrecorded.truncate(MAX_UNRECORDED);
             self.unrecorded.push_back(findings);
@@ -71,7 +71,7 @@ impl Recorder {
         }
     }
 
-    /// Stores what was noted, and logs the new events. The snapshot gets the latest ones.
+    /// Writes queued changes to the history, logs new events, and puts the latest in the snapshot.
     pub(super) async fn flush(
         &mut self,
         session: &mut Session,
@@ -108,7 +108,7 @@ impl Recorder {
 
 fn log(event: &Event) {
     let (actor, reason, detail, run) = (&event.actor, &event.reason, &event.detail, event.run);
-    // The key of a message can have line breaks.
+    // An event may quote a message's key, whose line breaks could forge lines in the log.
     let (kind, text) = (event.kind, event.description.replace(char::is_control, " "));
     match event.level {
         Level::Info => tracing::info!(event = %kind, actor, reason, detail, run, "{text}"),

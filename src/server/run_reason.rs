@@ -1,4 +1,4 @@
-//! Decides when the observer starts a run, instead of waiting for the schedule.
+//! Decides when a health check starts a maintenance run at once, without waiting for the schedule.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -12,24 +12,23 @@ use crate::{
     run::backoff,
 };
 
-/// The time between runs for a reason that the first run did not remove.
+/// If a maintenance run did not fix what it was started for, the next one starts after this delay.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(PartialEq, Eq)]
 pub(super) enum RunReason {
-    /// The control schema is missing or incomplete.
+    /// The schema `inboxd`, which holds inboxd's own tables, is missing or incomplete.
     NotInitialized(Error),
     Overdue,
     LastRunFailed,
     UrgentStep(Step),
-    /// The exposure with this key has begun (`true`) or ended, which only a run records.
+    /// A period in which an inbox could accept duplicates has begun (`true`) or ended. Only a run
+    /// records that in the history. The string is the period's key in `inboxd.problems`.
     Exposure(String, bool),
 }
 
-/// Every step is urgent, except for:
-///
-/// 1. A removal.
-/// 2. A step whose pause after a costly failure has not ended.
+/// Returns the reasons to start a run now. Any planned step is one, unless it removes a partition
+/// or is waiting out its backoff after a failure.
 pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
     let Checked {
         snapshot,
@@ -53,7 +52,7 @@ pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
     reasons
 }
 
-/// Allows a run at once for a new reason, and after [`RETRY_DELAY`] for one that remains.
+/// Limits unscheduled runs: at once for a new reason, and every [`RETRY_DELAY`] for an old one.
 #[derive(Default)]
 pub(super) struct Throttle {
     known: Vec<RunReason>,

@@ -1,6 +1,6 @@
-//! Starts runs: at the start of the service, on the cron schedule, and when another task asks.
+//! Starts maintenance runs: at startup, on the cron schedule, and on request from another task.
 //!
-//! One task does all runs, one after another. The cron job only asks that task for a run, because
+//! One task executes all runs in sequence. The cron job only sends it a request, because
 //! tokio-cron-scheduler lets jobs overlap, and never starts a job again after a panic.
 
 use std::time::Duration;
@@ -18,33 +18,31 @@ use crate::{
     run::{Context, Run},
 };
 
-/// How often the task gives the watchdog a sign of life while it has nothing to do.
+/// How often the idle scheduler sends a heartbeat, so that `/livez` does not report it as stuck.
 const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 
-/// Lets any task start runs and wait for them.
+/// A handle through which other tasks start maintenance runs and wait for them.
 #[derive(Clone)]
 pub(super) struct Runs {
     requests: mpsc::UnboundedSender<Request>,
     state: watch::Sender<Progress>,
 }
 
-/// A request for a run. One run serves all requests that are waiting when it begins.
+/// A request for a maintenance run. All requests that are queued when a run begins share that run.
 #[derive(Default)]
 struct Request {
-    /// Gets the number of the run, if an operator has asked for it.
+    /// Receives the run's id when the run begins. Set only for requests from an operator.
     begun: Option<oneshot::Sender<Result<i64>>>,
-    /// Is dropped when the run has ended.
+    /// Dropped when the run ends, which wakes the task that waits for it.
     _ended: Option<oneshot::Sender<()>>,
 }
 
 #[derive(Default)]
 struct Progress {
-    /// The number of the run that is in progress.
     running: Option<i64>,
     last_error: Option<Error>,
 }
 
-/// Returns the handle for other tasks, and the scheduler's own task, which ends with the context.
 pub(super) fn new(
     context: Context,
     cron: &Cron,
@@ -58,8 +56,8 @@ pub(super) fn new(
 }
 
 impl Runs {
-    /// Starts a run for an operator, unless one is in progress, and returns its number. Such a run
-    /// also tries the steps that the service has postponed after a failure.
+    /// Starts a run for an operator, unless one is in progress, and returns the run's id. An
+    /// operator's run also retries failed steps whose backoff has not ended.
     pub(super) async fn request(&self) -> Result<i64> {
         let (sender, begun) = oneshot::channel();
         let running = self.state.borrow().running;
@@ -74,7 +72,7 @@ impl Runs {
         begun.await.unwrap_or_else(stopped)
     }
 
-    /// Waits for the end of a new run. One that is in progress may have observed too early.
+    /// Requests a new run and waits for its end. A run in progress may have missed a recent change.
     pub(super) async fn run_to_end(&self) {
         let (sender, ended) = oneshot::channel();
         let _ = self.requests.send(Request {
@@ -90,7 +88,7 @@ impl Runs {
         async move { drop(state.changed().await) }
     }
 
-    /// Why the last run has failed or could not begin.
+    /// Returns the error of the last maintenance run, if it failed or could not begin.
     pub(super) fn last_error(&self) -> Option<Error> {
         self.state.borrow().last_error.clone()
     }
@@ -127,7 +125,7 @@ impl Runs {
     async fn run_once(&self, context: &Context, requests: &mut [Request]) -> Result<RunRecord> {
         let run = Run::begin(context).await;
         let id = run.as_ref().map(|run| run.id).map_err(Error::clone);
-        // Only the end of a run wakes those who wait in `next_end`.
+        // Return `false` so as not to wake the callers of `next_end`: the run has only begun.
         self.state.send_if_modified(|state| {
             state.running = id.clone().ok();
             false
@@ -139,7 +137,7 @@ impl Runs {
         {
             let _ = operator.send(id.clone());
         }
-        // In a task of its own, a panic ends only this run.
+        // Spawn the run as a separate task, so that a panic in it does not end the scheduler.
         let result = tokio::spawn(run?.finish(is_automatic)).await;
         result.unwrap_or_else(|panic| Err(Error::refused(panic.to_string(), "Report this bug")))
     }

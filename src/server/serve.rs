@@ -1,4 +1,4 @@
-//! Starts the tasks of the service, and ends all of them together.
+//! Starts the tasks of `inboxd serve`, and shuts all of them down together.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use super::{
 };
 use crate::{config::Config, run::Context};
 
-/// Longer than any statement of a run, except one that reads whole days.
+/// How long shutdown waits for tasks. Only statements that scan whole partitions can take longer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Maintains the inboxes and answers HTTP requests, until the context is stopped.
 ///
 /// # Errors
-/// If the configuration cannot be used, or if a task ends by itself. The process should then end
-/// and be started again.
+/// Fails if the configuration is unusable, or if a task ends unexpectedly. The process should then
+/// exit, so that its supervisor restarts it.
 pub(crate) async fn serve(config: &Config, mut context: Context) -> anyhow::Result<()> {
     let (tokens, address) = (config.http.read_tokens()?, config.http.listen);
     let listener = TcpListener::bind(address).await.with_context(|| {
@@ -39,7 +39,7 @@ pub(crate) async fn serve(config: &Config, mut context: Context) -> anyhow::Resu
     supervise(tasks, &stop).await
 }
 
-/// Waits for the shutdown, and then for the tasks. If one ends before the shutdown, all must end.
+/// Waits for shutdown, then for the tasks. If a task ends early, stops the others and fails.
 async fn supervise(mut tasks: Tasks, stop: &CancellationToken) -> anyhow::Result<()> {
     let first = stop.run_until_cancelled(tasks.join_next()).await.flatten();
     let first = first.filter(|_| !stop.is_cancelled());

@@ -1,6 +1,6 @@
-//! Notices that the service no longer works: a task that is stuck, or runs that are overdue.
+//! Detects that the service has stopped working: a task is stuck, or maintenance is overdue.
 //!
-//! A stuck task fails `/livez`, because a restart cures it. An absent database does not.
+//! A stuck task fails `/livez`, because a restart fixes it. A database outage does not.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::{
     postgres::Heartbeat,
 };
 
-/// Many times the longest wait between two heartbeats, even while the database is silent.
+/// A task is stuck after this long without a heartbeat. Heartbeats continue in a database outage.
 const STUCK_AFTER: Duration = Duration::from_secs(120);
 
-/// A schedule of seconds would make a run overdue while it works.
+/// Extra time before a run is overdue. A schedule of a few seconds would otherwise raise alarms.
 const OVERDUE_GRACE: TimeDelta = TimeDelta::minutes(1);
 
 #[derive(Clone, Default)]
@@ -35,7 +35,7 @@ impl Watchdog {
     }
 }
 
-/// A problem if the last run is older than two intervals of the schedule.
+/// Returns a warning if the last finished run began more than two schedule intervals ago.
 pub(super) fn overdue(
     snapshot: &Snapshot,
     cron: &Cron,

@@ -1,7 +1,7 @@
-//! Posts each change of the verdict as JSON. Chat services such as Slack show the `text` as it is.
+//! Posts each change of health to a webhook as JSON. Chat services such as Slack display `text`.
 //!
-//! A change is posted once. Of several replicas, the one with the webhook's lock posts, and the
-//! database remembers the last post over a restart.
+//! Each change is posted once. If several inboxd processes run, only the holder of an advisory lock
+//! posts. The last post is stored in the database, so a restart does not repeat it.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::{
     postgres::{Database, Session, Store, advisory_locks, store::webhooks},
 };
 
-/// An alarm about the database must not wait long for that database.
+/// Keeps database queries short, so that they do not delay an alert that the database is down.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,8 +26,8 @@ const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_secs(2))
     .with_max_times(4);
 
-/// What this replica knows about the posts to a webhook. It keeps its last knowledge while the
-/// database is away, so the replica that has posted so far also posts the outage and its end.
+/// The last post to the webhook, and whether this process is the one that posts. Both are kept
+/// during a database outage, so the same process posts the outage and its end.
 struct PostLog {
     database: Database,
     id: i32,
@@ -35,29 +35,30 @@ struct PostLog {
     has_lock: bool,
     is_responsible: bool,
     posted: String,
-    /// Whether this replica has posted something that the database does not have yet.
+    /// True if this process has sent a post that is not yet recorded in the database.
     is_unsaved: bool,
 }
 
-/// Posts until the shutdown. While the receiver is down, only the latest change is kept.
+/// Posts changes of health until shutdown. While the receiver is down, only the latest is kept.
 pub(super) async fn run(
     url: SecretString,
     database: Database,
     mut snapshots: Snapshots,
 ) -> anyhow::Result<()> {
-    // An error means that a provider is installed already.
+    // Ignore the error: it only means that a TLS crypto provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().timeout(TIMEOUT).build()?;
     let mut log = PostLog::new(database, &url);
     while let Some(snapshot) = snapshots.next().await {
         let text = text(&snapshot);
-        // If the database has just come back, this replica must not take over with an old alarm.
+        // On a stale snapshot, do not take over posting: the outage it reports may be over.
         if !log.is_unsaved && !snapshot.stale {
             log.synchronize().await;
         }
         if log.is_responsible && text != log.posted {
             let full_text = format!("inboxd, {}: {text}", log.database);
-            let message = json!({ "text": full_text, "status": snapshot.status, "problems": snapshot.problems });
+            let (status, problems) = (snapshot.status, &snapshot.problems);
+            let message = json!({ "text": full_text, "status": status, "problems": problems });
             if post(&client, &url, &message).await {
                 (log.posted, log.is_unsaved) = (text, true);
             }
@@ -78,13 +79,13 @@ impl PostLog {
             session: None,
             has_lock: false,
             is_responsible: true,
-            // The first start with a healthy database is not posted.
+            // Assume that "healthy" was posted, so that a first start without problems is silent.
             posted: Status::Healthy.to_string(),
             is_unsaved: false,
         }
     }
 
-    /// Stores this replica's last post, or reads that of any replica. The verdict reports errors.
+    /// Saves or loads the last post. Errors are ignored, because the health check reports them.
     async fn synchronize(&mut self) {
         let _ = timeout(DATABASE_TIMEOUT, self.try_to_synchronize()).await;
     }
@@ -116,8 +117,8 @@ impl PostLog {
     }
 }
 
-/// Returns whether the receiver has accepted the message. If not, the next snapshot leads to
-/// another attempt.
+/// Posts a message with retries, and returns whether the receiver accepted it. After a failure, the
+/// next health check triggers another attempt.
 async fn post(client: &reqwest::Client, url: &SecretString, message: &Value) -> bool {
     let send = || async {
         let request = client.post(url.expose_secret()).json(message);
@@ -130,7 +131,6 @@ async fn post(client: &reqwest::Client, url: &SecretString, message: &Value) -> 
     false
 }
 
-/// The verdict in a line for each problem.
 fn text(snapshot: &Snapshot) -> String {
     let line = |problem: &Problem| format!("\n• {}", problem.title);
     snapshot.status.to_string() + &String::from_iter(snapshot.problems.iter().map(line))

@@ -1,5 +1,5 @@
-//! One attempt at a batch: one transaction, or one dead letter. It ends as settled only after the
-//! commit, or after the broker has confirmed the dead letter.
+//! One attempt to process a batch in a transaction, or to dead-letter a message. A message is
+//! "settled", and may be acknowledged, only once the commit or the dead letter is confirmed.
 
 use std::{
     any::Any,
@@ -19,13 +19,13 @@ use crate::consumer::{
     transaction::{Aborted, Lease},
 };
 
-/// Keeps a thousand waiting messages from flooding a failing database with new connections.
+/// The pause after a database failure, so that waiting messages do not flood it with connections.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) enum Ending {
-    /// The batch can be acknowledged. The connection can serve the next one.
+    /// The batch is done and can be acknowledged. The connection can be reused for the next batch.
     Settled(Option<Lease>),
-    /// The batch returns to the queue.
+    /// The batch returns to the consumer's in-memory queue, to be tried again.
     Again,
     Fatal(Error),
 }
@@ -85,8 +85,8 @@ impl Consumer {
         Ending::Again
     }
 
-    /// Whether no message can succeed with these settings. If columns come from the message, a null
-    /// in one of them may be this message's alone.
+    /// Whether the error means that the settings are wrong, so the consumer must stop. A not-null
+    /// violation does not if `with_columns` is used, as only this message may lack the value.
     fn is_fatal(&self, error: &Error) -> bool {
         let may_be_alone = self.set_columns.is_some() && cause::is_null_in_required_column(error);
         error.kind() == ErrorKind::Misconfigured && !may_be_alone
@@ -102,7 +102,7 @@ impl Consumer {
         lease.unwrap_or_else(|_| Err(no_answer()))
     }
 
-    /// Claims the batch, runs the handler for each new message, and commits.
+    /// Inserts the batch into the inbox, runs the handler for each new message, and commits.
     async fn transact<R: Receipt, F: Future<Output = Result<(), BoxError>>>(
         &self,
         mut lease: Lease,
@@ -111,7 +111,6 @@ impl Consumer {
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<Lease, Failed> {
         let messages: Result<Vec<_>, _> = batch.iter().map(|held| held.message.clone()).collect();
-        // `handling` is the message of the batch whose handler is running.
         let (start, mut is_claimed, mut handling) = (Instant::now(), false, None);
         let work = async {
             let (messages, handler) = (messages?, handler);
@@ -138,7 +137,7 @@ impl Consumer {
             Ok(Ok(Ok(()))) => return Ok(lease),
             Ok(Ok(Err(error))) => error,
             Ok(Err(panic)) => Error::from_handler(panic_error(panic)),
-            // If the connection is silent, the rollback shows that the handler is not at fault.
+            // Blame the handler for the timeout, unless `abort` below finds the connection dead.
             Err(_) if handling.is_some() => Error::from_handler("it took too long".into()),
             Err(_) => return Err(no_answer().into()),
         };
@@ -174,7 +173,7 @@ impl Consumer {
             "error.type" = Empty,
         );
         if let Some(hook) = &self.span_hook {
-            // A broken trace is no reason to fail a message. The panic has been printed.
+            // A panic in the user's tracing hook must not fail the message, so it is ignored.
             let _ = catch_unwind(AssertUnwindSafe(|| hook(&span, delivery)));
         }
         span

@@ -1,4 +1,4 @@
-//! The settings of a consumer.
+//! [`Consumer`] and the builder methods that configure it.
 
 use std::{fmt, time::Duration};
 
@@ -32,7 +32,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// A consumer with the defaults. It notices that the database is away after the pool's
+    /// Creates a consumer with default settings. It detects a database outage only after the pool's
     /// `acquire_timeout`.
     pub fn new(inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
@@ -53,12 +53,12 @@ impl Consumer {
         }
     }
 
-    /// Processes the messages of each key in the broker's order, also across retries, while other
-    /// keys go on. Messages for which `key` returns `None` have no order. A dead letter leaves the
-    /// order, and the next message of its key goes on.
+    /// Processes messages with the same key in the broker's order, even across retries. Other keys
+    /// are not held up, and messages for which `key` returns `None` are not ordered. Once a message
+    /// is dead-lettered, the next message with its key is processed.
     ///
     /// The default is [`Delivery::key`], so Kafka needs no setting. `RabbitSource` and `NatsSource`
-    /// describe what order needs if there are several processes.
+    /// describe how to keep the order when several processes consume.
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
@@ -73,8 +73,8 @@ impl Consumer {
         self
     }
 
-    /// Sets further columns of the inbox: the rest of a composite key, and required columns. An
-    /// error rejects the message. If a required column stays null, it waits as in an outage.
+    /// Sets more columns of the inbox row, such as the rest of a composite key. If `set` fails, the
+    /// message is dead-lettered. If a required column stays null, the message is retried.
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
@@ -92,31 +92,31 @@ impl Consumer {
         self
     }
 
-    /// Processes up to `size` messages in one transaction with one claim, and waits at most `wait`
-    /// for a batch to fill. The size is at most [`Inbox::MAX_BATCH`]. The default is no batches.
+    /// Processes up to `size` messages in one transaction, and waits at most `wait` for a batch to
+    /// fill. The size is at most [`Inbox::MAX_BATCH`]. The default is no batches.
     ///
-    /// The handler still runs for each message. If one fails, the batch is rolled back, the others
-    /// run again without it, and it runs alone. Only a failure alone uses up an attempt.
+    /// The handler still runs once per message. If it fails, the batch is rolled back and the
+    /// failed message is retried separately. A failure within a batch does not use up an attempt.
     ///
-    /// Batches that update the same rows can deadlock, which costs time. Avoid it with
-    /// [`Consumer::ordered_by`] the key of those rows, or with a concurrency of 1.
+    /// Batches that update the same rows can deadlock, which costs time. To avoid that, pass the
+    /// key of those rows to [`Consumer::ordered_by`], or use a concurrency of 1.
     pub fn with_batches(mut self, size: usize, wait: Duration) -> Self {
         self.batch_size = size.clamp(1, Inbox::MAX_BATCH);
         self.batch_wait = wait.min(LONGEST_WAIT);
         self
     }
 
-    /// How many transactions run at the same time, if the pool has as many connections. The default
-    /// is 10. If handlers use the pool too, it must be larger than this.
+    /// Sets how many transactions run at once, up to the size of the pool. The default is 10. If
+    /// handlers take connections from the same pool, the pool must be larger than this.
     pub fn with_concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency.max(1);
         self
     }
 
-    /// How many messages the consumer holds, which bounds its memory. The default is 1,000.
+    /// Sets how many messages the consumer keeps in memory at most. The default is 1,000.
     ///
-    /// Messages that wait for a retry or behind one count too. If they fill the prefetch, other
-    /// keys have to wait. Lower it if several processes share slow work.
+    /// Messages that wait for a retry count too, as do those queued behind them. If they reach the
+    /// limit, all keys wait. Lower the limit if several processes share slow work.
     pub fn with_prefetch(mut self, messages: usize) -> Self {
         self.prefetch = messages.max(1);
         self
@@ -125,24 +125,24 @@ impl Consumer {
     /// How often a handler may fail before its message is dead-lettered. The default is 8, which
     /// takes about 20 seconds.
     ///
-    /// A message that loses its connection again and again, while the database answers others, may
-    /// be the cause. After 8 such losses in a row, further ones count as failures.
+    /// A message may itself crash its database session. If it loses its connection 8 times in a row
+    /// while the database answers other connections, further losses count as failures.
     pub fn with_attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts.max(1);
         self
     }
 
-    /// The pause before a message is tried again. It doubles from `first` to `longest`, and a
-    /// random part of up to half is taken off. The default is 200 ms to 10 seconds.
+    /// Sets the pause before a retry. It doubles from `first` up to `longest`, and is shortened at
+    /// random by up to half. The default is 200 ms to 10 seconds.
     pub fn with_backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.backoff = Backoff { first, longest };
         self
     }
 
-    /// The longest time for one transaction. The default is 5 minutes.
+    /// Sets the time limit for one transaction, including its handlers. The default is 5 minutes.
     ///
-    /// A statement that is still running 5 seconds later looks like a silent server. It counts as a
-    /// [lost connection](Consumer::with_attempts).
+    /// If a statement is still running 5 seconds after the limit, the connection is closed. That
+    /// counts as a [lost connection](Consumer::with_attempts), not as a failure of the handler.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -150,9 +150,9 @@ impl Consumer {
 
     /// Calls `hook` with the span of each attempt at a message, before the span is entered.
     ///
-    /// The handler runs in that span, `process`. Its fields have OpenTelemetry's names for
-    /// messaging, and the header `traceparent` is a field too. With `tracing-opentelemetry`, this
-    /// continues the producer's trace:
+    /// The handler runs in that span, which is named `process`. It has OpenTelemetry's messaging
+    /// fields and the header `traceparent`. With `tracing-opentelemetry`, this hook continues the
+    /// producer's trace:
     ///
     /// ```text
     /// consumer.with_span_hook(|span, delivery| {

@@ -1,23 +1,23 @@
-//! Dead letters. Their headers keep everything that an id or a key can be made of, so that every
-//! consumer recognises a replay, whichever `IdSource` it has.
+//! Publishes dead letters. Their headers preserve the original topic, position and timestamp, so
+//! that a replayed message gets its original id with any `IdSource`.
 
 use tokio::time::timeout;
 
 use super::{ANSWER_TIMEOUT, Consumer, Delivery, Receipt, health::Activity, queue::Held};
 use crate::consumer::{Error, backoff::Backoff, metrics};
 
-/// The header of a dead letter that contains the reason.
+/// The header that says why a message was dead-lettered.
 pub const REASON_HEADER: &str = "inboxd-reason";
 const ID: &str = "inboxd-id";
 const TOPIC: &str = "inboxd-topic";
 const POSITION: &str = "inboxd-position";
 const TIMESTAMP: &str = "inboxd-timestamp";
 
-/// A reason may quote a whole payload, and brokers limit the size of headers.
+/// Limits a dead letter's headers: an error may quote a whole payload, which a broker would refuse.
 const MAX_HEADER_BYTES: usize = 1_000;
 
 impl Consumer {
-    /// Returns whether the broker has confirmed the dead letter. If not, the message is retried.
+    /// Publishes a dead letter. Returns `false` if the broker has not confirmed it.
     pub(super) async fn store_dead_letter<R: Receipt>(
         &self,
         held: &mut Held<R>,
@@ -60,8 +60,8 @@ fn headers(delivery: &Delivery, reason: &str) -> Vec<(&'static str, String)> {
     headers.into_iter().filter_map(present).collect()
 }
 
-/// Turns a replayed dead letter into its original. The headers of its origin are removed, or a
-/// handler that copies headers would pass this identity on to another message.
+/// Restores the original topic, position and timestamp of a replayed dead letter. Their headers are
+/// removed, or a handler that forwards headers would give another message the same identity.
 pub(super) fn restore(delivery: &mut Delivery) {
     let Some(topic) = delivery.header(TOPIC) else {
         return;

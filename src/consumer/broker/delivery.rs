@@ -5,22 +5,22 @@ use chrono::{DateTime, Utc};
 /// A message as a broker delivered it. It is the same type for every broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// The id that the consumer's [`IdSource`](super::IdSource) has found. Empty until then.
+    /// The message id that the consumer's [`IdSource`](super::IdSource) has extracted.
     pub id: String,
-    /// The routing key, the topic or the subject.
+    /// The RabbitMQ routing key, the Kafka topic or the NATS subject.
     pub topic: String,
-    /// The key of a Kafka record, or else that of [`ordered_by`](super::Consumer::ordered_by).
+    /// The Kafka record key, or else the key from [`ordered_by`](super::Consumer::ordered_by).
     pub key: Option<Vec<u8>>,
-    /// The content. It is empty for a tombstone of Kafka.
+    /// The body of the message. It is empty for a Kafka tombstone.
     pub payload: Vec<u8>,
-    /// All headers. [`Delivery::header`] finds one as text.
+    /// The headers of the message. [`Delivery::header`] looks one up as text.
     pub headers: Vec<(String, Vec<u8>)>,
     /// The broker's timestamp. RabbitMQ has one only if the producer has set it.
     pub timestamp: Option<DateTime<Utc>>,
-    /// 1 at first, and one more after each failure or postponement by the handler. Outages do not
-    /// count. It begins again at 1 if the broker delivers the message again.
+    /// The number of this attempt, from 1. It grows when the handler fails or postpones the
+    /// message, but not in an outage. It restarts at 1 if the broker redelivers the message.
     pub attempt: u32,
-    /// The broker's own property for an id: `message-id` of AMQP, or `Nats-Msg-Id`. Kafka has none.
+    /// The id from AMQP's `message-id` property or the `Nats-Msg-Id` header. `None` for Kafka.
     pub id_property: Option<String>,
     /// The place of the message in the broker's log: `kafka:TOPIC:PARTITION:OFFSET` or
     /// `nats:STREAM@CREATED:SEQUENCE`. RabbitMQ has none.
@@ -28,7 +28,7 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// The first attempt at a message without headers.
+    /// Creates a delivery without headers, with `attempt` set to 1.
     pub fn new(topic: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
         Self {
             topic: topic.into(),
@@ -38,14 +38,14 @@ impl Delivery {
         }
     }
 
-    /// Adds a header.
+    /// Adds a header to the delivery.
     #[must_use]
     pub fn with_header(mut self, name: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
         self.headers.push((name.into(), value.into()));
         self
     }
 
-    /// The last header of this name. `None` if it is missing or not UTF-8.
+    /// Returns the last header with this name, or `None` if it is missing or not UTF-8.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().rfind(|(header, _)| header == name)?;

@@ -1,5 +1,4 @@
-//! Whether a consumer is working. Changes are logged here, so that an outage is not logged for each
-//! message that waits.
+//! Tracks a consumer's status. An outage is logged here once, not once for each waiting message.
 
 use std::{
     fmt,
@@ -35,11 +34,11 @@ struct Activities {
 /// The status of a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
-    /// It has not reached the database and the broker yet.
+    /// The consumer has not connected to both the database and the broker yet.
     Starting,
-    /// It processes messages, or waits for some. An idle consumer does not watch the database.
+    /// The consumer is processing or waiting for messages. While idle, it misses database outages.
     Working,
-    /// The broker is away, or the latest attempt met an outage. This is the reason.
+    /// The broker is unreachable, or the latest attempt hit an outage. The text is the reason.
     Paused(String),
     /// [`Consumer::run`](super::Consumer::run) has ended.
     Stopped,
@@ -59,7 +58,7 @@ impl Health {
         })))
     }
 
-    /// The status now.
+    /// Returns the current status of the consumer.
     #[must_use]
     pub fn status(&self) -> Status {
         let activities = lock(&self.0);
@@ -88,7 +87,6 @@ impl Health {
         self.set(Activity::Processing, Status::Stopped);
     }
 
-    /// Returns the previous status.
     fn set(&self, activity: Activity, status: Status) -> Status {
         let mut activities = lock(&self.0);
         let current = match activity {

@@ -1,4 +1,4 @@
-//! Where the id of a message is found. The consumer does not guess it.
+//! Extracts the id from a delivered message. The user chooses the source: there is no default.
 
 use std::{fmt, sync::Arc};
 
@@ -24,41 +24,41 @@ type Find = dyn Fn(&Delivery) -> Option<MessageId> + Send + Sync;
 pub struct IdSource(Arc<Find>);
 
 impl IdSource {
-    /// A header that the producer sets.
+    /// Takes the message id from a header that the producer sets.
     pub fn header(name: impl Into<String>) -> Self {
         let name = name.into();
         Self::custom(move |delivery| MessageId::new(delivery.header(&name)?).ok())
     }
 
-    /// The broker's own property for an id: `message-id` of AMQP, or `Nats-Msg-Id`.
+    /// Takes the message id from AMQP's `message-id` property or the `Nats-Msg-Id` header.
     #[must_use]
     pub fn property() -> Self {
         Self::custom(|delivery| MessageId::new(delivery.id_property.as_deref()?).ok())
     }
 
-    /// The place of the message in the log of Kafka or JetStream.
+    /// Uses the message's position in the Kafka or JetStream log as its id.
     ///
-    /// It recognises what the broker delivers again, but not what the producer sent twice. In
-    /// Kafka, the messages of a topic that was deleted and created again have the ids of the old
-    /// ones, and are skipped.
+    /// This detects redeliveries by the broker, but not a message that the producer sent twice. If
+    /// a Kafka topic is deleted and created again, its offsets repeat, and new messages are skipped
+    /// as duplicates.
     #[must_use]
     pub fn position() -> Self {
         Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())
     }
 
-    /// A function, which must find the same id in each delivery of a message. If it panics, that
-    /// message is dead-lettered.
+    /// Gets the message id from a function, which must return the same id for every delivery of a
+    /// message. If the function panics, that message is dead-lettered.
     pub fn custom(find: impl Fn(&Delivery) -> Option<MessageId> + Send + Sync + 'static) -> Self {
         Self(Arc::new(find))
     }
 
-    /// Another source for messages without an id in this one.
+    /// Falls back to `other` for messages in which this source finds no id.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self::custom(move |delivery| self.find(delivery).or_else(|| other.find(delivery)))
     }
 
-    /// The id of a delivery. `None` if it has no id, or an invalid one.
+    /// Returns the message id of a delivery, or `None` if the id is missing or invalid.
     #[must_use]
     pub fn find(&self, delivery: &Delivery) -> Option<MessageId> {
         (self.0)(delivery)

@@ -1,5 +1,5 @@
-//! Kafka. librdkafka commits only the offsets before which every message is settled, so the next
-//! owner of a partition sees all other messages again, in their order.
+//! Consumes from Kafka. An offset is committed only when all earlier messages are processed or
+//! dead-lettered, so a partition's next owner receives every unfinished message again, in order.
 
 mod member;
 mod offsets;
@@ -30,9 +30,9 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Topics of Kafka, consumed as a member of a group. Records of one key are processed in order.
 ///
-/// After a crash or a rebalance, a partition is delivered again from its first unsettled message.
-/// The inbox skips what was processed since, so no message should wait for longer than its
-/// retention.
+/// After a crash or a rebalance, Kafka redelivers a partition from its first unfinished message.
+/// The inbox skips the later messages that were already processed, as long as no message has waited
+/// for longer than the inbox's retention.
 ///
 /// # Examples
 /// TLS and SCRAM need the feature `kafka-tls`. For Kerberos or OIDC, enable `gssapi` or `curl` of
@@ -54,7 +54,7 @@ pub struct KafkaSource {
     topics: Vec<String>,
     dead_letter_topic: Arc<str>,
     open: Option<Open>,
-    /// Once set, a missing topic is transient: a broker that has just started may not know it yet.
+    /// Once the topics were found, "unknown topic" is retried: a restarting broker can report it.
     has_found_topics: bool,
 }
 
@@ -63,7 +63,7 @@ struct Open {
     producer: FutureProducer,
 }
 
-/// The right to settle a delivery. It has no effect once the partition was revoked.
+/// Acknowledges or dead-letters one Kafka record. An ack is ignored once its partition is revoked.
 pub struct KafkaReceipt {
     message: OwnedMessage,
     offsets: Arc<Offsets>,
@@ -72,8 +72,8 @@ pub struct KafkaReceipt {
 }
 
 impl KafkaSource {
-    /// Existing topics. Messages that cannot be processed go to `dead_letter_topic`, which must
-    /// exist as well.
+    /// Creates a source for existing topics. Messages that cannot be processed go to
+    /// `dead_letter_topic`, which must exist as well.
     ///
     /// The settings are those of librdkafka. `bootstrap.servers` and `group.id` are required. A new
     /// group begins with the earliest message, unless `auto.offset.reset` is set. Do not take the
@@ -86,13 +86,13 @@ impl KafkaSource {
         let mut config = ClientConfig::new();
         config.set("auto.offset.reset", "earliest");
         config.set("auto.commit.interval.ms", "1000");
-        // librdkafka would buffer 100,000 messages, and then fetch nothing for a second.
+        // By default, librdkafka buffers 100,000 messages and then stops fetching for a second.
         config.set("queued.min.messages", "10000");
         config.set("fetch.queue.backoff.ms", "50");
         for (key, value) in settings {
             config.set(key, value);
         }
-        // Commits the offsets that are handed to it, and no others.
+        // Make librdkafka commit only the offsets that we store, not those it has merely fetched.
         config.set("enable.auto.commit", "true");
         config.set("enable.auto.offset.store", "false");
         Self {
@@ -118,11 +118,11 @@ impl KafkaSource {
             }
         }
         let mut config = self.config.clone();
-        // The producer would warn of each setting that is meant for the consumer.
+        // Log only errors: the dead-letter producer would warn about every consumer-only setting.
         config
             .set("log_level", "3")
             .set_log_level(RDKafkaLogLevel::Error);
-        // It gives up before the consumer tries again, and leaves the limit of size to the broker.
+        // Time out before our own 10-second retry, and leave the message size limit to the broker.
         config.set("message.timeout.ms", "9000");
         config.set("message.max.bytes", "100000000");
         let producer = config.create().map_err(refused)?;
@@ -131,7 +131,7 @@ impl KafkaSource {
     }
 }
 
-/// Explains why librdkafka refuses its settings. Its own error may quote a password.
+/// Describes a setting that librdkafka refuses, without its value, which may be a password.
 fn refused(error: KafkaError) -> String {
     let reason = match error {
         KafkaError::ClientConfig(_, reason, key, _) => format!("the setting {key}: {reason}"),
@@ -168,7 +168,7 @@ impl Source for KafkaSource {
     type Receipt = KafkaReceipt;
 
     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
-        // A member that is alive connects again by itself, and may keep its partitions.
+        // Keep a live group member: it reconnects by itself, and may keep its partitions.
         let is_useful =
             |member: &Member| !member.messages.is_closed() || !member.problems.is_empty();
         let open = match self.open.take() {
@@ -251,7 +251,7 @@ impl Receipt for KafkaReceipt {
     }
 }
 
-/// Leaves out headers whose name is not UTF-8, on which rdkafka panics.
+/// Returns a record's headers. Those whose name is not UTF-8 make rdkafka panic, and are skipped.
 fn headers(message: &OwnedMessage) -> impl Iterator<Item = Header<'_, &[u8]>> {
     message.headers().into_iter().flat_map(|headers| {
         let get = move |index| catch_unwind(AssertUnwindSafe(|| headers.try_get(index))).ok()?;

@@ -7,8 +7,8 @@ use std::{
 
 use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
 
-/// A source for tests. The consumer ends when it has settled all of its deliveries. Clones share
-/// the deliveries and the results.
+/// An in-memory source for testing handlers. The consumer stops when all deliveries are processed
+/// or dead-lettered. Clones of the source share the deliveries and the results.
 ///
 /// # Examples
 /// The test needs a pool for an empty database, as `#[sqlx::test]` provides. An ordinary table will
@@ -35,9 +35,8 @@ use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
 /// # Ok(())
 /// # }
 /// ```
-/// If a table of the handler is missing, the consumer waits as in any outage. So put
-/// `tokio::time::timeout` around `run`, and print [`Health::status`](super::Health::status) or the
-/// log to see the reason.
+/// If a table that the handler uses is missing, the consumer waits for ever. So wrap `run` in
+/// `tokio::time::timeout`, and print [`Health::status`](super::Health::status) to see the reason.
 #[derive(Debug, Clone)]
 pub struct MemorySource(Arc<Mutex<State>>);
 
@@ -48,11 +47,11 @@ struct State {
     dead_letters: Vec<Delivery>,
 }
 
-/// The right to settle a delivery.
+/// Acknowledges or dead-letters one delivery of a [`MemorySource`].
 pub struct MemoryReceipt(Arc<Mutex<State>>);
 
 impl MemorySource {
-    /// Delivers each of these once, in their order.
+    /// Creates a source that delivers each of these messages once, in order.
     pub fn new(deliveries: impl IntoIterator<Item = Delivery>) -> Self {
         let waiting = deliveries.into_iter().collect();
         Self(Arc::new(Mutex::new(State {

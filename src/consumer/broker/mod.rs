@@ -44,12 +44,12 @@
 //! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
 //! | there is an outage | waits until the outage is over, and [`Health`] reports it |
 //!
-//! Outages are a database that is away, full or read-only, a lock or statement timeout, and a
-//! missing table, partition, column or privilege. Deadlocks use up no attempt either. Keep sqlx's
-//! error inside of yours, as `?` does: an outage cannot be recognised from a `String`.
+//! An outage is an unreachable, full or read-only database, a lock or statement timeout, or a
+//! missing table, partition, column or privilege. Neither outages nor deadlocks use up attempts.
+//! Keep sqlx's error as the source of yours, as `?` does, or outages cannot be recognised.
 //!
-//! A message waits inside the consumer, and holds no connection meanwhile. Later messages of its
-//! [key](Consumer::ordered_by) wait behind it, and all others go on.
+//! A message that waits for a retry stays in memory, and holds no database connection. Later
+//! messages with the same [key](Consumer::ordered_by) wait behind it, and all others continue.
 //!
 //! # Dead letters
 //!
@@ -58,9 +58,9 @@
 //! broker has confirmed the copy.
 //!
 //! To replay a dead letter, publish it again with all its headers. The consumer restores the
-//! original [`Delivery`] from them, so the message is processed at most once. Any producer can set
-//! these headers, so do not base an authorisation on [`Delivery::topic`]. Like a forged id, a
-//! forged position makes the real message a duplicate.
+//! original [`Delivery`] from them, so the message is processed at most once. Any producer can
+//! forge these headers, so do not base authorisation on [`Delivery::topic`]. A forged id or
+//! position makes the consumer skip the real message as a duplicate.
 //!
 //! [`Failure::reject`]: super::Failure::reject
 //! [`Failure::retry_after`]: super::Failure::retry_after
@@ -101,5 +101,5 @@ pub use source::{Demand, Receipt, Source, SourceError};
 
 use super::{BoxError, lock};
 
-/// The longest wait for the answer to a short request.
+/// The timeout for short requests to the broker or the database, such as an ack or a BEGIN.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

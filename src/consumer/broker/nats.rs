@@ -27,17 +27,17 @@ use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError};
 
 const ID_HEADER: &str = "Nats-Msg-Id";
 
-/// The server acts on headers that begin with `Nats-`, and could refuse, drop or expire a dead
-/// letter because of them. A dead letter keeps them behind this prefix.
+/// A dead letter's original `Nats-` headers are renamed with this prefix. Otherwise the server
+/// would act on them, and could refuse, drop or expire the dead letter.
 const ORIGINAL: &str = "inboxd-original-";
 
-/// The beginning of a dead letter's own `Nats-Msg-Id`, by which the server drops a second copy.
+/// The prefix of a dead letter's `Nats-Msg-Id`. The id lets NATS drop a copy that is sent twice.
 const DEAD_LETTER_ID: &str = "inboxd-dead-letter:";
 
 /// A pull consumer of a JetStream stream.
 ///
-/// The source reports each delivery that it holds as in progress, three times in `ack_wait`. Set no
-/// `max_deliver` on the consumer, after which the server would drop messages.
+/// The source marks its unacknowledged messages as in progress three times per `ack_wait`. Do not
+/// set `max_deliver` on the consumer, because the server drops messages that reach that limit.
 ///
 /// # Examples
 /// The stream, a durable consumer with the ack policy `explicit`, and a stream that takes the dead
@@ -78,18 +78,18 @@ struct Link {
     outstanding: Arc<Outstanding>,
     consumer: String,
     dead_letter_subject: String,
-    /// Identifies the stream, also if it is deleted and created again.
+    /// The stream's name and creation time, so that a recreated stream gets a different id.
     stream_id: String,
 }
 
 struct Fetched {
     message: StreamMessage,
-    /// The consumer's number for this delivery. `None` if the message was read from the stream.
+    /// JetStream's consumer sequence number. `None` for a message read directly from the stream.
     number: Option<u64>,
     is_redelivery: bool,
 }
 
-/// The right to acknowledge a delivery.
+/// Acknowledges or dead-letters one JetStream message.
 pub struct NatsReceipt {
     number: Option<u64>,
     sequence: u64,
@@ -97,8 +97,8 @@ pub struct NatsReceipt {
 }
 
 impl NatsSource {
-    /// An existing consumer of an existing stream. Messages that cannot be processed are published
-    /// to `dead_letter_subject`. A stream must store it, and this consumer must not receive it.
+    /// Creates a source for an existing JetStream consumer. Failed messages are published to
+    /// `dead_letter_subject`, which a stream must store and this consumer must not receive.
     pub fn new(
         context: jetstream::Context,
         stream: impl Into<String>,
@@ -217,7 +217,7 @@ impl Source for NatsSource {
             Some(order) => order.next(&mut open.puller).await?,
             None => open.puller.next().await?,
         };
-        // A stream that has the dead letters' stream as a source passes the check at the start.
+        // Dead letters can loop back through a sourced stream, which the startup check misses.
         if *message.subject == *self.dead_letter_subject {
             let reason = "the consumer receives its own dead letters; choose another subject";
             return Err(permanent(reason));
@@ -241,7 +241,7 @@ impl Receipt for NatsReceipt {
     async fn ack(self) -> Result<(), BoxError> {
         match self.number {
             Some(number) => self.link.outstanding.ack(number).await,
-            // The server delivers the message again, and that duplicate is acknowledged.
+            // A message read directly from the stream has no ack. Its redelivery is acknowledged.
             None => Ok(()),
         }
     }
@@ -297,7 +297,7 @@ fn delivery(message: StreamMessage, stream_id: &str) -> Delivery {
             }
         }
     }
-    // The last header of a name counts, so the original id outranks that of a replay.
+    // Add the original headers last, so a replayed dead letter keeps its original `Nats-Msg-Id`.
     delivery.headers.extend(originals);
     delivery.id_property = delivery.header(ID_HEADER).map(str::to_owned);
     delivery.timestamp = Some(SystemTime::from(message.time).into());
@@ -305,7 +305,6 @@ fn delivery(message: StreamMessage, stream_id: &str) -> Delivery {
     delivery
 }
 
-/// The subjects that a consumer receives.
 fn filters(config: &Config) -> Vec<String> {
     match (&*config.filter_subject, &*config.filter_subjects) {
         ("", []) => vec![">".to_owned()],

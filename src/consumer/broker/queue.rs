@@ -1,5 +1,5 @@
-//! The messages that a consumer holds, in one lane for each key. A lane is ready, asleep, or taken
-//! by one batch, and messages leave it only at its front. That keeps each key in order.
+//! The consumer's in-memory queue. Messages with the same ordering key form a "lane". A lane is
+//! first in, first out, and only one batch at a time may take from it, which keeps keys in order.
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -12,38 +12,37 @@ use tokio::time::Instant;
 use super::{Delivery, Receipt};
 use crate::consumer::{Error, Message};
 
-/// Longer waits are cut to this, so that no deadline overflows.
+/// Pauses are capped at one year, so that adding one to the current time cannot overflow.
 pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Lane {
     Key(Arc<[u8]>),
-    /// A message without a key has a lane of its own.
+    /// A message without an ordering key gets its own lane, so it never waits for another message.
     Own(u64),
 }
 
-/// A message that is not settled yet.
+/// A message that was received but is not yet processed or dead-lettered.
 pub(super) struct Held<R> {
     pub(super) delivery: Delivery,
     pub(super) receipt: R,
-    /// The row for the inbox, or the reason for a dead letter.
+    /// The row to insert into the inbox, or the error for which the message must be dead-lettered.
     pub(super) message: Result<Message, Error>,
-    /// The largest batch that it may join. It is 1 for a dead letter.
+    /// The size of the largest batch that this message may join. It shrinks after a batch fails.
     pub(super) max_batch: usize,
     pub(super) history: History,
-    /// When it arrived, or when its pause ends.
+    /// When the message may be processed: its arrival time, or the end of its pause before a retry.
     due: Instant,
     lane: Lane,
 }
 
-/// The earlier attempts at a message.
 #[derive(Default)]
 pub(super) struct History {
-    /// The retries for any reason. They lengthen the pause.
+    /// The number of retries for any reason, including outages. It determines the backoff.
     pub(super) retries: u32,
-    /// The failures that count against the message.
+    /// The number of failures that count towards dead-lettering the message. Outages do not.
     pub(super) failures: u32,
-    /// The connections that were lost in a row.
+    /// The number of consecutive attempts at this message that lost their database connection.
     pub(super) disconnects: u32,
 }
 
@@ -76,7 +75,6 @@ impl<R: Receipt> Queue<R> {
         }
     }
 
-    /// The messages that wait or are in progress.
     pub(super) fn len(&self) -> usize {
         self.waiting + self.taken
     }
@@ -106,7 +104,7 @@ impl<R: Receipt> Queue<R> {
         });
     }
 
-    /// When [`Queue::take`] may have a batch, if nothing else happens.
+    /// Returns when the next batch can be ready, because a retry is due or `batch_wait` is over.
     pub(super) fn next_deadline(&self, batch_wait: Duration) -> Option<Instant> {
         let waking = self.asleep.first().map(|(due, _)| *due);
         waking
@@ -124,8 +122,8 @@ impl<R: Receipt> Queue<R> {
         }
     }
 
-    /// The next batch, if it is full or has waited long enough. Its lanes stay taken until
-    /// [`Queue::release`] or [`Queue::put_back`].
+    /// Returns the next batch, if it is full or has waited long enough. Later messages with the
+    /// same keys are blocked until [`Queue::release`] or [`Queue::put_back`].
     pub(super) fn take(&mut self, batch_wait: Duration) -> Option<Vec<Held<R>>> {
         let now = Instant::now();
         while self.asleep.first().is_some_and(|(due, _)| *due <= now) {
@@ -152,7 +150,7 @@ impl<R: Receipt> Queue<R> {
         Some(batch)
     }
 
-    /// Lets the lanes of a settled batch go on.
+    /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
     pub(super) fn release(&mut self, batch: &[Held<R>]) {
         self.taken -= batch.len();
         lanes_of(batch)
@@ -160,7 +158,7 @@ impl<R: Receipt> Queue<R> {
             .for_each(|lane| self.schedule(lane));
     }
 
-    /// Returns the messages of a batch to the front of their lanes.
+    /// Returns a failed batch to the queue, ahead of later messages with the same ordering keys.
     pub(super) fn put_back(&mut self, batch: Vec<Held<R>>) {
         self.taken -= batch.len();
         self.waiting += batch.len();
@@ -178,7 +176,7 @@ impl<R: Receipt> Queue<R> {
         }
     }
 
-    /// Drops the waiting messages that the broker has taken back.
+    /// Drops the queued messages that the broker has taken back after a disconnect or a rebalance.
     pub(super) fn drop_revoked(&mut self) {
         for messages in self.lanes.values_mut() {
             messages.retain(|held| !held.receipt.is_revoked());

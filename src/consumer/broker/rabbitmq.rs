@@ -1,4 +1,4 @@
-//! RabbitMQ over AMQP 0-9-1. Unacknowledged messages return to their queue with the connection.
+//! Consumes from RabbitMQ (AMQP 0-9-1). Closing the connection requeues unacknowledged messages.
 
 use std::sync::Arc;
 
@@ -25,9 +25,9 @@ const NOT_ALLOWED: u16 = 530;
 /// [order](super::Consumer::ordered_by) with several processes, also during a deployment, declare
 /// the queue with `x-single-active-consumer`.
 ///
-/// The broker takes all messages back if one is held for longer than its `consumer_timeout`, 30
-/// minutes by default. That and each restart count towards the `delivery-limit` of a quorum queue,
-/// so give such a queue a dead-letter exchange or no limit.
+/// RabbitMQ requeues all messages if one is unacknowledged for longer than `consumer_timeout`, 30
+/// minutes by default. Such requeues and restarts count towards a quorum queue's `delivery-limit`,
+/// so give that queue a dead-letter exchange or no limit.
 ///
 /// Handlers see numbers in headers as text, and nested headers under names such as
 /// `x-death.0.queue`. The properties `content-type`, `content-encoding`, `correlation-id`,
@@ -44,8 +44,8 @@ struct Link {
     channel: Channel,
     dead_letter_queue: ShortString,
     uri: AMQPUri,
-    /// A broker that is short of memory stops reading from connections that publish. Our
-    /// acknowledgements must still arrive, so dead letters have their own.
+    /// A separate connection for dead letters. When RabbitMQ is short of memory it blocks
+    /// connections that publish, which would also block our acknowledgements.
     publisher: tokio::sync::Mutex<Option<Connection>>,
 }
 
@@ -60,7 +60,7 @@ impl Link {
     }
 }
 
-/// The right to acknowledge a delivery on the channel that brought it.
+/// Acknowledges or dead-letters one RabbitMQ message. The ack uses the channel that delivered it.
 pub struct RabbitReceipt {
     message: Box<AmqpMessage>,
     link: Arc<Link>,
@@ -86,7 +86,7 @@ impl RabbitSource {
         if self.queue == self.dead_letter_queue {
             return Err(format!("dead letters need another queue than {:?}", self.queue).into());
         }
-        // The parser's own error may quote the password.
+        // Discard the URI parser's error, because it may quote the password.
         let invalid = |_| "the URI is not valid; write amqp://user:password@host:5672/%2f";
         Ok((
             self.uri.parse().map_err(invalid)?,
@@ -97,7 +97,7 @@ impl RabbitSource {
 
     async fn disconnect(&mut self) {
         if let Some((link, _consumer)) = self.open.take() {
-            // Cancelling the consumer first would let its successor overtake our messages.
+            // Do not cancel first, or the next consumer would overtake our unacked messages.
             let _ = link.channel.close(SUCCESS, "".into()).await;
             let _ = link.connection.close(SUCCESS, "".into()).await;
         }
@@ -159,7 +159,7 @@ impl Source for RabbitSource {
 
 fn classify(error: lapin::Error) -> SourceError {
     let is_permanent = match error.kind() {
-        // Only the text separates a wrong setting from a node that is down or a limit that is hit.
+        // RabbitMQ uses these codes for wrong settings and for outages. Only the text differs.
         ErrorKind::ProtocolError(error) => match (error.get_id(), error.get_message().as_str()) {
             (ACCESS_REFUSED, text) => !text.contains("exclusive use"),
             (NOT_FOUND, text) => text.contains("no queue"),
@@ -188,7 +188,7 @@ impl Receipt for RabbitReceipt {
         delivery: &Delivery,
         headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
-        // A channel of its own, because the broker closes it if it refuses the message.
+        // Use a new channel each time, because RabbitMQ closes it if it refuses the dead letter.
         let channel = self.link.channel_for_dead_letter().await?;
         channel.confirm_select(Default::default()).await?;
         let options = BasicPublishOptions {
@@ -228,7 +228,7 @@ fn delivery(message: &mut AmqpMessage) -> Delivery {
     for (name, value) in properties.headers().iter().flat_map(FieldTable::inner) {
         flatten(name.to_string(), value, &mut headers);
     }
-    // A fanout exchange needs no routing key.
+    // Without a routing key, as with a fanout exchange, the exchange's name serves as the topic.
     let topic = match message.routing_key.as_str() {
         "" => message.exchange.as_str(),
         routing_key => routing_key,
@@ -272,8 +272,8 @@ fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>
     headers.push((name, text.into()));
 }
 
-/// The properties of the message with further headers. Its expiration would lose the copy, its user
-/// is not the one that publishes the copy, and `CC` would route the copy to other queues.
+/// Copies a message's properties for its dead letter, except `expiration` (the copy would expire),
+/// `user-id` (RabbitMQ would refuse it), and `CC` and `BCC` (they would route it to other queues).
 fn dead_letter_properties(own: &BasicProperties, further: &[(&str, String)]) -> BasicProperties {
     let mut headers = own.headers().clone().unwrap_or_default().inner().clone();
     headers.retain(|name, _| !["CC", "BCC"].contains(&name.as_str()));

@@ -1,19 +1,17 @@
-//! What follows a failed attempt: a smaller batch, a pause, or a dead letter. An outage never leads
-//! to a dead letter.
+//! After a failure, chooses a smaller batch, a pause or a dead letter. Outages never dead-letter.
 
 use super::{Consumer, health::Activity, queue::Held};
 use crate::consumer::{Disposition, Error, ErrorKind, metrics};
 
-/// Lost connections in a row that are not held against a message. More of them suggest that its
-/// work crashes the session, which must not be repeated for ever.
+/// A message may lose its database connection this many times in a row without using up attempts.
+/// More losses suggest that its handler crashes the session, which must not repeat for ever.
 const FREE_DISCONNECTS: u32 = 8;
 
-/// A transaction that did not commit.
 pub(super) struct Failed {
     pub(super) error: Error,
-    /// The message of the batch whose handler was running.
+    /// The index in the batch of the message whose handler was running when the transaction failed.
     pub(super) culprit: Option<usize>,
-    /// Whether the work lost its connection while the database answered on others.
+    /// True if this transaction lost its connection although the database answers new queries.
     pub(super) is_disconnect: bool,
 }
 
@@ -28,17 +26,17 @@ impl From<Error> for Failed {
 }
 
 impl Consumer {
-    /// Decides how the messages of a failed transaction go on:
+    /// Decides how the messages of a failed transaction are retried:
     ///
-    /// 1. A batch counts against no message, because one may have failed for another's work. Its
-    ///    culprit runs alone, and those before it together. Without a culprit, it is halved.
+    /// 1. A failed batch uses up no attempts. The message whose handler failed is retried alone,
+    ///    and those before it together. If no handler was running, the batch is halved.
     /// 2. A rejected message is dead-lettered.
     /// 3. A postponed message waits as long as the handler has requested.
-    /// 4. A failure of the message uses up an attempt. After the last it is dead-lettered.
-    /// 5. In every other case it waits for the back-off.
+    /// 4. A failure caused by the message uses up an attempt. After the last, it is dead-lettered.
+    /// 5. In every other case the message is retried after the backoff.
     pub(super) fn plan_retry<R>(&self, batch: &mut [Held<R>], failed: Failed) {
         let error = &failed.error;
-        // A lock on the whole inbox looks like a message in progress.
+        // `InProgress` is a lock timeout, and may mean that the whole inbox table is locked.
         if error.disposition() == Disposition::Pause || error.kind() == ErrorKind::InProgress {
             self.health.pause(Activity::Processing, error);
         } else {
@@ -69,7 +67,7 @@ impl Consumer {
         history.retries += 1;
         history.disconnects = match kind {
             _ if failed.is_disconnect => history.disconnects + 1,
-            // The statement of the lost connection may still be running.
+            // Keep the count: the lost connection's session may still hold this message's lock.
             ErrorKind::InProgress => history.disconnects,
             _ => 0,
         };
@@ -91,7 +89,7 @@ impl Consumer {
         if counts {
             tracing::warn!(%error, "a message has failed and is tried again later");
         } else {
-            tracing::debug!(%error, "a message waits");
+            tracing::debug!(%error, "a message will be retried without using up an attempt");
         }
         held.delivery.attempt += u32::from(counts || kind == ErrorKind::Postponed);
     }

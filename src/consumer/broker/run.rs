@@ -1,5 +1,5 @@
-//! The loop that every broker shares: receive, queue, attempt, acknowledge. Nothing is acknowledged
-//! before it is settled.
+//! The main loop for every broker: receive, queue, process, acknowledge. A message is acknowledged
+//! only after its transaction has committed or its dead letter is confirmed.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -26,14 +26,13 @@ use crate::consumer::{BoxError, Error, ErrorKind, HandlerTransaction, Message, b
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time to finish the transactions in progress. Closing the source follows, and Kubernetes
-/// kills a process after 30 seconds.
+/// How long transactions may take to finish at shutdown. Kubernetes kills a pod after 30 seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long one connection serves batch after batch, before others of its pool get their turn.
+/// A busy consumer returns its connection to the pool after this long, so others are not starved.
 const LEASE_TIME: Duration = Duration::from_millis(100);
 
-/// How soon revoked messages make room, if they are waiting for a retry.
+/// How often messages that the broker has taken back are dropped from the in-memory queue.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Consumer {
@@ -47,8 +46,8 @@ impl Consumer {
     /// All handlers share the task that awaits this method, so they must not block.
     ///
     /// # Errors
-    /// If waiting cannot help: a password is wrong, a queue or the place for dead letters does not
-    /// exist, the columns do not match the inbox, or the inbox is missing at the start.
+    /// Fails if retrying cannot help: a password is wrong, the queue or dead-letter queue does not
+    /// exist, the columns do not match the inbox, or the inbox is missing at startup.
     pub async fn run<S, F, E>(
         mut self,
         mut source: S,
@@ -62,7 +61,7 @@ impl Consumer {
     {
         let connections = self.pool.options().get_max_connections() as usize;
         self.concurrency = self.concurrency.min(connections);
-        // A wait for a lock must end as an outage, before it counts as a slow handler.
+        // Lock waits must time out first, or they would count as failures of a slow handler.
         self.inbox.lock_timeout = self.inbox.lock_timeout.min(self.timeout / 2);
         let handler = move |transaction, delivery| handler(transaction, delivery).err_into();
         let stopping = CancellationToken::new();
@@ -89,7 +88,7 @@ impl Consumer {
         result
     }
 
-    /// Waits for the database, and checks the inbox as far as that is possible without a message.
+    /// Waits until the database is reachable, and checks the inbox's key, columns and privileges.
     async fn wait_for_inbox(&self) -> Result<(), Error> {
         for failures in 1.. {
             let check = async {
@@ -147,7 +146,7 @@ impl Consumer {
                     (batch, ending)
                 });
             }
-            // No transaction stays open while there is no work.
+            // Release an unused connection, so that it does not sit idle in transaction.
             spare_lease = None;
             let is_done = is_stopping || has_ended && queue.len() == 0;
             if is_done && attempts.is_empty() && acks.is_empty() {
@@ -179,7 +178,7 @@ impl Consumer {
         }
     }
 
-    /// A stream keeps its pending call, so `select!` never cancels the source.
+    /// Wraps the source in a stream, so that `select!` cannot cancel a call and lose a message.
     fn deliveries<S: Source>(
         &self,
         source: &mut S,
@@ -190,7 +189,7 @@ impl Consumer {
         })
     }
 
-    /// The next delivery, however long the broker is away.
+    /// Waits for the next delivery, and reconnects with backoff for as long as the broker is down.
     async fn receive<S: Source>(
         &self,
         source: &mut S,
@@ -250,7 +249,7 @@ impl Consumer {
     fn sweep<R: Receipt>(&self, queue: &mut Queue<R>) {
         queue.drop_revoked();
         if queue.len() == 0 {
-            // The messages that met an outage may have gone to another consumer.
+            // End the pause: the messages that hit the outage have gone back to the broker.
             self.health.resume(Activity::Processing);
         }
     }
@@ -263,6 +262,6 @@ async fn acknowledge<R: Receipt>(batch: Vec<Held<R>>) {
         Err(elapsed) => Some(elapsed.into()),
     };
     if let Some(error) = error {
-        tracing::warn!(%error, "a settled message will be delivered again");
+        tracing::warn!(%error, "an ack failed, so the broker will redeliver the message");
     }
 }

@@ -2,42 +2,42 @@
 
 use super::{BoxError, Delivery};
 
-/// Where deliveries come from. Implement it to consume from another broker.
+/// A connection to a broker that delivers messages. Implement it to support another broker.
 pub trait Source: Send {
     /// The broker's name in spans, as `messaging.system`.
     const SYSTEM: &'static str;
 
-    /// Settles a delivery with the broker.
+    /// The handle with which the consumer acknowledges or dead-letters one delivery.
     type Receipt: Receipt;
 
-    /// Connects, and checks that dead letters have a place. The consumer calls it first, and again
-    /// after each [`SourceError::Transient`].
+    /// Connects to the broker, and checks that the dead-letter queue exists. The consumer calls
+    /// this at startup, and again after each [`SourceError::Transient`].
     fn connect(&mut self, demand: Demand) -> impl Future<Output = Result<(), SourceError>> + Send;
 
-    /// Waits for the next delivery. `None` ends the consumer, once it has settled all others.
+    /// Waits for the next delivery. After `None`, the consumer finishes its messages and stops.
     fn next(
         &mut self,
     ) -> impl Future<Output = Result<Option<(Delivery, Self::Receipt)>, SourceError>> + Send;
 
-    /// Hands back every message that was fetched and not acknowledged.
+    /// Disconnects, and returns every fetched but unacknowledged message to the broker.
     fn close(self) -> impl Future<Output = ()> + Send;
 }
 
-/// What a consumer needs from its [`Source`].
+/// The settings that a consumer passes to its [`Source`] when it connects.
 #[derive(Debug, Clone, Copy)]
 pub struct Demand {
-    /// The most unacknowledged messages that the consumer holds.
+    /// The maximum number of unacknowledged messages that the consumer holds.
     pub prefetch: usize,
     /// Whether [`Consumer::ordered_by`](super::Consumer::ordered_by) is set.
     pub is_ordered: bool,
 }
 
-/// Why a [`Source`] cannot deliver. `?` makes any error a transient one.
+/// An error of a [`Source`]. The `?` operator converts any error to a transient one.
 #[derive(Debug)]
 pub enum SourceError {
-    /// The consumer connects again after a pause.
+    /// A temporary failure. The consumer reconnects after a pause.
     Transient(BoxError),
-    /// Waiting cannot help. [`Consumer::run`](super::Consumer::run) returns it.
+    /// Retrying cannot help, so [`Consumer::run`](super::Consumer::run) returns this error.
     Permanent(BoxError),
 }
 
@@ -47,10 +47,9 @@ impl<E: Into<BoxError>> From<E> for SourceError {
     }
 }
 
-/// The right to settle one delivery, once.
+/// The handle that acknowledges or dead-letters one delivery at the broker.
 pub trait Receipt: Send + Sync {
-    /// Reports that the message must not be delivered again. An error does no harm, because the
-    /// next delivery is a duplicate.
+    /// Acknowledges the message. A failure is harmless, because the inbox skips the redelivery.
     fn ack(self) -> impl Future<Output = Result<(), BoxError>> + Send;
 
     /// Copies the message to the dead-letter queue with these further headers, and waits for the
@@ -61,9 +60,9 @@ pub trait Receipt: Send + Sync {
         headers: &[(&'static str, String)],
     ) -> impl Future<Output = Result<(), BoxError>> + Send;
 
-    /// Whether the broker has taken the message back, with a connection or a partition. The
-    /// consumer then drops it. To keep the order, all messages of that connection or partition must
-    /// be revoked at once, and for good.
+    /// Whether the broker has taken the message back, after a disconnect or a rebalance. The
+    /// consumer then drops it. To keep the order, revoke all messages of that connection or
+    /// partition at once, and permanently.
     fn is_revoked(&self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! The catalog's facts about a table, as the queries in `sql/catalog` read them. Nothing here judges.
+//! Raw facts about tables, as the queries in `sql/catalog` return them. Other modules check them.
 
 mod parent;
 mod publication;

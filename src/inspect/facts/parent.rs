@@ -1,4 +1,4 @@
-//! The facts about a table, as `sql/catalog/tables.sql` reads them. `defects.rs` judges them.
+//! The facts about a table, as `sql/catalog/tables.sql` reads them. `defects.rs` checks them.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(crate) struct Parent {
     pub(crate) oid: u32,
     pub(crate) name: QualifiedName,
     pub(crate) owner: Owner,
-    /// Whether the owner may create objects in the guard's schema, or without one in the table's.
+    /// Whether the owner has `create` on the schema of inboxd's objects, or else on the table's.
     pub(crate) owner_may_create: bool,
     /// Whether `select`, `insert` or `update` was revoked from the owner.
     pub(crate) owner_lacks_rights: bool,
@@ -29,13 +29,13 @@ pub(crate) struct Parent {
     pub(crate) database: Identifier,
     /// Whether the database refuses new connections.
     pub(crate) is_database_closed: bool,
-    /// The column of `partition by range (column)`.
+    /// The partition key. `None` unless the table is partitioned by range on a single column.
     pub(crate) range_column: Option<Identifier>,
-    /// The comment on that column.
+    /// The comment on the partition key column, where inboxd stores the policy.
     pub(crate) policy_comment: Option<String>,
     pub(crate) columns: Vec<Column>,
     pub(crate) grants: Vec<Grant>,
-    /// The sequences of its columns that have no next value.
+    /// The sequences of the table's columns that have reached their maximum, so inserts fail.
     #[serde(skip)]
     pub(crate) exhausted_sequences: Vec<QualifiedName>,
     #[serde(skip)]
@@ -44,22 +44,22 @@ pub(crate) struct Parent {
     pub(crate) replica_identity: ReplicaIdentity,
     pub(crate) has_row_security: bool,
     pub(crate) forces_row_security: bool,
-    /// Such as 150004 for 15.4.
+    /// PostgreSQL's `server_version_num`, such as 150004 for 15.4.
     pub(crate) server_version: u32,
-    /// Those of the parent itself. An inbox with a guard has its key on the partitions.
+    /// The parent's own indexes. With `inbox_day`, the unique key exists only on the partitions.
     pub(crate) unique_indexes: Vec<Index>,
-    /// The publications that include the table or one of our objects for it.
+    /// The publications that include the table, its partitions, or the schema of inboxd's objects.
     #[serde(skip)]
     pub(crate) publications: Vec<Publication>,
     pub(crate) citus: Citus,
-    /// The tables at the other end of foreign keys, in both directions.
+    /// The tables that this table references, or is referenced by, through foreign keys.
     pub(crate) related_tables: Vec<QualifiedName>,
     pub(crate) triggers: Vec<Trigger>,
-    /// The rules on inserts and updates.
+    /// The table's rewrite rules (`create rule`) on insert or update.
     pub(crate) rules: Vec<Identifier>,
-    /// The columns that the trigger `inboxd_key` protects.
+    /// The key columns, taken from the trigger `inboxd_key`, which rejects updates of them.
     pub(crate) key_trigger_columns: Vec<Identifier>,
-    /// `None` if it has no trigger of ours.
+    /// inboxd's functions, sequence and filter tables. `None` if none of inboxd's triggers exists.
     pub(crate) objects: Option<OwnObjects>,
     pub(crate) partitions: Vec<Relation>,
     pub(crate) descendants: Vec<Descendant>,
@@ -68,7 +68,7 @@ pub(crate) struct Parent {
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) name: Identifier,
-    /// Whether this session may `set role` to it.
+    /// Whether this session may `set role` to the owner.
     pub(crate) is_available: bool,
 }
 
@@ -79,18 +79,18 @@ pub(crate) enum Citus {
     #[default]
     Absent,
     Installed,
-    /// The table's rows are on the workers.
+    /// The table is distributed: its rows are stored on Citus worker nodes.
     Distributed,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Column {
     pub(crate) name: Identifier,
-    /// The type, or the type under its domain.
+    /// The column's type, or the underlying type if that is a domain.
     pub(crate) base_type: QualifiedName,
     pub(crate) is_not_null: bool,
     pub(crate) is_generated: bool,
-    /// The type and the default are SQL, as the server prints it.
+    /// The column's type as `format_type` prints it, such as `character varying(40)`.
     pub(crate) declared_type: String,
     pub(crate) default: Option<String>,
     pub(crate) is_enum: bool,
@@ -98,14 +98,14 @@ pub(crate) struct Column {
     pub(crate) comment: Option<String>,
 }
 
-/// Our objects for an inbox, besides its partitions.
+/// The objects that inboxd has created for an inbox, apart from its partitions.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct OwnObjects {
     pub(crate) names: ObjectNames,
-    /// The sequence's value, as [`Day::number`]. `None` if it has none, or cannot be read.
+    /// The latest day with inserts, from the guard's sequence. `None` if it is unset or unreadable.
     pub(crate) latest_day: Option<i64>,
     pub(crate) functions: Vec<Function>,
-    /// The sequence and the filters.
+    /// The guard's sequence and its filter tables.
     pub(crate) relations: Vec<Relation>,
 }
 
@@ -114,9 +114,9 @@ pub(crate) struct Function {
     pub(crate) name: QualifiedName,
     pub(crate) owner: Identifier,
     pub(crate) comment: Option<String>,
-    /// The SHA-256 of its body.
+    /// The SHA-256 of the function's body.
     pub(crate) checksum: String,
-    /// Its volatility, `definer` for `security definer`, and its settings, with spaces between them.
+    /// Volatility, `security definer` and settings in one string, such as `volatile definer`.
     pub(crate) attributes: String,
     pub(crate) owner_may_execute: bool,
     pub(crate) all_may_execute: bool,
@@ -140,12 +140,11 @@ impl Column {
 }
 
 impl Parent {
-    /// The partitions, without one whose detach has begun.
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Relation> {
         self.partitions.iter().filter(|day| !day.is_detach_pending)
     }
 
-    /// The relations that are named like the guard's sequence and filters.
+    /// The relations whose names match those of the guard's sequence and filter tables.
     pub(crate) fn guard_relations(&self) -> impl Iterator<Item = &Relation> {
         self.objects.iter().flat_map(|ours| &ours.relations)
     }
@@ -154,7 +153,7 @@ impl Parent {
         self.guard_relations().find(|found| found.name == *name)
     }
 
-    /// The tables of the guard's filters, also those that it no longer uses.
+    /// The guard's filter tables, including old ones that are no longer in use.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
         self.guard_relations().filter(|found| {
             found.is_marked()
@@ -177,17 +176,16 @@ impl Parent {
         marker::decode(self.guard_function()?.comment.as_ref()?)
     }
 
-    /// Whether Citus keeps its rows on worker nodes.
     pub(crate) fn is_distributed(&self) -> bool {
         self.citus == Citus::Distributed
     }
 
-    /// Whether it is partitioned by `inbox_day`, and so needs a guard.
+    /// Whether the table is partitioned by `inbox_day`, and so needs the guard to find duplicates.
     pub(crate) fn is_guarded(&self) -> bool {
         matches!(&self.range_column, Some(name) if name.0 == DAY_COLUMN)
     }
 
-    /// `None` if the table is not partitioned as an inbox is.
+    /// `None` unless the table is partitioned by range on `inbox_day` or on a UUID column.
     pub(crate) fn partition_by(&self) -> Option<PartitionBy> {
         match self.column(self.range_column.as_ref()?)? {
             column if column.name.0 == DAY_COLUMN => Some(PartitionBy::InboxDay),
@@ -209,7 +207,7 @@ impl Parent {
         call.strip_suffix("()")?.parse().ok()
     }
 
-    /// The days that have a partition with a unique index of its own.
+    /// The days that have an attached partition, leaving out partitions that are subpartitioned.
     pub(crate) fn attached_days(&self) -> BTreeSet<Day> {
         self.attached()
             .filter(|day| !day.is_partitioned)
@@ -222,7 +220,7 @@ impl Parent {
         marker::decode(self.policy_comment.as_ref()?).filter(StoredPolicy::is_valid)
     }
 
-    /// Whether a policy is stored that is damaged, or that a newer inboxd has written.
+    /// Whether the column comment holds a policy that is invalid, or comes from a newer inboxd.
     pub(crate) fn has_unreadable_policy(&self) -> bool {
         self.policy_comment
             .as_deref()
@@ -230,13 +228,13 @@ impl Parent {
             && self.stored_policy().is_none()
     }
 
-    /// The consumer roles that got their privileges when the policy was stored.
+    /// The consumer roles of the stored policy. They have already been granted their privileges.
     pub(crate) fn stored_consumer_roles(&self) -> Vec<Identifier> {
         self.stored_policy()
             .map_or(Vec::new(), |stored| stored.policy.consumer_roles)
     }
 
-    /// Whether `init` or `adopt` has made it an inbox, under this name or another.
+    /// Whether `init` or `adopt` has made this table an inbox, even if it was renamed since.
     pub(crate) fn is_managed(&self) -> bool {
         self.stored_policy()
             .is_some_and(|stored| stored.table == self.name)
@@ -259,7 +257,7 @@ impl Parent {
 }
 
 impl Parent {
-    /// Citus could not distribute a UUIDv7 inbox that has triggers, or whose days have.
+    /// Whether inboxd may add triggers. They would keep Citus from distributing a UUIDv7 inbox.
     pub(crate) fn takes_triggers(&self) -> bool {
         self.is_guarded() || self.citus == Citus::Absent
     }
@@ -269,7 +267,7 @@ impl Parent {
         objects.is_some_and(|ours| day.triggers.contains(&Trigger::change_on_day(&ours.names)))
     }
 
-    /// Our triggers on the inbox that were renamed.
+    /// The triggers that call one of inboxd's functions, but that somebody has renamed.
     pub(crate) fn stray_triggers(&self) -> impl Iterator<Item = &Trigger> {
         self.triggers.iter().filter(|trigger| {
             !trigger.has_our_name() && self.functions().any(|ours| ours.name == trigger.function)

@@ -4,14 +4,13 @@ use serde::Deserialize;
 
 use crate::inbox::Identifier;
 
-/// A row of `sql/catalog/publications.sql`.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Publication {
     pub(crate) name: Identifier,
     pub(crate) is_for_all_tables: bool,
     /// The option `publish_via_partition_root`.
     pub(crate) is_via_root: bool,
-    /// Whether it publishes inserts, but no deletes.
+    /// Whether the publication publishes inserts but not deletes.
     pub(crate) omits_deletes: bool,
     pub(crate) tables: Vec<u32>,
     pub(crate) tables_with_column_list: Vec<u32>,

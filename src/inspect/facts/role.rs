@@ -4,7 +4,6 @@ use serde::Deserialize;
 
 use crate::inbox::{Identifier, QualifiedName};
 
-/// A role in relation to one table, as `sql/catalog/roles.sql` reads it.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct RoleFacts {
     pub(crate) name: Identifier,
@@ -13,11 +12,11 @@ pub(crate) struct RoleFacts {
     pub(crate) may_use_schema: bool,
     pub(crate) may_insert: bool,
     pub(crate) may_select: bool,
-    /// The sequences in the table's defaults that it may not use.
+    /// The sequences in the table's column defaults that the role has no privilege to use.
     pub(crate) closed_sequences: Vec<QualifiedName>,
     pub(crate) is_under_row_security: bool,
     pub(crate) insert_policies: Vec<InsertPolicy>,
-    /// The roles in the inbox's stored policy whose privileges it has.
+    /// The roles named in the inbox's stored policy whose privileges this role inherits.
     pub(crate) groups: Vec<Identifier>,
     pub(crate) settings: Vec<SessionSetting>,
 }
@@ -27,7 +26,7 @@ pub(crate) struct RoleFacts {
 pub(crate) struct InsertPolicy {
     pub(crate) name: Identifier,
     pub(crate) is_permissive: bool,
-    /// False if its condition is a constant that no row meets.
+    /// False if the policy rejects every row, as with `with check (false)`.
     pub(crate) may_pass: bool,
 }
 

@@ -1,8 +1,9 @@
-//! A trigger as the catalog has it, and those that inboxd makes:
+//! Triggers as the catalog describes them, and the triggers that inboxd creates:
 //!
-//! - `inboxd_guard`, `inboxd_key` and `inboxd_day` on the inbox, which are the guard;
-//! - `inboxd_update` and `inboxd_delete` on the inbox, which check statements for `ctid`;
-//! - the change trigger `inboxd_change` on each day and filter.
+//! - `inboxd_guard` finds duplicates, and `inboxd_key` and `inboxd_day` reject updates of the key
+//!   and the day;
+//! - `inboxd_update` and `inboxd_delete` reject statements that select rows by `ctid` alone;
+//! - `inboxd_change` records a truncated partition or a modified filter table.
 
 use serde::Deserialize;
 
@@ -22,10 +23,10 @@ pub(crate) struct Trigger {
     pub(crate) function: QualifiedName,
     kind: u8,
     pub(crate) is_enabled: bool,
-    /// Whether it also fires with `session_replication_role = replica`.
+    /// Whether the trigger also fires with `session_replication_role = replica`.
     fires_always: bool,
     has_condition: bool,
-    /// Whether it has `update of`, and `inbox_day` is not among those columns.
+    /// Whether the trigger has an `update of` column list that leaves out `inbox_day`.
     is_for_other_columns: bool,
 }
 
@@ -73,7 +74,7 @@ impl Trigger {
         }
     }
 
-    /// Whether it has the name of a trigger that we put on the inbox itself.
+    /// Whether the trigger is named like one that inboxd creates on the parent table.
     pub(crate) fn has_our_name(&self) -> bool {
         let suffix = self.name.0.strip_prefix("inboxd_");
         matches!(suffix, Some("guard" | "key" | "day" | "update" | "delete"))
@@ -87,7 +88,8 @@ impl Trigger {
         self.kind & BEFORE != 0
     }
 
-    /// The move of a duplicate is an update, which PostgreSQL executes as a delete and an insert.
+    /// Whether the trigger fires when the guard moves a duplicate's stored row to another
+    /// partition. That is an update, which PostgreSQL executes as a delete and an insert.
     pub(crate) fn fires_for_moves(&self) -> bool {
         let is_on_update = self.kind & UPDATE != 0 && !self.is_for_other_columns;
         if self.is_for_each_row() {

@@ -1,4 +1,4 @@
-//! Names the transactions that are in the way of a step, or of inserts.
+//! Finds the transactions that block a maintenance step or inserts, for use in error messages.
 //!
 //! A transaction is named only if it has lasted for much of the wait. Busy consumers always have
 //! short ones open, and those are not the cause.
@@ -17,24 +17,24 @@ use crate::{
     postgres::{Role, Session, Sql, sql, sql_file},
 };
 
-/// A lock that lasts this long is a failure. It is also the longest that we watch a transaction.
+/// A lock that blocks inserts for this long is reported. No transaction is watched for longer.
 const LONG_LOCK: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_NAMED: usize = 3;
 
-/// The transactions that a statement has waited for.
+/// The kinds of transaction that can block a statement.
 #[derive(Clone, Copy)]
 pub(crate) enum WaitsFor {
-    /// Any transaction that uses the inbox.
+    /// Any transaction that reads or writes the inbox.
     Users,
-    /// Those that change its rows or its definition.
+    /// Transactions that change the rows or the definition of the inbox.
     Writers,
-    /// Also every older snapshot in the database, as `detach … finalize` and index builds do.
+    /// The inbox's users and every older snapshot. `detach … finalize` and index builds await both.
     Snapshots,
 }
 
-/// A lock of another transaction. Without `pg_read_all_stats`, some fields of other roles' sessions are hidden.
+/// Another transaction's lock. Details of other roles' sessions need `pg_read_all_stats`.
 #[derive(Deserialize)]
 pub(crate) struct Blocker {
     id: String,
@@ -48,7 +48,7 @@ pub(crate) struct Blocker {
     table_oid: Option<u32>,
 }
 
-/// Adds the blocking transactions to the error of a statement that has `waited` and timed out.
+/// Adds the blocking transactions to the error of a statement that timed out after `waited`.
 pub(crate) async fn explain(
     session: &mut Session,
     inbox: &Parent,
@@ -88,7 +88,7 @@ pub(crate) async fn explain(
     }
 }
 
-/// The transactions that hold or await a lock behind which inserts queue, for a whole second.
+/// Returns the transactions that have blocked inserts for a second by holding or awaiting a lock.
 pub(crate) async fn of_inserts(session: &mut Session, inboxes: &[&Parent]) -> Result<Vec<Blocker>> {
     let matches = sql!(
         "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
@@ -98,7 +98,7 @@ pub(crate) async fn of_inserts(session: &mut Session, inboxes: &[&Parent]) -> Re
     lasting(session, &matches, blockers, LONG_LOCK).await
 }
 
-/// Those of the blockers that are still there after this time.
+/// Watches the blockers for `time`, and returns those whose transactions are still open.
 async fn lasting(
     session: &mut Session,
     matches: &Sql,
@@ -123,7 +123,7 @@ async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
 }
 
 impl Blocker {
-    /// Whether its locks include the inbox, an attached day or a part of the guard.
+    /// Whether this lock is on the inbox, on one of its partitions, or on an object of its guard.
     pub(crate) fn locks(&self, inbox: &Parent) -> bool {
         let used = inbox.attached().chain(inbox.guard_relations());
         let mut oids = used.map(|relation| relation.oid).chain([inbox.oid]);

@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct ServerState {
     pub(crate) now: DateTime<Utc>,
-    /// Our own clock when the answer came.
+    /// The time on inboxd's own host when the query returned, to compare with the database's clock.
     #[serde(default = "crate::clock::now")]
     pub(crate) host_time: DateTime<Utc>,
     pub(crate) is_read_only: bool,
@@ -53,7 +53,6 @@ pub(crate) async fn may_create_in(
     session.fetch_value(&Role::Login, query).await
 }
 
-/// Fails if one of the roles of the setting `consumer_roles` does not exist.
 pub(crate) async fn require_roles(session: &mut Session, roles: &[Identifier]) -> Result<()> {
     let query = sql!(
         "select unnest(array[{names}]::text[]) except select rolname::text from pg_roles",
@@ -67,7 +66,6 @@ pub(crate) async fn require_roles(session: &mut Session, roles: &[Identifier]) -
     })
 }
 
-/// The present day by the database's clock.
 pub(crate) async fn today(session: &mut Session) -> Result<Day> {
     Ok(Day::containing(server_state(session).await?.now))
 }

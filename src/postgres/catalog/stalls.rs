@@ -1,4 +1,4 @@
-//! Reads the transactions that write to inboxes. `health/stall.rs` judges them.
+//! Reads the transactions that write to inboxes. `health/stall.rs` decides if inserts are stuck.
 
 use serde::Deserialize;
 
@@ -14,13 +14,13 @@ pub(crate) struct Writer {
     pub(crate) inbox: u32,
     /// The virtual id of the transaction.
     pub(crate) id: String,
-    /// Whether it waits for the disk, or we may not see the state of its session.
+    /// Whether the transaction may be stuck: it waits for I/O, or its state is hidden from us.
     is_in_doubt: bool,
     pub(crate) is_committing: bool,
-    /// Its wait for a lock or a standby, as a sentence. `None` also for a duplicate that waits for
-    /// its first delivery.
+    /// A sentence that describes the transaction's wait for a lock or a standby. `None` if it is
+    /// not waiting, or only waits for another delivery of the same message.
     pub(crate) wait: Option<String>,
-    /// The server's count of the inbox's rows. Sessions that commit update it about once a second.
+    /// The inbox's live rows, from the server's statistics. Commits show after about a second.
     pub(crate) committed_rows: i64,
 }
 

@@ -1,4 +1,4 @@
-//! The sizes of days, and the counters that PostgreSQL keeps for days and filters.
+//! Reads the sizes and PostgreSQL's activity counters of daily partitions and of filter tables.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,6 @@ use crate::{
     postgres::{Session, Sql, citus, sql_file},
 };
 
-/// The statistics of each table, by its oid.
 pub(crate) type StatisticsByTable = HashMap<u32, Statistics>;
 
 /// A row of `sql/catalog/statistics.sql`.
@@ -20,16 +19,15 @@ pub(crate) type StatisticsByTable = HashMap<u32, Statistics>;
 pub(crate) struct Statistics {
     pub(crate) oid: u32,
     pub(crate) bytes: Option<i64>,
-    /// The best estimate of the number of rows.
     pub(crate) rows: i64,
-    /// Follows committed inserts and deletes. Vacuum and analyze replace it by their own count.
+    /// The live rows. Commits adjust this counter, and vacuum and analyze overwrite it.
     pub(crate) live: i64,
     pub(crate) dead: i64,
     /// `inserted` and `deleted` include rows that were rolled back.
     pub(crate) inserted: i64,
     pub(crate) deleted: i64,
     pub(crate) vacuums: i64,
-    /// The scans of its indexes, and the rows that they have found.
+    /// The number of scans of the table's indexes. `fetched` counts the rows that they found.
     pub(crate) scans: i64,
     pub(crate) fetched: i64,
 }
@@ -40,8 +38,8 @@ impl Statistics {
     }
 }
 
-/// Brings the statistics up to date. A size costs a dozen system calls, so only today's is
-/// measured again, unless the catalog has changed.
+/// Refreshes `known`. Measuring a table's size costs a dozen system calls, so only today's
+/// partition is measured again, unless the catalog has changed.
 pub(crate) async fn update(
     session: &mut Session,
     known: &mut StatisticsByTable,

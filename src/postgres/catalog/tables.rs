@@ -1,4 +1,4 @@
-//! Reads the facts about tables. One statement reads all of them, so that they fit together.
+//! Reads the catalog's facts about tables, in one statement so that they share one snapshot.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::{
     postgres::{Session, sql, sql_file},
 };
 
-/// The rows of `sql/catalog/tables.sql` and of the files that add to it.
+/// The combined result of `tables.sql`, `publications.sql`, `roles.sql` and `sequences.sql`.
 #[derive(Deserialize)]
 struct Rows {
     #[serde(flatten)]
@@ -19,11 +19,12 @@ struct Rows {
     exhausted_sequences: Vec<(u32, QualifiedName)>,
 }
 
-/// The tables that inboxd has marked, and those with these names.
+/// Reads the tables with a "Managed by inboxd" comment, and the tables in `names`.
 pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Result<Candidates> {
     let mut candidates = read(session, names, false).await?;
-    // The server prints a function as it is now, but its comment as it was when the query began. A
-    // difference between them is real only if no run has changed the guard's state since.
+    // The server returns a function's current body, but its comment as of the query's snapshot.
+    // During a concurrent run, an intact guard can therefore look damaged. So read the catalog
+    // again until the guard's state stops changing.
     while candidates.tables.iter().any(Parent::has_other_day_function) {
         let again = read(session, names, false).await?;
         let states =
@@ -36,7 +37,7 @@ pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Re
     Ok(candidates)
 }
 
-/// One table, without the facts about roles and sequences that only the verdict needs.
+/// Reads one table, without the facts about roles and sequences that only health checks need.
 pub(crate) async fn find_table(
     session: &mut Session,
     name: &QualifiedName,
@@ -50,7 +51,7 @@ pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result
     find_table(session, name).await?.ok_or_else(missing)
 }
 
-/// A value that stays the same as long as [`tables`] would return the same.
+/// Returns a cheap fingerprint of the catalog, which changes when the result of [`tables`] does.
 pub(crate) async fn version(session: &mut Session, names: &[QualifiedName]) -> Result<Value> {
     let query = sql!(
         "select ({version}), (select sum(hashtext(used::text)) from ({sequences}) as used)",

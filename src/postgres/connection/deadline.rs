@@ -1,7 +1,7 @@
-//! Deadlines in the client, for connections that have become silent.
+//! Client-side timeouts, so that inboxd does not hang on a connection that stops responding.
 //!
-//! Some statements take many minutes. So while an answer is late, a second connection checks that
-//! the server still works on it. A backend whose answer was lost is terminated, to free its locks.
+//! Some statements take minutes, so a second connection checks that the server is still executing a
+//! slow one. If the response was lost, inboxd terminates the backend to free its locks.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The server's own timeout has a better message, so it comes first.
+/// The client waits this much longer than `statement_timeout`, whose error message is clearer.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// One idle check proves nothing: the answer may be on its way.
+/// A backend must be seen idle twice, because the first time its response may be in transit.
 const MAX_IDLE_CHECKS: u32 = 2;
 const MAX_FAILED_CHECKS: u32 = 8;
 
-/// The last sign of life of a task. A session gives one with each statement, and while it waits.
+/// The time when a task was last active. A session updates it for each statement and while waiting.
 #[derive(Debug, Clone)]
 pub(crate) struct Heartbeat(watch::Sender<Instant>);
 
@@ -46,7 +46,6 @@ impl Heartbeat {
     }
 }
 
-/// Watches one backend.
 pub(crate) struct Deadline<'a> {
     pub(crate) options: &'a PgConnectOptions,
     pub(crate) pid: i32,
@@ -55,7 +54,7 @@ pub(crate) struct Deadline<'a> {
 }
 
 impl Deadline<'_> {
-    /// Waits for the answer to a statement. After an error the connection must be closed.
+    /// Waits for a statement's response. After an error, the caller must close the connection.
     pub(crate) async fn wait_for<T>(
         &self,
         answer: impl Future<Output = T>,
@@ -77,7 +76,7 @@ impl Deadline<'_> {
         Err(Error::new(ErrorKind::Unreachable, message))
     }
 
-    /// Ends when no answer can be expected any more.
+    /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
     async fn silence(&self) {
         let (mut idle, mut failed) = (0, 0);
         while idle < MAX_IDLE_CHECKS && failed < MAX_FAILED_CHECKS {
@@ -86,13 +85,13 @@ impl Deadline<'_> {
             match self.query_backend(sql!("state not like 'idle%'")).await {
                 Ok(false) => idle += 1,
                 Err(error) if error.kind == ErrorKind::Unreachable => failed += 1,
-                // A server that refuses one more connection is alive.
+                // Any other error, such as "too many connections", shows that the server is up.
                 Ok(true) | Err(_) => (idle, failed) = (0, 0),
             }
         }
     }
 
-    /// Evaluates a condition on the backend's row in `pg_stat_activity`. False if it has none.
+    /// Evaluates a condition on the backend's row in `pg_stat_activity`. False if the row is gone.
     async fn query_backend(&self, condition: Sql) -> Result<bool> {
         // After a failover, another session may have the same pid.
         let query = sql!(

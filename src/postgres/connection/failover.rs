@@ -1,4 +1,4 @@
-//! Opens sessions. With several hosts, it finds the one that accepts writes.
+//! Opens database sessions. If the URL lists several hosts, finds the one that accepts writes.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -8,10 +8,9 @@ use tokio::{task::JoinSet, time::timeout};
 use super::{ConnectionString, Heartbeat, Session, url::Host};
 use crate::error::{Error, ErrorKind, Result};
 
-/// A host that is silent for this long no longer keeps the next one from being tried.
+/// If a host has not responded after this time, the next host is tried in parallel.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// The database with the inboxes.
 #[derive(Debug, Clone)]
 pub(crate) struct Database {
     target: Arc<ConnectionString>,
@@ -26,8 +25,8 @@ impl Database {
         }
     }
 
-    /// Connects to the first host that accepts writes. If there is none, a read-only host serves,
-    /// unless `target_session_attrs` forbids that.
+    /// Connects to the first host that accepts writes. Falls back to a read-only host, unless
+    /// `target_session_attrs` forbids that.
     pub(crate) async fn connect(&self) -> Result<Session> {
         self.heartbeat.beat();
         let mut hosts = self.target.hosts.iter().cloned();
@@ -60,7 +59,7 @@ impl Database {
     async fn connect_to(self, host: Host) -> Result<Session> {
         let open =
             || async { Session::open(self.target.options(&host)?, self.heartbeat.clone()).await };
-        // A tiny `statement_timeout` of the role can cancel the statement that raises it.
+        // Retry, because a tiny `statement_timeout` on the role can cancel our first `set`.
         let retries = ConstantBuilder::new()
             .with_delay(Duration::ZERO)
             .with_max_times(20);

@@ -1,4 +1,4 @@
-//! Connections: from the URL to a session whose every statement has a role and a deadline.
+//! Turns a database URL into a session, which runs each statement with a set role and a timeout.
 
 mod deadline;
 mod failover;

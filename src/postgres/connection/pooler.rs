@@ -1,6 +1,6 @@
 //! Accepts a pooler such as pgbouncer in session mode, and refuses one in transaction mode.
 //!
-//! In transaction mode, our settings and locks would stay on connections that others use next.
+//! In transaction mode, inboxd's settings and advisory locks would leak to other clients.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use tokio::time::timeout;
 
 use crate::error::{Error, Result};
 
-/// A pool in session mode may have no second backend to give.
+/// Limits the wait for a second connection, because a pool in session mode may have none free.
 const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A pooler passes the time zone on with `set`, and not when the backend starts.
+/// Detects a pooler: it sets the time zone with `set`, so the setting's source is not `client`.
 const BACKEND: &str = "set local statement_timeout = 0; set local search_path = pg_catalog;
     select pg_backend_pid(), source = 'client' from pg_settings where name = 'TimeZone'";
 
@@ -37,7 +37,7 @@ pub(crate) async fn require_own_backend(
     Ok(())
 }
 
-/// The backend's pid, and whether the connection is direct.
+/// Returns the backend's pid, and `true` if there is no pooler in between.
 async fn backend(connection: &mut PgConnection) -> sqlx::Result<(i32, bool)> {
     let row = sqlx::raw_sql(BACKEND).fetch_one(connection).await?;
     Ok((row.try_get(0)?, row.try_get(1)?))

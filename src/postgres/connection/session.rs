@@ -1,7 +1,7 @@
 //! A database session. It sends all statements, except the checks of `deadline.rs` and `pooler.rs`.
 //!
-//! A transaction is sent as one message, so a lost answer or a cancelled task never leaves one
-//! open. Every wait has a deadline.
+//! A whole transaction is sent as one query string, so a lost response or a cancelled task never
+//! leaves a transaction open. Every wait has a timeout.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 pub(crate) struct Session {
-    /// `None` after a statement got no answer.
+    /// The connection is dropped, leaving `None`, when a statement gets no response.
     connection: Option<PgConnection>,
     options: PgConnectOptions,
     heartbeat: Heartbeat,
@@ -74,7 +74,6 @@ impl Session {
         Ok(session)
     }
 
-    /// Executes a script up to its first error.
     pub(crate) async fn execute(&mut self, script: &Script) -> Result<()> {
         for part in &script.parts {
             match part {
@@ -101,8 +100,8 @@ impl Session {
             .await
     }
 
-    /// Returns the rows of a file in `sql/catalog`. Such a file has no placeholders, so that it runs
-    /// in psql as it stands. It takes each input from a setting, such as `inboxd.table`.
+    /// Runs a query from `sql/catalog`. These files have no placeholders, so that they run in psql
+    /// unchanged. Each input is passed as a setting, such as `inboxd.table`.
     pub(crate) async fn read_catalog<T: DeserializeOwned>(
         &mut self,
         file: &'static str,
@@ -117,7 +116,7 @@ impl Session {
             .await
     }
 
-    /// The one row of a file in `sql/catalog` that describes a table.
+    /// Runs a query from `sql/catalog` that returns one row about `table`.
     pub(crate) async fn describe<T: DeserializeOwned>(
         &mut self,
         file: &'static str,
@@ -130,14 +129,14 @@ impl Session {
         row.ok_or_else(|| Error::new(ErrorKind::Refused, format!("{} was dropped", table.name)))
     }
 
-    /// As [`Self::read_catalog`], for a query that takes longer to plan than to execute. It is
-    /// prepared once in each session, and returns one row.
+    /// Runs a one-row catalog query that takes longer to plan than to execute. The query is
+    /// therefore prepared once per session.
     pub(crate) async fn read_prepared<T: DeserializeOwned>(
         &mut self,
         query: Sql,
         inputs: &[(&str, String)],
     ) -> Result<T> {
-        // A pooler's backend may still have the statements of an earlier session.
+        // Use a random name: a pooled backend may still have an earlier client's statements.
         let new_name = || Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
         let known = self.prepared.get(&query).cloned();
         let name = known.clone().unwrap_or_else(new_name);
@@ -181,7 +180,6 @@ impl Session {
             .await
     }
 
-    /// Returns the result of a query that selects one `json` value.
     pub(crate) async fn fetch_json<T: DeserializeOwned>(
         &mut self,
         role: &Role,
@@ -211,7 +209,7 @@ impl Session {
         self.send(message, script.statement_timeout).await
     }
 
-    /// Sends statements as one message, which the server runs as one transaction. Returns the
+    /// Sends statements as one query string, which the server runs as one transaction. Returns the
     /// first column of the last row.
     async fn send(&mut self, statements: Vec<Sql>, timeout: Duration) -> Result<Option<String>> {
         let lost = || Error::new(ErrorKind::Unreachable, "the connection was lost");
@@ -230,8 +228,8 @@ impl Session {
     }
 }
 
-/// Citus sends the whole message that has an `alter table` to its workers, where the other statements
-/// fail. Within `execute`, it sees only the one statement.
+/// Wraps a statement in `execute`, so that Citus sees it alone. Citus forwards a whole query string
+/// that contains an `alter table` to its workers, where the other statements would fail.
 fn isolate_for_citus(statement: &Sql) -> Sql {
     sql!(
         "do $body$ begin execute {text}; end $body$",

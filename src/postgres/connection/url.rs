@@ -1,6 +1,6 @@
-//! `DATABASE_URL` and the `PG…` variables as libpq reads them: hosts, password file and TLS modes.
+//! Parses `DATABASE_URL` and the `PG…` environment variables by the rules of libpq.
 //!
-//! No error repeats a value, because a mistyped password can end up in any of them.
+//! Error messages never quote a value, because a mistyped password can end up in any part of a URL.
 
 mod parameters;
 #[cfg(test)]
@@ -28,20 +28,19 @@ pub(crate) struct ConnectionString {
     pub(crate) connect_timeout: Duration,
     password: Option<SecretString>,
     ssl_mode: PgSslMode,
-    /// `None` for the system's certificates.
+    /// The CA file for TLS. `None` means that the system's certificates are used.
     root_certificate: Option<PathBuf>,
     passed_to_sqlx: Parameters,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Host {
-    /// A name, an address, or the folder of a socket. Empty for the default socket.
+    /// A host name, an IP address, or a Unix socket's directory. Empty for the default socket.
     name: String,
     port: u16,
 }
 
 impl ConnectionString {
-    /// Reads a URL. `variable` returns an environment variable.
     pub(crate) fn parse(
         text: &str,
         variable: impl Fn(&str) -> Option<String>,
@@ -64,9 +63,9 @@ impl ConnectionString {
         })
     }
 
-    /// The options for one connection. The password file is read each time, as it may be rotated.
+    /// Builds the options for one connection. Rereads the password file, which may be rotated.
     pub(crate) fn options(&self, host: &Host) -> sqlx::Result<PgConnectOptions> {
-        // sqlx reads the password file only along with a URL. Sockets are `localhost` there.
+        // sqlx reads `.pgpass` only when it parses a URL. In that file, a socket is `localhost`.
         let is_socket = host.name.starts_with('/') || host.name.is_empty();
         let mut url =
             Url::parse("postgres://?application_name=inboxd").map_err(sqlx::Error::config)?;
@@ -141,7 +140,7 @@ fn connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
     }
 }
 
-/// The mode and the root certificate, by the rules of libpq.
+/// Chooses the TLS mode and the root certificate by the rules of libpq.
 fn tls(
     mode: Option<&str>,
     root: Option<&str>,
@@ -182,7 +181,7 @@ impl fmt::Display for Host {
     }
 }
 
-/// `database shop at db1:5432, db2:5432`
+/// Formats the target without credentials, as in `database shop at db1:5432, db2:5432`.
 impl fmt::Display for ConnectionString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();

@@ -1,5 +1,5 @@
 //! The statements that set what a partition does not inherit: row-level security, the replica
-//! identity, and storage parameters. `inbox/descendants.rs` decides which are needed.
+//! identity, and storage parameters.
 
 use crate::{
     inbox::{Identifier, QualifiedName},
@@ -7,7 +7,7 @@ use crate::{
     postgres::{Sql, sql},
 };
 
-/// A partitioned table has no storage parameters, so a new day takes those of the newest one.
+/// Copies the newest partition's storage parameters to a new one, since the parent cannot have any.
 pub(crate) fn copy_storage_parameters(partition: &QualifiedName, newest: &Relation) -> Option<Sql> {
     let parameters = newest.storage_parameters.iter().filter_map(|text| {
         let (name, value) = text.split_once('=')?;
@@ -29,7 +29,7 @@ pub(crate) fn row_security(table: &QualifiedName, is_enabled: bool) -> Sql {
     sql!("alter table {table} {verb} row level security", table, verb)
 }
 
-/// The identity `using index` becomes the default, because the index belongs to another table.
+/// Sets a replica identity. `using index` becomes `default`, because the index is another table's.
 pub(crate) fn replica_identity(table: &QualifiedName, identity: ReplicaIdentity) -> Sql {
     let identity = sql!(match identity {
         ReplicaIdentity::Full => "full",

@@ -1,4 +1,4 @@
-//! The statements that change our comments: the policy of an inbox, and the marker of a day.
+//! Writes the SQL comments in which inboxd stores an inbox's policy and each partition's state.
 
 use super::{grants, keep_while};
 use crate::{
@@ -19,7 +19,7 @@ pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
     sql!("comment on table {partition} is null", partition)
 }
 
-/// Stores the policy with the table, and puts new consumer roles and a new condition into effect.
+/// Stores the policy, grants access to new consumer roles, and compiles the `keep_while` condition.
 pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     let (table, policy) = (&inbox.parent, inbox.policy());
     let mut statements = vec![replace_policy(table, &inbox.stored)];

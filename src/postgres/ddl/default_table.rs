@@ -1,4 +1,4 @@
-//! The table that `inboxd init` creates. Any other shape is the user's own, and is adopted.
+//! The table that `inboxd init` creates. For other columns, users create a table and adopt it.
 
 use uuid::Uuid;
 
@@ -46,7 +46,7 @@ pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
     Script::transaction(Role::owner(&inbox.parent.owner), statements.concat())
 }
 
-/// An insert as consumers do it. Its id is a UUIDv7 of this day, so either kind of inbox takes it.
+/// An example insert for users. Its id is a UUIDv7 from today, which every kind of inbox accepts.
 pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
     let milliseconds = today.start().timestamp_millis().unsigned_abs();
     let id: Uuid = uuid::Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
@@ -58,7 +58,7 @@ pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
     format!("{};", insert(&table, id, "orders"))
 }
 
-/// `table` is a name as SQL has it, with any quotes that it needs.
+/// The caller must already have quoted `table` as SQL requires.
 pub(crate) fn insert(table: &str, id: Uuid, topic: &str) -> Sql {
     sql!(
         "insert into {table} (message_id, topic) values ({id}, {topic}) on conflict do nothing",

@@ -1,4 +1,4 @@
-//! The statements that grant and revoke. `inbox/privileges.rs` has the rule.
+//! The `grant` and `revoke` statements. `inspect/privileges.rs` decides which role gets what.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::{
     postgres::{Sql, sql, sql_file},
 };
 
-/// Leaves these relations of an inbox to its owner, and lets its readers read them.
+/// Revokes all but the owner's privileges on `relations`, then lets the inbox's readers read them.
 pub(crate) fn restrict(inbox: &Parent, relations: Vec<&QualifiedName>) -> Vec<Sql> {
     let mut statements = vec![revoke_all_on_relations(&relations)];
     let readers = inbox.readers();
@@ -38,7 +38,7 @@ pub(crate) fn revoke_all_on_relations(relations: &[&QualifiedName]) -> Sql {
     revoke_all(Some(sql!("array[{names}]", names)), None, None)
 }
 
-/// Only for the tables that this transaction has created. Older ones keep their grants.
+/// Revokes default grants on the control tables created in this transaction, but not on older ones.
 pub(crate) fn revoke_all_on_new_control_tables() -> Sql {
     let new = sql!(
         "array(select oid from pg_class
@@ -47,7 +47,7 @@ pub(crate) fn revoke_all_on_new_control_tables() -> Sql {
     revoke_all(Some(new), None, None)
 }
 
-/// A role that may execute a `security definer` function could run it on a table of its own.
+/// Otherwise another role could use our `security definer` function in a trigger on its own table.
 pub(crate) fn revoke_all_on_function(function: &QualifiedName, arguments: &str) -> Sql {
     revoke_all(
         None,
@@ -69,10 +69,9 @@ fn revoke_all(relations: Option<Sql>, function: Option<String>, schema: Option<&
     )
 }
 
-/// Lets a role of `consumer_roles` insert and read.
 pub(crate) fn grant_to_consumer(inbox: &QualifiedName, role: &Identifier) -> Sql {
-    // Each grant is only tried if it is needed. The inbox's owner may not own the schema, and any
-    // DDL breaks a blue/green deployment.
+    // Grant only what is missing. The inbox's owner may lack the right to grant on the schema, and
+    // any DDL, even a redundant grant, breaks a managed blue/green deployment.
     sql!(
         "do $body$ begin
   if not has_table_privilege({role_name}, {inbox_name}, 'insert')

@@ -1,7 +1,7 @@
-//! `keep_while`: keeps a day as long as one of its rows matches the operator's condition.
+//! The `keep_while` setting keeps an expired partition while one of its rows matches a condition.
 //!
-//! An explicit setting is compiled into a function of the owner. The stored text is only shown.
-//! An inbox has one such function, so the condition that was stored last applies to all replicas.
+//! A configured condition is compiled into a function; the copy in the stored policy is never run.
+//! An inbox has one such function, so the condition stored last applies to all inboxd processes.
 
 use super::grants;
 use crate::{
@@ -10,9 +10,9 @@ use crate::{
     postgres::{Sql, sql, sql_file},
 };
 
-/// Fails if the condition does not fit the table. It reads no row.
+/// Fails if the condition is not valid SQL for this table. The check reads no rows.
 pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
-    // The alias rejects a condition that names the table. It would fail for the days.
+    // The alias rejects a condition that uses the inbox's name, which would fail on a partition.
     let query = format!(
         "select from {} as day where ({condition}\n) limit 0",
         table.quoted()
@@ -24,7 +24,7 @@ pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
     )
 }
 
-/// Creates the function, if this process has the policy's condition as an explicit setting.
+/// Creates the `keep_while` function, but only if this process is configured with the condition.
 pub(crate) fn compile(inbox: &Inbox) -> Vec<Sql> {
     let is_current = |condition: &&String| inbox.policy().keep_while.as_ref() == Some(condition);
     let Some(condition) = inbox.settings.keep_while.as_ref().filter(is_current) else {
@@ -38,9 +38,9 @@ pub(crate) fn compile(inbox: &Inbox) -> Vec<Sql> {
     ]
 }
 
-/// Fails if a partition has unfinished work. Empty if no replica has a condition.
+/// Returns statements that fail if a row of the partition matches `keep_while`, if that is set.
 ///
-/// The function is compiled again if possible, because somebody may have dropped it.
+/// They first recreate the condition's function if possible, in case somebody has dropped it.
 pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
     let mut statements = compile(inbox);
     if inbox.policy().keep_while.is_some() {
@@ -53,7 +53,7 @@ pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
     statements
 }
 
-/// It is named after the inbox's id, which a rename does not change.
+/// The function is named after the inbox's id, so that renaming the inbox does not lose it.
 pub(crate) fn function(names: &ObjectNames, stored: &StoredPolicy) -> QualifiedName {
     names
         .prefix

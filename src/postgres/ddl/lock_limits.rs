@@ -16,11 +16,11 @@ use crate::{
     },
 };
 
-/// For a lock that other sessions queue behind. With the work itself, they wait up to 100 ms.
+/// The longest wait for a lock that blocks inserts. It leaves 20 ms of their 100 ms for the work.
 pub(crate) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
 
-/// Locks a table that inserts use, with its partitions. Inserts wait up to 80 ms, and then for the
-/// rest of the transaction. The first lock makes autovacuum give way, and blocks no insert.
+/// Locks a table and its partitions. Inserts wait up to 80 ms, plus the rest of the transaction. A
+/// weaker lock is taken first, which cancels any autovacuum without blocking inserts.
 pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql> {
     vec![
         sql!("lock table {table} in share update exclusive mode", table),
@@ -39,7 +39,7 @@ pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql
     ]
 }
 
-/// Takes an exclusive lock without queueing for it. The first lock makes autovacuum give way.
+/// Locks a table exclusively, or fails if it is in use. A weaker lock first cancels any autovacuum.
 pub(crate) fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
     vec![
         sql!("lock table {table} in share update exclusive mode", table),
@@ -64,12 +64,12 @@ pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql
     )
 }
 
-/// Executes statements that change the partitions of an inbox, as its owner. They may take long,
-/// because `keep_while` and the attach of a detached day read all rows of that day.
+/// Runs statements that change an inbox's partitions, as its owner. The timeout is long, because
+/// checking `keep_while` or reattaching a partition reads all of that partition's rows.
 pub(crate) async fn execute(session: &mut Session, table: &Parent, part: Part) -> Result<()> {
-    // Attaching or detaching a day locks the tables at the other end of foreign keys, a default
-    // partition, and with a plain detach the inbox. Other sessions queue behind each of these locks
-    // until the last one is granted, so the waits share the limit.
+    // An attach or detach also locks the tables linked by foreign keys and any default partition. A
+    // plain detach locks the inbox too. Other sessions queue behind each lock until the last one is
+    // granted, so the 80 ms limit is divided among the locks.
     let locks_inbox = table.default_partition().is_some() || needs_plain_detach(table);
     let lock_timeout = match u32::try_from(table.related_tables.len() + usize::from(locks_inbox)) {
         Ok(0) | Err(_) => LOCK_TIMEOUT,
@@ -81,9 +81,9 @@ pub(crate) async fn execute(session: &mut Session, table: &Parent, part: Part) -
         .await
 }
 
-/// Whether a detach cannot be concurrent, and so locks the whole inbox. Citus refuses a concurrent
-/// one. It also evaluates the partition's checks, and cannot be confined to the owner's rights, so it
-/// is not used if a check calls another role's code.
+/// Whether a detach must lock the whole inbox instead of running concurrently. Citus refuses a
+/// concurrent detach. We also avoid one if a check constraint calls user-defined code, because that
+/// detach cannot be confined to the owner's rights, and the code could gain ours.
 pub(crate) fn needs_plain_detach(table: &Parent) -> bool {
     table.is_distributed()
         || table

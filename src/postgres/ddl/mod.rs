@@ -1,4 +1,4 @@
-//! The statements that create and change an inbox's objects. Steps, `init` and `adopt` share them.
+//! The DDL for an inbox's objects, shared by maintenance steps, `inboxd init` and `inboxd adopt`.
 
 pub(crate) mod alter;
 pub(crate) mod comments;

@@ -1,7 +1,7 @@
-//! The statements that create, attach, detach and drop partitions.
+//! The statements that create and attach partitions.
 //!
-//! Inserts queue behind an exclusive lock on the inbox, such as that of `create table … partition
-//! of`. Only a plain detach and [`lock_briefly`] wait for one, for up to 80 ms.
+//! `create table … partition of` locks the inbox exclusively, which blocks inserts. So a partition
+//! is created as a separate table and then attached.
 
 use super::{alter, grants, triggers};
 use crate::{
@@ -18,7 +18,7 @@ pub(crate) fn day_column(inbox: &Inbox) -> Sql {
     )
 }
 
-/// The first day of a new inbox.
+/// Creates and attaches the first partition of a new inbox.
 pub(crate) fn create_day(inbox: &Inbox, day: Day) -> Vec<Sql> {
     let target = Target {
         partition: inbox.object_names().partition(day),
@@ -31,7 +31,7 @@ pub(crate) fn create_day(inbox: &Inbox, day: Day) -> Vec<Sql> {
     .concat()
 }
 
-/// A table like the inbox, with its unique keys. The attach adds the other indexes.
+/// Creates a partition as a separate table, with its unique keys. Attaching adds the other indexes.
 pub(crate) fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
     let mut replaced = inbox.partitions.iter().filter(|day| day.range == *range);
     let marker = PartitionMarker {
@@ -42,8 +42,8 @@ pub(crate) fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec
     let use_tablespace = |name| sql!("set local default_tablespace = {name}", name);
     let mut statements = Vec::from_iter(table.tablespace.iter().map(use_tablespace));
     statements.extend([
-        // The table is dropped whole. A vacuum after inserts gains nothing, and one that truncates
-        // the file makes inserts wait.
+        // The partition will be dropped as a whole, so vacuuming it after inserts gains nothing. A
+        // vacuum that truncates the file would also block inserts.
         sql!(
             "create table {partition} (
   like {inbox} including constraints including generated including storage including compression
@@ -58,7 +58,7 @@ pub(crate) fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec
         ),
     ]);
     statements.extend(triggers::create_on_day(inbox, partition));
-    // If the parent has the key, the attach adds it.
+    // Add the unique key only if the parent lacks it. Otherwise attaching creates it.
     let inherited = inbox.key.find_index(&table.unique_indexes);
     statements.extend(inherited.is_none().then(|| {
         let add_key = key_sql::constraint(&inbox.key);
@@ -83,7 +83,7 @@ pub(crate) fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec
     statements
 }
 
-/// Gives a new day the further unique keys of an adopted table, except those of the parent.
+/// Copies an adopted table's extra unique keys to a new partition, unless the parent has them.
 fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
     let adopted = inbox
         .key
@@ -95,7 +95,6 @@ fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) 
     (!indexes.is_empty()).then(|| sql!(template, indexes, partition = partition.quoted()))
 }
 
-/// The condition for the rows of a range.
 pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {
     let column = &inbox.parent.range_column;
     let [from, to] = [range.from, range.to].map(|bound| literal(bound, inbox.partition_by));

@@ -1,4 +1,4 @@
-//! Creates our schemas, and checks that an inbox's names are free in that of the partitions.
+//! Creates inboxd's schemas, and checks that the names for a new inbox's objects are not taken.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -16,13 +16,13 @@ const CHOOSE_ANOTHER: &str = "Choose another one with --partition-schema";
 #[derive(Deserialize)]
 struct Rights {
     database: Identifier,
-    /// `None` if the schema does not exist.
+    /// Whether the owner may use the schema and create in it. `None` if the schema does not exist.
     owner_may_use: Option<bool>,
     owner_may_create: bool,
     login_may_create: bool,
 }
 
-/// The script that creates a schema for `owner`. `None` if that role can already use it.
+/// Returns a script that creates the schema for `owner`, or `None` if a usable one exists.
 pub(crate) async fn create(
     session: &mut Session,
     schema: &Identifier,
@@ -65,7 +65,7 @@ pub(crate) async fn create(
     )))
 }
 
-/// As [`create`], for the partitions of an inbox.
+/// Returns a script that creates the schema for an inbox's partitions, if it is missing.
 pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<Option<Script>> {
     let schema = Identifier(inbox.object_names().prefix.schema);
     create(session, &schema, &inbox.parent.owner.name).await
@@ -86,7 +86,7 @@ pub(crate) async fn require_free_names(session: &mut Session, inbox: &Inbox) -> 
     Err(Error::refused(message, CHOOSE_ANOTHER))
 }
 
-/// Makes room for an inbox's objects again, if somebody has dropped all of them and maybe their schema.
+/// If somebody has dropped all of inboxd's objects for an inbox, recreates their schema if needed.
 pub(crate) async fn restore(session: &mut Session, inbox: &Inbox) -> Result<()> {
     if inbox.parent.objects.is_none() {
         require_free_names(session, inbox).await?;

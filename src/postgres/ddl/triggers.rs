@@ -1,5 +1,5 @@
-//! The triggers that are not part of the guard: the check for `ctid`, and the change trigger. That
-//! one marks a day as damaged when it is truncated, and a filter when it is changed by hand.
+//! The triggers besides the guard. The `ctid` check refuses updates and deletes by `ctid` alone.
+//! The change trigger marks a truncated partition or a hand-edited filter table as damaged.
 
 use super::grants;
 use crate::{
@@ -32,7 +32,7 @@ pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
     sql!("drop trigger if exists inboxd_change on {day}", day)
 }
 
-/// It fires always, because scripts that empty all tables often set `session_replication_role`.
+/// The trigger is `enable always`, because cleanup scripts often set `session_replication_role`.
 fn trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> Sql {
     sql!(
         "create or replace trigger inboxd_change before {events} on {table}
@@ -44,8 +44,8 @@ alter table {table} enable always trigger inboxd_change",
     )
 }
 
-/// The triggers that refuse an update or a delete by `ctid` alone, which would hit every day. The
-/// inbox must be new, or locked by the transaction.
+/// Creates the triggers that refuse an update or delete by `ctid` alone, which would hit a row in
+/// every partition. The inbox must be new, or locked by this transaction.
 pub(crate) fn create_ctid_check(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();

@@ -1,6 +1,6 @@
-//! The filter: a table with four bytes for each message of the closed days.
+//! Builds the filter: a table with a 4-byte hash of each message of the closed (past) days.
 //!
-//! A filter never changes. Its successor is usually a copy with the days that were closed since.
+//! A filter is never updated. The next one is usually a copy, plus the days closed since then.
 
 use serde::de::DeserializeOwned;
 
@@ -19,17 +19,18 @@ use crate::{
     },
 };
 
-/// A filter that is built from scratch has between this and half as many messages in each bucket.
+/// A filter built from scratch gets enough buckets to average at most this many messages in each.
 const BUCKET_SIZE: i64 = 128;
 
-/// A fuller copy is not made. Building from scratch leaves out the messages of removed days.
+/// Above this average per bucket, the filter is rebuilt without the dropped days, and not copied.
 const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
 
-/// With fewer, the planner would not use the index, whose scans are our count of duplicates.
+/// With fewer buckets, the planner would not use the filter's index. inboxd needs that index's scan
+/// counter to count duplicates.
 const MIN_BUCKETS: i64 = 1_024;
 
 impl Guard {
-    /// Builds and installs the filter for the closed days. No transaction may still add to them.
+    /// Builds and installs the filter. No open transaction may still insert into a closed day.
     pub(crate) async fn build_filter(mut self, session: &mut Session, oldest: Bound) -> Result<()> {
         let base = self.filter_to_copy(session).await?;
         let attached = self.parent.attached();
@@ -50,14 +51,14 @@ impl Guard {
         let table = self.names.filter(filter.number);
         statements.push(triggers::create_on_filter(&self.names, &table));
         statements.extend(self.attach_filter(filter.number));
-        // Retention counts from this time, so a clock that is behind must not decide it.
+        // Retention counts from this time. Use the later clock, so a slow one cannot shorten it.
         let now = catalog::server_state(session).await?.now.max(clock::now());
         self.state.use_filter(filter, now, oldest);
         statements.extend(self.save());
         self.scan(session, statements).await
     }
 
-    /// Drops the filters before the current one. One that a dump uses stays until the next time.
+    /// Drops outdated filter tables. A table that is locked, as by a dump, is left for next time.
     pub(crate) async fn drop_old_filters(&self, session: &mut Session) -> Result<()> {
         let current = self.state.filter.as_ref();
         let current = current.map(|filter| self.names.filter(filter.number));
@@ -79,7 +80,7 @@ impl Guard {
         Ok(())
     }
 
-    /// The table of a filter, or a query without rows.
+    /// Returns the filter's table for a `from` clause, or an empty subquery if there is no filter.
     pub(crate) fn filter_source(&self, filter: Option<&Filter>) -> Sql {
         match filter {
             Some(filter) => self.names.filter(filter.number).to_sql(),
@@ -116,8 +117,8 @@ impl Guard {
         [self.create_table(&filter, options), fill].concat()
     }
 
-    /// Makes a filter a partition of their parent, which is created with the first one. If the
-    /// user has a table of that name, the filter stays on its own.
+    /// Attaches a filter table to the partitioned table that groups all filters, creating that
+    /// parent if needed. If a user's table has the parent's name, the filter stays unattached.
     fn attach_filter(&self, number: u32) -> Vec<Sql> {
         let parent = self.names.filter_parent();
         let mut statements = Vec::new();
@@ -135,14 +136,12 @@ impl Guard {
         statements
     }
 
-    /// Whether the parent of the filters exists, and is as we have made it.
     fn has_filter_parent(&self) -> bool {
         self.parent.guard_relations().any(|found| {
             found.is_partitioned && found.is_marked() && found.typed_columns().eq(FILTER_COLUMNS)
         })
     }
 
-    /// A filter, or the parent of the filters.
     fn create_table(&self, name: &QualifiedName, options: Sql) -> Vec<Sql> {
         let column = |(name, kind)| {
             sql!(
@@ -174,7 +173,7 @@ impl Guard {
         (last + 1..).find(|n| table(n).is_none()).unwrap_or(0)
     }
 
-    /// The last filter, if it is whole and has room for the messages since.
+    /// Returns the current filter if it is intact and has room for the newly closed messages.
     async fn filter_to_copy(&self, session: &mut Session) -> Result<Option<Filter>> {
         let Some(last) = &self.state.filter else {
             return Ok(None);
@@ -203,7 +202,7 @@ impl Guard {
         Ok(buckets.unsigned_abs().next_power_of_two().cast_signed())
     }
 
-    /// Counts the closed messages that `base` does not have.
+    /// Returns a query that counts the messages of closed days that the filter `base` lacks.
     fn count_messages(&self, base: Option<&Filter>) -> Sql {
         sql!(
             "select count(*) from {inbox} where inbox_day >= {from} and inbox_day < {until}",
@@ -213,8 +212,8 @@ impl Guard {
         )
     }
 
-    /// The end of a reset: the sequence covers all rows before the guard relies on it again.
-    /// Returns the latest day after the first open one that has rows, or 0.
+    /// Raises the guard's sequence to the latest day with rows, before the guard trusts it again.
+    /// Returns the number of the latest day after the first open day that has rows, or 0.
     async fn recount_latest_day(&self, session: &mut Session) -> Result<i64> {
         self.scan(session, vec![self.raise_latest_day()]).await?;
         let query = sql!(
@@ -226,7 +225,6 @@ impl Guard {
         self.scan_value(session, query).await
     }
 
-    /// Executes statements that read whole days.
     async fn scan(&self, session: &mut Session, statements: Vec<Sql>) -> Result<()> {
         let script = Script::transaction(Role::owner(&self.parent.owner), statements);
         session
@@ -234,7 +232,6 @@ impl Guard {
             .await
     }
 
-    /// Returns the one value of a query that reads whole days.
     async fn scan_value<T: DeserializeOwned>(
         &self,
         session: &mut Session,

@@ -1,4 +1,4 @@
-//! Writes the guard's functions, with its state compiled into them as constants.
+//! Generates the SQL functions of the guard trigger, with its state written in as constants.
 
 use crate::{
     error::{Error, Result},
@@ -37,7 +37,7 @@ impl Guard {
         }
     }
 
-    /// Reads the guard as it is now. Earlier steps of a run may have changed it.
+    /// Reads the guard's state from the catalog, since an earlier step may have changed it.
     pub(crate) async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self> {
         let table = catalog::table(session, inbox).await?;
         let refuse =
@@ -47,7 +47,7 @@ impl Guard {
         else {
             return refuse(GuardDefect::Triggers);
         };
-        // Only a repair may change the hash, because it waits for the holders of older locks.
+        // Saving an outdated guard would change its lock keys. Only a repair does that safely.
         if state.is_outdated() {
             return refuse(GuardDefect::Outdated);
         }
@@ -59,7 +59,7 @@ impl Guard {
         })
     }
 
-    /// Applies a transition, unless it changes nothing.
+    /// Changes the guard's state and installs the result, unless the state stays the same.
     pub(crate) async fn change(
         &mut self,
         session: &mut Session,
@@ -74,11 +74,11 @@ impl Guard {
         session.execute_as(&self.parent.owner, statements).await
     }
 
-    /// The statements that install the state. Open transactions may go on with the older functions.
+    /// Returns the statements that install the state. Open transactions may still use the old one.
     pub(crate) fn save(&mut self) -> Vec<Sql> {
         let signature = GuardState::signature(&self.parent, &self.key, &self.names.prefix.schema);
         if self.state.signature != signature {
-            // With another type, the key has other hashes than those in the filter.
+            // The key's definition changed, so the hashes in the filter may no longer match.
             (self.state.filter, self.state.signature) = (None, signature);
         }
         self.state.old_transactions = None;

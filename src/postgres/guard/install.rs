@@ -7,8 +7,8 @@ use crate::{
     postgres::{Sql, ddl::grants, key_sql, sql, sql_file},
 };
 
-/// The default of `inbox_day` until there is a guard. It is a function from the start, because an
-/// ORM would cache a literal.
+/// Creates a temporary default for `inbox_day`, used until the guard is installed. It is a function
+/// from the start, because an ORM would cache a constant default and keep sending it.
 pub(crate) fn create_day_function(inbox: &Inbox, day: Day) -> Sql {
     sql!(
         "create or replace function {function}() returns date language sql stable return {day};
@@ -18,7 +18,7 @@ grant execute on function {function}() to public",
     )
 }
 
-/// Creates a guard whose only open day is `day`, without its triggers. It needs no table.
+/// Creates the guard's functions and sequence, with only `day` open. The inbox need not exist yet.
 pub(crate) fn create(inbox: &Inbox, day: Day) -> Vec<Sql> {
     Guard::new(inbox, GuardState::new(fastrand::i64(0..), day)).create()
 }

@@ -1,5 +1,5 @@
-//! The guard in the database. `sql/guard/guard.sql` is its code, and `inbox/guard_state.rs` has its
-//! state. Both always change in one transaction.
+//! Installs and updates the guard, the trigger that finds duplicates across partitions. Its code
+//! (`sql/guard/guard.sql`) and its state (`inbox/guard_state.rs`) change in one transaction.
 
 mod filter;
 mod functions;

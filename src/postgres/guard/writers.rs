@@ -1,4 +1,4 @@
-//! Waits for the transactions that may still use an older guard.
+//! Waits for the transactions that may still run the previous version of the guard function.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::{
     postgres::{Session, sql_file},
 };
 
-/// The next run goes on waiting for the same transactions, and not for newer ones.
+/// After this time the step fails. The next run waits for the same transactions, not newer ones.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ impl Guard {
     pub(crate) async fn wait_for_writers(&mut self, session: &mut Session) -> Result<()> {
         let old = self.old_transactions(session).await?;
         self.wait_for(session, old, |lock| lock.is_writer).await?;
-        // `prepare transaction` changes the id of a transaction.
+        // `prepare transaction` changes a transaction's id here, so also wait for prepared ones.
         let prepared = self.transactions(session, |lock| lock.is_prepared).await?;
         self.wait_for(session, prepared, |lock| lock.is_writer)
             .await
@@ -40,7 +40,7 @@ impl Guard {
         self.wait_for(session, old, |lock| lock.is_active).await
     }
 
-    /// The transactions that were open at the first call after the last change.
+    /// Returns the transactions that may use the old guard. They are listed once per guard change.
     async fn old_transactions(&mut self, session: &mut Session) -> Result<BTreeSet<String>> {
         if self.state.old_transactions.is_none() {
             self.state.old_transactions = Some(self.transactions(session, |_| true).await?);

@@ -1,26 +1,26 @@
-//! What each kind of step must declare about itself, besides its statements.
+//! The properties that each kind of maintenance step declares: retries, blockers and history.
 
 use crate::postgres::WaitsFor;
 
 pub(crate) struct Kind {
-    /// How often it is tried again at once if a lock was not free. The next run tries in any case.
+    /// How often the step is retried within one run if it cannot get a lock.
     pub(super) retries: usize,
-    /// The transactions that can keep it from getting its locks. Its error names them.
+    /// The transactions that can block the step. The step's error message names them.
     pub(super) waits_for: WaitsFor,
-    /// Whether an attempt is so costly that the service pauses for up to hours after a failure.
+    /// Whether the step scans whole partitions. If so, a failure delays its retry by up to hours.
     pub(crate) reads_whole_days: bool,
     pub(crate) history: History,
 }
 
-/// How the history records a step that was done.
+/// How the event history records a completed step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum History {
-    /// It is only among the steps of its run.
+    /// The step gets no event, and appears only in its run's list of steps.
     Routine,
-    /// The event of the run names its table after this verb: `Run 7: created inbox_2027_03_09`.
+    /// The run's event lists the step's table after this verb: `Run 7: created inbox_2027_03_09`.
     Summary(&'static str),
-    /// It has a warning of its own, because somebody has damaged the inbox.
+    /// The step gets its own warning event, because somebody had damaged the inbox.
     Repair,
-    /// It has an event of its own, with the settings that have changed.
+    /// The step gets its own event, which lists the settings that changed.
     Policy,
 }

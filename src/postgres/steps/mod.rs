@@ -58,7 +58,6 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
     }
 }
 
-/// Applies a step, with the retries of its kind.
 pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     let Kind {
         retries, waits_for, ..

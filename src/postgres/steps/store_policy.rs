@@ -1,5 +1,5 @@
-//! Step: stores the policy in the comment of the partition column, and puts its consumer roles and
-//! its `keep_while` into effect. It takes no lock that blocks an insert.
+//! Step: stores the policy in the comment on the partition column, grants access to consumer roles,
+//! and compiles the `keep_while` condition. It takes no lock that blocks an insert.
 
 use super::{History, Kind};
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 };
 
 pub(super) fn kind(inbox: &Inbox) -> Kind {
-    // The comment also has bookkeeping, such as the days that were removed. That is not an event.
+    // The stored policy includes bookkeeping, such as removed days. A change to that gets no event.
     let is_same = |old: StoredPolicy| old.policy == *inbox.policy() && old.table == *inbox.name();
     let is_routine = inbox.parent.stored_policy().is_some_and(is_same);
     Kind {

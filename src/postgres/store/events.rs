@@ -11,27 +11,26 @@ use crate::{
     postgres::{Sql, Store, sql},
 };
 
-/// How long events and runs are kept.
 const HISTORY_DAYS: u32 = 90;
 
-/// Something that happened.
+/// An entry in the history, such as a problem, a repair or an operator's command.
 #[derive(Debug, Clone, Default, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Event {
     pub(crate) id: i64,
     pub(crate) at: DateTime<Utc>,
     pub(crate) kind: EventKind,
     pub(crate) level: Level,
-    /// Empty if it is about the whole database.
+    /// The inboxes concerned. Empty if the event is about the whole database.
     #[schema(value_type = Vec<String>)]
     pub(crate) inboxes: Vec<QualifiedName>,
-    /// One line.
+    /// A one-line summary of the event.
     pub(crate) description: String,
     pub(crate) detail: Option<String>,
-    /// A person, the name of a token, or `inboxd`.
+    /// The author of the event: a person, the name of an API token, or `inboxd`.
     pub(crate) actor: String,
     /// The reason that the actor gave.
     pub(crate) reason: Option<String>,
-    /// The number of the run that did it.
+    /// The id of the maintenance run that caused the event.
     pub(crate) run: Option<i64>,
 }
 
@@ -42,7 +41,7 @@ pub(crate) enum EventKind {
     ProblemBegan,
     ProblemEnded,
     Repair,
-    /// A time has ended in which messages may have been processed twice.
+    /// The end of a period in which messages may have been processed twice.
     Exposure,
     Run,
     Policy,
@@ -50,7 +49,7 @@ pub(crate) enum EventKind {
     Command,
 }
 
-/// The level of an event's line in the log.
+/// The log level of an event.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -64,12 +63,12 @@ pub(crate) enum Level {
 /// The author of a change and the reason for it, as the history records them.
 #[derive(Debug, Clone)]
 pub(crate) struct Audit {
-    /// A person, or the name of a token.
+    /// The name of a person or of an API token.
     pub(crate) actor: String,
     pub(crate) reason: String,
 }
 
-/// The author of the changes that the service makes by itself.
+/// By default, a change is attributed to inboxd itself.
 impl Default for Audit {
     fn default() -> Self {
         Self {
@@ -80,7 +79,7 @@ impl Default for Audit {
 }
 
 impl Store<'_> {
-    /// The newest event comes first. Those of the whole database are among the events of any inbox.
+    /// Returns events, newest first. A filter by inbox also keeps the database-wide events.
     pub(crate) async fn events(
         &mut self,
         inbox: Option<&QualifiedName>,
@@ -102,7 +101,7 @@ impl Store<'_> {
 }
 
 impl Event {
-    /// An event by inboxd itself. It gets its id, and unless `at` is set its time, when it is stored.
+    /// Creates an event by inboxd itself. Storing it assigns the id, and the time if `at` is unset.
     pub(crate) fn new(kind: EventKind, inbox: Option<&QualifiedName>, description: String) -> Self {
         Self {
             kind,
@@ -124,7 +123,7 @@ impl Event {
         self
     }
 
-    /// The statement that stores it. A `where` clause can be appended to make it conditional.
+    /// Returns the `insert` for this event. Append a `where` clause to make it conditional.
     pub(crate) fn insert(&self) -> Sql {
         sql!(
             "insert into inboxd.events (at, {columns})
@@ -135,7 +134,7 @@ impl Event {
         )
     }
 
-    /// `by alice: “audit”`. `None` if inboxd has acted by itself.
+    /// Returns text such as `by alice: “audit”`, or `None` if inboxd acted by itself.
     pub(crate) fn attribution(&self) -> Option<String> {
         match &self.reason {
             Some(reason) => Some(format!("by {}: “{reason}”", self.actor)),

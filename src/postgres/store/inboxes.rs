@@ -16,7 +16,7 @@ struct Row {
 }
 
 impl Store<'_> {
-    /// When a run last saw each inbox refuse all duplicates.
+    /// Returns, for each inbox, the last time that it was known to refuse all duplicates.
     pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>> {
         let query = sql!(
             "select json_agg(json_build_array(id, exact_at)) from inboxd.inboxes
@@ -28,7 +28,7 @@ impl Store<'_> {
 
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>> {
         let mut rows: Vec<Row> = self.read(sql!("select policy from inboxd.inboxes")).await?;
-        // A name from a control table must not reach a statement.
+        // Ignore the stored schema name. Other roles can edit this table, so DDL must not use it.
         for Row { policy: stored } in &mut rows {
             stored.policy.partition_schema = Policy::default().partition_schema;
         }
@@ -55,7 +55,7 @@ pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
     )
 }
 
-/// Forgets an inbox, with its partitions and its exposure.
+/// Deletes all that the control tables know about an inbox and its partitions, except history.
 pub(crate) fn delete(name: &QualifiedName) -> Sql {
     sql!(
         "with gone as (delete from inboxd.inboxes where policy ->> 'table' = {name} returning id),

@@ -1,6 +1,6 @@
 //! The control schema `inboxd`, with a module for each table.
 //!
-//! Its rows are data. A name in them is compared with the catalog and never reaches a statement.
+//! Its rows are untrusted: a name read from them is compared with the catalog, never used in DDL.
 
 pub(crate) mod events;
 pub(crate) mod inboxes;
@@ -19,13 +19,12 @@ use serde_json::Value;
 use super::{Part, Role, Script, Session, Sql, sql};
 use crate::error::{ErrorKind, Result};
 
-/// A session that has found the control schema complete, and acts as its owner if it can.
+/// Access to a complete, current control schema. Statements run as its owner if possible.
 pub(crate) struct Store<'a> {
     session: &'a mut Session,
     role: Role,
 }
 
-/// Executes statements of these modules in one transaction.
 pub(crate) async fn write(session: &mut Session, statements: Vec<Sql>) -> Result<()> {
     Store::open(session).await?.write(statements).await
 }
@@ -37,10 +36,10 @@ impl Store<'_> {
             .await
     }
 
-    /// Whether a commit with the server's usual durability returns within this time.
+    /// Tests whether a commit with the default `synchronous_commit` finishes within `limit`.
     pub(crate) async fn can_commit(&mut self, limit: Duration) -> Result<bool> {
-        // The row lock is written to the WAL, and blocks nobody. statement_timeout does not apply
-        // to an ordinary commit. Within a `do` block it does, and ends the wait with a warning.
+        // The row lock gives the commit WAL to flush, and blocks nobody. `statement_timeout` ends
+        // the wait of a commit only inside a `do` block, and then with a warning, not an error.
         let write = sql!(
             "do $body$ begin
                set local synchronous_commit to default;
@@ -57,7 +56,7 @@ impl Store<'_> {
         }
     }
 
-    /// Leaves out rows that inboxd cannot have written, so that they do not stop maintenance.
+    /// Returns a query's rows. Malformed rows are skipped, so that they cannot stop maintenance.
     async fn read<T: DeserializeOwned>(&mut self, query: Sql) -> Result<Vec<T>> {
         let query = sql!(
             "select array(select to_json(row) from ({query}) as row)",

@@ -34,7 +34,7 @@ impl Store<'_> {
     }
 }
 
-/// Saves what a run sees now. The row of a lost day stays as it is.
+/// Records an inbox's partitions. A partition that has vanished keeps its row, to be reported.
 pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let seen = |partition: &Partition| PartitionRow {
         name: partition.name.clone(),
@@ -61,7 +61,7 @@ pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     )
 }
 
-/// From now on the detached table may be dropped, also by a later run.
+/// Records that inboxd is removing a partition, so a later run may drop it once it is detached.
 pub(crate) fn begin_removal(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "update inboxd.partitions set is_removing = true\nwhere {row}",
@@ -83,7 +83,7 @@ pub(crate) fn delete(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     )
 }
 
-/// The table may have been renamed since the last run.
+/// Deletes a lost partition's row. It also matches by oid, in case the table was renamed.
 pub(crate) fn delete_lost(inbox: &Inbox, day: &Partition) -> Sql {
     sql!(
         "delete from inboxd.partitions where inbox = {id} and (name = {name} or table_oid = {oid})",

@@ -1,4 +1,4 @@
-//! `inboxd.pause`: the stored pause of the maintenance.
+//! `inboxd.pause`: holds one row while an operator has paused maintenance.
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -12,20 +12,19 @@ use crate::{
 /// A pause of the maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Pause {
-    /// When it ends by itself.
+    /// The time at which maintenance resumes automatically.
     pub(crate) until: DateTime<Utc>,
     pub(crate) reason: String,
 }
 
 impl Store<'_> {
-    /// `None` if there is no pause, or if it is over.
     pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {
         let query = sql!("select until, reason from inboxd.pause where until > now()");
         Ok(self.read(query).await?.pop())
     }
 }
 
-/// Waits for a drop that is in progress. Every later one sees the pause.
+/// Stores the pause, after waiting for any partition drop in progress. Later drops see the pause.
 pub(crate) fn save(Pause { until, reason }: &Pause) -> Sql {
     sql!(
         "insert into inboxd.pause (until, reason)

@@ -1,7 +1,7 @@
-//! `inboxd.problems`: the problems and exposures that have begun and have not ended.
+//! `inboxd.problems`: the open problems, and open exposures (periods when duplicates can get in).
 //!
-//! An event is inserted only by the statement that changes a row here, so two replicas that see the
-//! same change record it once.
+//! An event is inserted only by the statement that changes a row here, so two inboxd processes that
+//! see the same change record it once.
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -15,10 +15,10 @@ use crate::{
 
 const EXPOSURE: &str = "exposure/";
 
-/// The beginning of an exposure if the inbox is not known to have been exact at any time.
+/// The start time of an exposure, if it is unknown since when duplicates could get in.
 pub(crate) const UNKNOWN_TIME: DateTime<Utc> = DateTime::UNIX_EPOCH;
 
-/// A problem of one inbox or of the database, or an exposure.
+/// An unresolved problem, or an exposure: a period in which an inbox may accept duplicates.
 #[derive(Debug, Clone, Default, Deserialize, Serialize)]
 pub(crate) struct OpenProblem {
     pub(crate) key: String,
@@ -26,10 +26,10 @@ pub(crate) struct OpenProblem {
     /// The problem in one line without the name of the inbox, or the cause of the exposure.
     pub(crate) title: String,
     pub(crate) since: DateTime<Utc>,
-    /// The level of the event with which the problem begins.
+    /// The log level of the event that reports the start of the problem.
     #[serde(skip)]
     pub(crate) level: Level,
-    /// The consequence and the remedy, for the same event.
+    /// The problem's consequence and remedy, for the event that reports its start.
     #[serde(skip)]
     pub(crate) detail: String,
 }
@@ -49,14 +49,14 @@ impl OpenProblem {
         self.key.starts_with(EXPOSURE)
     }
 
-    /// Whether two rows are one problem in two inboxes. Each exposure has an event of its own.
+    /// Whether two rows describe the same problem in different inboxes. Never true for exposures.
     pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
         (self.since, &self.title, &self.detail) == (other.since, &other.title, &other.detail)
             && !self.is_exposure()
     }
 }
 
-/// It has the id of the inbox, so that an exposure outlasts a rename.
+/// The key contains the inbox's id and not its name, so that renaming the inbox keeps the row.
 pub(crate) fn exposure_key(inbox: &Inbox) -> String {
     format!("{EXPOSURE}{}", inbox.stored.id)
 }
@@ -88,7 +88,7 @@ pub(crate) fn end(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     )
 }
 
-/// Inserts the event too, if the statement changes a row.
+/// Extends a statement so that it also inserts the event, but only if it changed a row.
 fn with_event(change: Sql, event: Option<&Event>) -> Sql {
     let Some(event) = event.map(Event::insert) else {
         return change;

@@ -1,4 +1,4 @@
-//! `inboxd.runs`: the steps of each run. They are kept as long as the events.
+//! `inboxd.runs`: the steps of each maintenance run. Rows are kept for 90 days, like events.
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub(crate) struct RunRecord {
     /// even if some of its steps have failed.
     pub(crate) state: String,
     pub(crate) started_at: DateTime<Utc>,
-    /// `None` until the run has ended.
+    /// When the run ended. `None` while it is running, or if it was killed.
     pub(crate) finished_at: Option<DateTime<Utc>>,
     /// The steps, each with its outcome.
     #[schema(value_type = Vec<Object>)]
@@ -37,7 +37,7 @@ pub(crate) struct StepRecord {
     #[serde(flatten)]
     pub(crate) step: Step,
     pub(crate) outcome: StepOutcome,
-    /// Only for a step that has failed, and is too costly to try again at once.
+    /// The retry schedule. Set only if the step failed and is too costly to retry at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) retry: Option<Retry>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Retry {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StepOutcome {
     Done,
-    /// A later run tries it again.
+    /// The step failed, and a later run tries it again.
     Failed(Error),
 }
 

@@ -1,6 +1,6 @@
 //! Creates and upgrades the control schema, and grants the rights on it.
 //!
-//! Its version is in its comment and not in a table, so a dump without data has the right one.
+//! The schema's version is in its comment, not in a table, so that a schema-only dump keeps it.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ impl ControlSchema {
                 "a newer inboxd has upgraded this database",
                 "Use the newest version",
             )),
-            // Any row or object that we added now would make the rest of the restore fail.
+            // A restore is in progress. Adding a row or object now would make the rest of it fail.
             Some(schema) if !schema.has_keys && TABLES.iter().any(|table| schema.has(table)) => {
                 Err(Error::refused(
                     "the database is being restored: the schema inboxd has no primary keys yet",
@@ -86,7 +86,7 @@ impl<'a> Store<'a> {
             .with_hint("Run `inboxd init` on this database"))
     }
 
-    /// Creates what is missing for these inboxes. A new schema belongs to the owner of the first.
+    /// Creates or upgrades the control schema. A new schema belongs to the first inbox's owner.
     pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<()> {
         match (ControlSchema::read(session).await?, inboxes.first()) {
             (Some(schema), _) if !schema.is_complete() => migrate(session, &schema.owner).await?,

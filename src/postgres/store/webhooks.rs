@@ -1,4 +1,4 @@
-//! `inboxd.webhooks`: the verdict that each webhook got last.
+//! `inboxd.webhooks`: the health verdict that was last posted to each webhook.
 
 use crate::{
     error::Result,
@@ -6,7 +6,6 @@ use crate::{
 };
 
 impl Store<'_> {
-    /// `None` if nothing was ever posted.
     pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>> {
         let query = sql!("select verdict from inboxd.webhooks where id = {id}", id);
         self.session.fetch_value(&self.role, query).await

@@ -1,4 +1,4 @@
-//! Authentication and authorisation. Without tokens, only this host has access.
+//! Authenticates HTTP requests. If no tokens are configured, only localhost has access.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -21,14 +21,14 @@ use subtle::ConstantTimeEq;
 use super::error::{Answer, ApiError};
 use crate::{config::Token, server::managed_database::ManagedDatabase};
 
-/// Makes a browser ask for a password, which is the token.
+/// This `WWW-Authenticate` header makes a browser prompt for a password. The user enters a token.
 const CHALLENGE: &str = "Basic realm=\"inboxd: the password is a token\", Bearer";
 
-/// The database for a request that has access. Its commands are recorded under the request's token.
+/// The database handle of an authorised request. The history records the token's name as author.
 pub(super) type Authorized = axum::Extension<ManagedDatabase>;
 
-/// The most privileged token with this secret. Every token is compared, so that the time does
-/// not depend on which one matches.
+/// Returns the most privileged token with this secret. All tokens are compared, so that the
+/// response time does not reveal which one matched.
 fn find<'a>(tokens: &'a [Token], secret: &SecretString) -> Option<&'a Token> {
     let given = secret.expose_secret().as_bytes();
     tokens
@@ -37,11 +37,11 @@ fn find<'a>(tokens: &'a [Token], secret: &SecretString) -> Option<&'a Token> {
         .max_by_key(|token| token.may_change)
 }
 
-/// Returns the name under which the history records a request, or refuses it. The rules:
+/// Authorises a request, and returns the author's name for the history. The rules:
 ///
-/// 1. Another web site may change nothing.
-/// 2. Without tokens, a direct request from this host may do everything, and others nothing.
-/// 3. With tokens, every request needs one, and a change needs an admin token.
+/// 1. A request from another web site may not change anything (CSRF protection).
+/// 2. If no tokens are configured, only requests from localhost without a proxy are allowed.
+/// 3. Otherwise every request needs a token, and a change needs an admin token.
 fn decide(tokens: &[Token], peer: IpAddr, method: &Method, headers: &HeaderMap) -> Answer<String> {
     let changes = !method.is_safe();
     let forbidden = |kind, detail: &str| Err(ApiError::new(StatusCode::FORBIDDEN, kind, detail));
@@ -74,7 +74,7 @@ fn decide(tokens: &[Token], peer: IpAddr, method: &Method, headers: &HeaderMap) 
     }
 }
 
-/// Refuses requests without access. The others get the database, with their token as the author.
+/// Middleware that refuses unauthorised requests, and gives the others an [`Authorized`] handle.
 pub(super) async fn check(
     State((tokens, mut database)): State<(Arc<Vec<Token>>, ManagedDatabase)>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -94,7 +94,7 @@ pub(super) async fn check(
     }
 }
 
-/// The token of `Authorization: Bearer`, or the password that a browser sends.
+/// Returns the request's token: the bearer token, or the Basic password that a browser sends.
 fn secret(headers: &HeaderMap) -> Option<SecretString> {
     let bearer = headers.typed_get::<Authorization<Bearer>>();
     let basic = headers.typed_get::<Authorization<Basic>>();
@@ -102,7 +102,7 @@ fn secret(headers: &HeaderMap) -> Option<SecretString> {
     bearer.map(|bearer| bearer.token().into()).or(password)
 }
 
-/// A reverse proxy on this host connects over loopback, but its clients are anywhere.
+/// Detects proxied requests. Through a local reverse proxy, remote clients look like localhost.
 fn is_forwarded(headers: &HeaderMap) -> bool {
     headers
         .keys()
@@ -110,7 +110,7 @@ fn is_forwarded(headers: &HeaderMap) -> bool {
         .any(|name| name.contains("forwarded") || name.ends_with("-ip") || name == "via")
 }
 
-/// Browsers add the password to requests of other web sites too, but name their origin.
+/// Protects against CSRF: a browser also adds the saved password to requests from other sites.
 fn is_same_origin(headers: &HeaderMap) -> bool {
     let text = |name| {
         headers

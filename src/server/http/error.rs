@@ -1,4 +1,4 @@
-//! Errors in the format of RFC 9457. The `type` is stable, and the rest is for people.
+//! HTTP errors in the format of RFC 9457. Clients can rely on `type`, but the texts may change.
 
 use axum::{
     Json,
@@ -12,17 +12,17 @@ use crate::error::{Error, ErrorKind};
 
 pub(super) type Answer<T> = Result<T, ApiError>;
 
-/// An error, as `application/problem+json`.
+/// The body of an error response, sent as `application/problem+json`.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct ApiError {
-    /// A stable name, such as `urn:inboxd:not-found`.
+    /// A stable identifier for the kind of error, such as `urn:inboxd:not-found`.
     #[serde(rename = "type")]
     kind: String,
-    /// The meaning of the status code.
+    /// The standard phrase for the HTTP status code, such as `Not Found`.
     title: &'static str,
-    /// The status code.
+    /// The HTTP status code.
     status: u16,
-    /// What is wrong with this request.
+    /// An explanation of why this request failed.
     detail: String,
 }
 
@@ -40,7 +40,6 @@ impl ApiError {
         StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    /// The detail as the page shows it.
     pub(super) fn sentence(&self) -> String {
         let mut text = format!("{}.", self.detail);
         if let Some(first) = text.get_mut(..1) {

@@ -1,4 +1,4 @@
-//! Extractors that reject an invalid request with an [`ApiError`], unlike those of axum.
+//! Wraps axum's extractors, so that an invalid request gets a JSON [`ApiError`], not plain text.
 
 use axum::{
     Json,
@@ -12,17 +12,14 @@ use utoipa::IntoParams;
 
 use super::error::ApiError;
 
-/// Parts of the request's path.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(ApiError))]
 pub(super) struct Path<T>(pub(super) T);
 
-/// The request's query.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(ApiError))]
 pub(super) struct Query<T>(pub(super) T);
 
-/// The request's body, in JSON.
 #[derive(FromRequest)]
 #[from_request(via(Json), rejection(ApiError))]
 pub(super) struct Body<T>(pub(super) T);
@@ -30,7 +27,7 @@ pub(super) struct Body<T>(pub(super) T);
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ReasonQuery {
-    /// Recorded in the history.
+    /// The reason for this change. It is recorded in the history.
     #[serde(default)]
     #[param(required = false)]
     pub(super) reason: String,

@@ -1,4 +1,4 @@
-//! The state, the inboxes and their partitions.
+//! The HTTP endpoints that show and change inboxes and their partitions.
 
 use std::sync::Arc;
 
@@ -17,32 +17,32 @@ use crate::{
     inbox::{Day, Identifier, Policy, QualifiedName, Settings},
 };
 
-/// A list.
+/// A response that contains a list of results.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Items<T> {
     pub(super) items: Vec<T>,
 }
 
-/// Why something is done.
+/// The operator's reason for a change. It is recorded in the history.
 #[derive(Deserialize, Serialize, ToSchema)]
 pub(super) struct Reason {
     reason: String,
 }
 
-/// The state of everything.
+/// Returns the latest health check: the overall status, the problems and all inboxes.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
 pub(super) async fn status(database: Authorized) -> Answer<Json<Arc<Snapshot>>> {
     Ok(Json(database.snapshot().await?))
 }
 
-/// All inboxes.
+/// Lists all inboxes.
 #[utoipa::path(get, path = "/v1/inboxes", responses((status = 200, body = Items<InboxView>)))]
 pub(super) async fn list(database: Authorized) -> Answer<Json<Items<InboxView>>> {
     let items = database.snapshot().await?.inboxes.clone();
     Ok(Json(Items { items }))
 }
 
-/// One inbox.
+/// Returns one inbox with its health, settings and partitions.
 #[utoipa::path(
     get, path = "/v1/inboxes/{name}", params(("name" = String, Path)),
     responses((status = 200, body = InboxView))
@@ -57,7 +57,7 @@ pub(super) async fn read(
     inbox.cloned().map(Json).ok_or_else(missing)
 }
 
-/// The partitions of an inbox, also the missing ones.
+/// Lists the partitions of an inbox, including those that are missing.
 #[utoipa::path(
     get, path = "/v1/inboxes/{name}/partitions", params(("name" = String, Path)),
     responses((status = 200, body = Items<PartitionView>))
@@ -70,7 +70,7 @@ pub(super) async fn partitions(
     Ok(Json(Items { items }))
 }
 
-/// Keeps a day's partition until the hold is released.
+/// Puts a day's partition on hold, so that it is not removed when it expires.
 #[utoipa::path(
     put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
     params(("name" = String, Path), ("day" = String, Path)),
@@ -86,7 +86,7 @@ pub(super) async fn hold_day(
     Ok(Json(body))
 }
 
-/// Lets a day's partition be removed again.
+/// Releases the hold on a day's partition, so that it is removed when it expires.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}/partitions/{day}/hold",
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery), responses((status = 204))
@@ -101,7 +101,7 @@ pub(super) async fn release_day(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Accepts that the messages of a day are lost.
+/// Acknowledges that a day's messages are lost, so that the loss is no longer reported.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/partitions/{day}/acknowledge",
     params(("name" = String, Path), ("day" = String, Path)),
@@ -119,7 +119,7 @@ pub(super) async fn acknowledge_day(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Accepts that the readers of a publication cope with the inbox, which ends the warning.
+/// Ends the warning about a publication, by confirming that its readers can handle the inbox.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
     params(("name" = String, Path), ("publication" = String, Path)),
@@ -137,7 +137,7 @@ pub(super) async fn acknowledge_publication(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Changes the settings in the body, such as `{"retention": "30d"}`, and returns the policy.
+/// Changes the settings given in the body, such as `{"retention": "30d"}`. Returns the new policy.
 #[utoipa::path(
     patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
     request_body = Object, responses((status = 200, body = Object))
@@ -148,7 +148,7 @@ pub(super) async fn change_policy(
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
 ) -> Answer<Json<Policy>> {
-    // A token must not be enough to run any SQL as the owner.
+    // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
     if settings.keep_while.iter().any(|sql| !sql.is_empty()) {
         return Err(ApiError::invalid(
             "keep_while is SQL: set it with `inboxd run --keep-while`",
@@ -168,7 +168,7 @@ pub(super) async fn change_policy(
     ))
 }
 
-/// Stops managing an inbox. Its table, its messages and its guard stay.
+/// Stops maintaining an inbox. The table, its messages and its duplicate detection remain.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), ReasonQuery),
     responses((status = 204))

@@ -1,7 +1,7 @@
 //! Accepts HTTP connections, with a header timeout and a limit on their number.
 //!
-//! Clients get at most half of the process's file descriptors, so maintenance always has enough.
-//! At the limit the oldest connection is closed, so slow clients cannot lock out a probe.
+//! HTTP clients get at most half of the file descriptors, so maintenance never runs out. At the
+//! limit the oldest connection is closed, so slow clients cannot lock out a health probe.
 
 use std::{collections::VecDeque, net::SocketAddr, pin::pin, time::Duration};
 
@@ -27,16 +27,16 @@ use tokio_util::sync::CancellationToken;
 const MAX_CONNECTIONS: usize = 512;
 const MAX_HEADER_BYTES: usize = 32 * 1024;
 
-/// The time for the headers of a request. It also ends idle connections.
+/// A connection is closed if it is idle this long, or takes this long to send request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection has this long for its request before it may be closed to make room.
+/// At the connection limit, the oldest connection is closed only once it is at least this old.
 const MIN_LIFETIME: Duration = Duration::from_millis(500);
 
-/// The time that requests in progress get at shutdown.
+/// How long requests in progress may take to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers requests until the shutdown. No error ends it.
+/// Serves HTTP until shutdown. A failure to accept a connection is logged, and serving continues.
 pub(crate) async fn listen(
     listener: TcpListener,
     router: Router,
@@ -91,7 +91,7 @@ async fn serve(stream: TcpStream, peer: SocketAddr, router: Router, shutdown: Ca
             .max_buf_size(MAX_HEADER_BYTES)
             .serve_connection(TokioIo::new(stream), service)
     );
-    // Errors are not logged: any client could fill the log with them.
+    // Connection errors are not logged, because any client could flood the log with them.
     if shutdown
         .run_until_cancelled(&mut connection)
         .await

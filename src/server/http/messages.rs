@@ -1,4 +1,4 @@
-//! Finds and forgets a message, by the key of its own table.
+//! The HTTP endpoints that look up a processed message by its key, and delete its record.
 
 use axum::{Json, http::StatusCode};
 
@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{commands::message, inbox::QualifiedName, postgres::messages::Message};
 
-/// A query in which a name may be repeated.
+/// The parameters of a query string, as a list, because `key` may occur several times.
 pub(super) type Pairs = Vec<(String, String)>;
 
-/// Finds a message in all inboxes, or in one. Repeat `key` for each column of the key.
+/// Finds a message in one inbox or in all. Give one `key` parameter for each column of the key.
 #[utoipa::path(
     get, path = "/v1/messages",
     params(("key" = Vec<String>, Query), ("inbox" = Option<String>, Query)),
@@ -30,7 +30,7 @@ pub(super) async fn find_message(
     Ok(Json(Items { items }))
 }
 
-/// Forgets a message, so that its next delivery is processed again.
+/// Deletes a message from the inbox, so that its next delivery is processed again.
 #[utoipa::path(
     delete, path = "/v1/messages",
     params(

@@ -1,4 +1,4 @@
-//! The HTTP interface. The state is served from the latest snapshot, and changes go to `commands`.
+//! The HTTP API. Status comes from the latest health check, and changes call `crate::commands`.
 
 mod access;
 mod error;

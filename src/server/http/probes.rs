@@ -1,4 +1,4 @@
-//! The endpoints without a token. They show no text of the database.
+//! The health and metrics endpoints. They need no token, so they never quote database errors.
 
 use axum::{
     Json,
@@ -14,7 +14,7 @@ use crate::{
     server::{managed_database::ManagedDatabase, metrics, watchdog::Watchdog},
 };
 
-/// Fails only if a restart would help. The page must stay reachable while the database is away.
+/// The liveness probe. It passes during a database outage, because a restart would not help.
 pub(super) async fn alive(State(watchdog): State<Watchdog>) -> Answer<&'static str> {
     match watchdog.stuck_task() {
         None => Ok("ok"),
@@ -24,7 +24,7 @@ pub(super) async fn alive(State(watchdog): State<Watchdog>) -> Answer<&'static s
     }
 }
 
-/// The verdict: 200 if messages are processed once, else 503.
+/// Responds with 503 if the health status is failing, and with 200 if it is healthy or a warning.
 pub(super) async fn health(State(database): State<ManagedDatabase>) -> Answer<impl IntoResponse> {
     let snapshot = database.snapshot().await?;
     let code = if snapshot.status == Status::Failing {
@@ -39,7 +39,6 @@ pub(super) async fn health(State(database): State<ManagedDatabase>) -> Answer<im
     ))
 }
 
-/// The snapshot in Prometheus' text format.
 pub(super) async fn metrics(State(database): State<ManagedDatabase>) -> Answer<impl IntoResponse> {
     let content_type = [(
         header::CONTENT_TYPE,

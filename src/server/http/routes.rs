@@ -23,7 +23,6 @@ const MAX_BODY_BYTES: usize = 16 * 1024;
 )]
 struct Document;
 
-/// Every operation can also answer with an error.
 fn describe_errors(document: &mut openapi::OpenApi) {
     let schema = openapi::Ref::from_schema_name("ApiError");
     let error = openapi::ResponseBuilder::new()
@@ -67,7 +66,7 @@ fn endpoints() -> OpenApiRouter<ManagedDatabase> {
         .routes(routes!(runs::pause, runs::resume))
 }
 
-/// Probes, health and metrics answer without a token.
+/// Builds all routes. Only probes, metrics, static files and the OpenAPI document need no token.
 pub(crate) fn router(database: ManagedDatabase, tokens: Vec<Token>) -> Router {
     let (protected, mut document) = endpoints().split_for_parts();
     let protected = protected

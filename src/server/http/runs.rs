@@ -26,7 +26,7 @@ use crate::{
 
 const EVENTS_PER_PAGE: u8 = 100;
 
-/// What runs will do.
+/// The steps that upcoming maintenance runs will take.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Plan {
     #[schema(value_type = Vec<Object>)]
@@ -41,7 +41,7 @@ pub(super) struct Horizon {
     days: u16,
 }
 
-/// What a run would do now, or within some days.
+/// Lists the steps that maintenance would take now, or within the next `days` days.
 #[utoipa::path(get, path = "/v1/plan", params(Horizon), responses((status = 200, body = Plan)))]
 pub(super) async fn plan(
     database: Authorized,
@@ -58,14 +58,14 @@ pub(super) async fn plan(
     Ok(Json(Plan { steps }))
 }
 
-/// The last 50 runs that had something to do, newest first.
+/// Lists the last 50 maintenance runs that had something to do, newest first.
 #[utoipa::path(get, path = "/v1/runs", responses((status = 200, body = Items<RunRecord>)))]
 pub(super) async fn runs(database: Authorized) -> Answer<Json<Items<RunRecord>>> {
     let items = database.request(history::runs(&database.context)).await?;
     Ok(Json(Items { items }))
 }
 
-/// Starts a run. If one works already, that one is returned.
+/// Starts a maintenance run, unless one is in progress. The `Location` header points to the run.
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
 pub(super) async fn start_run(database: Authorized) -> Answer<Started> {
     let id = database.runs.request().await?;
@@ -76,7 +76,7 @@ pub(super) async fn start_run(database: Authorized) -> Answer<Started> {
     Ok(started(id))
 }
 
-/// Installs the guard of an inbox again, and starts a run that builds its filter from all days.
+/// Reinstalls an inbox's guard trigger, and starts a run that rebuilds its duplicate filter.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/repair", params(("name" = String, Path), ReasonQuery),
     responses((status = 202, headers(("location" = String))))
@@ -98,7 +98,7 @@ fn started(run: i64) -> Started {
     (StatusCode::ACCEPTED, [(header::LOCATION, location)])
 }
 
-/// One run.
+/// Returns one maintenance run with its steps.
 #[utoipa::path(
     get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
     responses((status = 200, body = RunRecord))
@@ -111,7 +111,7 @@ pub(super) async fn read_run(database: Authorized, Path(id): Path<i64>) -> Answe
     ))
 }
 
-/// Pauses the maintenance of all inboxes. Inserts go on.
+/// Pauses the maintenance of all inboxes. Inserts are not affected.
 #[utoipa::path(
     put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Pause))
 )]
@@ -123,7 +123,7 @@ pub(super) async fn pause(database: Authorized, Body(pause): Body<Pause>) -> Ans
     Ok(Json(pause))
 }
 
-/// Ends the pause.
+/// Resumes maintenance after a pause.
 #[utoipa::path(delete, path = "/v1/pause", params(ReasonQuery), responses((status = 204)))]
 pub(super) async fn resume(
     database: Authorized,
@@ -136,26 +136,28 @@ pub(super) async fn resume(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// A page of events.
+/// One page of history events.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Events {
     pub(super) items: Vec<Event>,
-    /// The value of `before` for the next page; `None` on the last one.
+    /// Pass this as `before` to get the next page. `None` on the last page.
     pub(super) next_cursor: Option<i64>,
 }
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct EventQuery {
-    /// Only the events of this inbox, and those of the whole database.
+    /// Return only the events of this inbox, and those that concern the whole database.
     #[param(value_type = Option<String>)]
     pub(super) inbox: Option<QualifiedName>,
-    /// Only events with a smaller number.
+    /// Return only events whose id is smaller than this.
     before: Option<i64>,
 }
 
 /// The history of problems, repairs, runs, policies and commands, newest first.
-#[utoipa::path(get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events)))]
+#[utoipa::path(
+    get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events))
+)]
 pub(super) async fn events(
     database: Authorized,
     Query(EventQuery { inbox, before }): Query<EventQuery>,

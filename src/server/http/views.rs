@@ -1,4 +1,4 @@
-//! The views of the page, with their style and script. They read what the API returns.
+//! The handlers of the HTML pages. They get their data from the handlers of the JSON API.
 
 use askama::Template;
 use axum::{
@@ -24,13 +24,13 @@ use crate::{
     },
 };
 
-/// Nothing is loaded from elsewhere, and no other site can frame the page.
+/// The Content-Security-Policy: the page loads nothing from other sites, and cannot be framed.
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     connect-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 type View = Answer<Response>;
 
-/// The query of a view. An invalid one is shown as a page too.
+/// A page's query string. The handler gets parse errors too, so that it can show them as HTML.
 type Input<T> = Answer<Query<T>>;
 
 #[derive(Deserialize)]
@@ -57,12 +57,12 @@ pub(super) async fn inbox(database: Authorized, input: Input<ByName>) -> View {
     show(frame, page.await)
 }
 
-/// A search that fails keeps its form.
+/// The message search page. An error is shown below the form, so the user can correct the input.
 pub(super) async fn message(
     database: Authorized,
     Query(mut query): Query<messages::Pairs>,
 ) -> View {
-    // The form has as many fields as the longest key, so a shorter key leaves some empty.
+    // Drop trailing empty values: the form has fields for the longest key of any inbox.
     while query.pop_if(|(_, value)| value.is_empty()).is_some() {}
     let frame = &frame(&database).await?;
     let key = messages::values(&query, "key");

@@ -1,5 +1,5 @@
-//! The views of the operator's page. Each is complete without the script, which keeps it current
-//! and acts through the API.
+//! The HTML templates of the web page, and their data. Pages are rendered on the server. `page.js`
+//! only refreshes them, and sends button clicks to the API.
 
 mod text;
 mod tiles;
@@ -23,13 +23,12 @@ use crate::{
 pub(super) const STYLE: &str = include_str!("page.css");
 pub(super) const SCRIPT: &str = include_str!("page.js");
 
-/// Past days that the overview draws for an inbox. A retention may be years.
+/// The overview draws only this many past days per inbox, because a retention can be years long.
 const PAST_DAYS: usize = 14;
 
 /// The data of `layout.html`, which all views share.
 pub(super) struct Frame {
     pub(super) snapshot: Arc<Snapshot>,
-    /// The database and its host.
     pub(super) database: String,
 }
 
@@ -80,7 +79,7 @@ pub(super) struct ErrorPage<'a> {
 
 struct SearchForm {
     inbox: Option<QualifiedName>,
-    /// A field for each column of the longest key.
+    /// One input field for each column of the longest key among the searched inboxes.
     fields: Vec<Field>,
 }
 
@@ -108,7 +107,7 @@ impl Frame {
             .collect()
     }
 
-    /// `21:24`, or with the date if it was another day.
+    /// Formats a time as `21:24`, with the date in front if it is not today.
     fn time(&self, instant: &DateTime<Utc>) -> String {
         let is_today =
             self.snapshot.observed_at.map(Day::containing) == Some(Day::containing(*instant));
@@ -159,7 +158,6 @@ impl OverviewPage<'_> {
         }
     }
 
-    /// The inboxes with problems first.
     fn inboxes(&self) -> Vec<&InboxView> {
         let mut inboxes: Vec<&InboxView> = self.frame.snapshot.inboxes.iter().collect();
         inboxes.sort_by_key(|inbox| Reverse(inbox.status));
@@ -175,21 +173,22 @@ impl InboxPage<'_> {
         )
     }
 
-    /// In percent. An empty day is still visible.
+    /// The height of a day's bar in percent of the tallest. At least 3, so an empty day is visible.
     fn bar_height(&self, day: &PartitionView) -> i64 {
         let days = self.inbox.partitions.iter();
         let most = days.filter_map(|day| day.rows_estimate).fold(1, Ord::max);
         (100 * day.rows_estimate.unwrap_or_default() / most).max(3)
     }
 
-    /// An adopted table has many days, and any of them can be on hold.
+    /// The day that a partition's button applies to. An adopted table is one partition for many
+    /// days, so if one of those is on hold, the button must release that day.
     fn day_to_act_on(&self, row: &PartitionView) -> Option<Day> {
         let is_within =
             |day: &&Day| row.from < Some(day.end()) && row.to.is_none_or(|to| day.start() < to);
         self.inbox.holds.keys().find(is_within).copied().or(row.day)
     }
 
-    /// The settings by the names that flags and files have.
+    /// Lists the inbox's settings under the names that the configuration file uses.
     fn policy(&self) -> Vec<(String, String)> {
         let mut policy = serde_json::json!(self.inbox.policy);
         policy["retention"] = self.inbox.retention().into();
@@ -202,15 +201,14 @@ impl InboxPage<'_> {
 }
 
 impl MessagePage<'_> {
-    /// The query by which the API finds this message.
     fn query(&self, message: &Message) -> String {
         let key = Vec::from_iter(self.key.iter().map(url_encode)).join("&key=");
         format!("inbox={}&key={key}", url_encode(&message.inbox))
     }
 }
 
-/// The number of old partitions that the overview leaves out. It draws all partitions from the
-/// first one that is held, lost or expiring.
+/// The number of old partitions that the overview leaves out. It never leaves out a partition that
+/// is held, lost or expiring, or any later one.
 fn hidden_days(inbox: &InboxView) -> usize {
     let is_past = |day: &PartitionView| day.state == PartitionState::Past;
     let past = inbox.partitions.iter().filter(|day| is_past(day)).count();

@@ -1,4 +1,4 @@
-// Keeps the page current, and sends the request that a button names. The server renders all views.
+// Refreshes the page, and sends button clicks to the API. All HTML is rendered on the server.
 //
 // A view is refreshed if it has an element with data-live. A button has these attributes:
 //   data-request  the method and the path
@@ -17,7 +17,7 @@ const dialog = document.querySelector('dialog');
 let currentContent = content(document);
 let resultTimer;
 
-// A view without the time of its observation, which changes even if nothing else does.
+// Returns a page's HTML for comparison, without the "as of" time, which changes on every refresh.
 function content(page) {
   return page.getElementById('state').outerHTML.replace(page.getElementById('age')?.outerHTML, '');
 }
@@ -45,7 +45,7 @@ async function refresh() {
     byId('age')?.replaceWith(page.getElementById('age'));
     return;
   }
-  // Only a new verdict interrupts an operator who is typing or has selected text.
+  // While the user types or selects text, replace the page only if the health status has changed.
   if (isInUse && byId('state').className === page.getElementById('state').className) return;
 
   currentContent = content(page);
@@ -58,7 +58,7 @@ async function refresh() {
   controls()[focused]?.focus({ preventScroll: true });
 }
 
-// Returns the body of the request, or nothing if the operator cancels.
+// Asks for a reason in a dialog. Returns the request body, or undefined if the user cancels.
 async function confirmWithReason(button) {
   const form = dialog.querySelector('form');
   const hasHours = 'hours' in button.dataset;
@@ -72,7 +72,7 @@ async function confirmWithReason(button) {
   await new Promise((resolve) => dialog.addEventListener('close', resolve, { once: true }));
   if (dialog.returnValue !== 'confirm') return;
   const { hours, reason } = Object.fromEntries(new FormData(form));
-  // The database's clock decides, and the browser's may differ.
+  // Count the pause from the database's time, because the browser's clock may be wrong.
   const until = new Date(Date.parse(byId('age')?.dateTime) + hours * 3600_000);
   return hasHours ? { reason, until } : { reason };
 }

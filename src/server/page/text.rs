@@ -1,11 +1,11 @@
-//! Values as the templates show them. A template passes its arguments by reference.
+//! Formats values for the HTML templates. Arguments are references because askama passes them so.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::format;
 
-/// The points of a line, 110 by 22, with the oldest minute at the left.
+/// Returns the SVG points of a 110 by 22 chart of messages per minute, oldest at the left.
 pub(super) fn polyline(minutes: &[u64]) -> String {
     let highest = minutes.iter().max().copied().unwrap_or_default().max(1);
     let point = |(index, minute): (usize, &u64)| {
@@ -16,7 +16,7 @@ pub(super) fn polyline(minutes: &[u64]) -> String {
     Vec::from_iter(minutes.iter().enumerate().map(point)).join(" ")
 }
 
-/// `3,410`
+/// Formats a count with thousands separators, such as `3,410`, or as a dash if it is unknown.
 pub(super) fn number(count: &Option<impl ToString>) -> String {
     let Some(count) = count else {
         return "–".into();
@@ -30,12 +30,12 @@ pub(super) fn size(bytes: &Option<i64>) -> String {
     bytes.map_or("–".into(), format::bytes)
 }
 
-/// Encodes a part of a URL. HTML is escaped by the templates.
+/// Percent-encodes a value for use in a URL. The templates do the HTML escaping themselves.
 pub(super) fn url_encode(text: &impl ToString) -> String {
     utf8_percent_encode(&text.to_string(), NON_ALPHANUMERIC).to_string()
 }
 
-/// A value without the quotes and brackets of JSON.
+/// Formats a JSON value for display, without the quotes of strings or the brackets of arrays.
 pub(super) fn unquoted(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

@@ -1,4 +1,4 @@
-//! The large numbers at the top of a view, for one inbox or for all.
+//! The tiles at the top of the web page, with the key figures of one inbox or of all inboxes.
 
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -13,7 +13,7 @@ use crate::{
 pub(super) struct Tile {
     pub(super) value: String,
     pub(super) label: String,
-    /// Why the value is unknown, or leaves out an inbox.
+    /// The reason why this figure is unknown for at least one of the inboxes.
     pub(super) unknown: Option<&'static str>,
     pub(super) minutes: Vec<u64>,
 }
@@ -54,7 +54,7 @@ pub(super) fn tiles(inboxes: &[InboxView], now: &Option<DateTime<Utc>>) -> [Tile
     ]
 }
 
-/// The sum of what is known; `None` if nothing is.
+/// Sums a field over the inboxes for which it is known. Returns `None` if it is known for none.
 fn sum<T: std::ops::Add<Output = T>>(
     inboxes: &[InboxView],
     field: fn(&InboxView) -> Option<T>,
@@ -73,7 +73,7 @@ fn days(inboxes: &[InboxView]) -> impl Iterator<Item = &PartitionView> {
     inboxes.iter().flat_map(|inbox| &inbox.partitions)
 }
 
-/// How long partitions are ready in every inbox, and what comes then.
+/// Builds the tile that shows how long it is until the first inbox runs out of partitions.
 fn runway(inboxes: &[InboxView], now: DateTime<Utc>) -> Option<Tile> {
     const SECOND: TimeDelta = TimeDelta::seconds(1);
     let seconds = inboxes.iter().filter_map(|one| one.runway_seconds).min()?;

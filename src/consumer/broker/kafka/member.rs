@@ -1,5 +1,5 @@
-//! A member of a consumer group, on a thread of its own. The thread polls whatever the handlers do,
-//! so that a slow one does not cost the member its partitions.
+//! A member of a Kafka consumer group. It polls on a separate thread, so that a slow handler cannot
+//! make the group evict the member and reassign its partitions.
 
 use std::{
     collections::VecDeque,
@@ -19,14 +19,14 @@ use tokio::sync::{mpsc, oneshot};
 use super::offsets::{Offsets, Partitions};
 use crate::consumer::{BoxError, broker::SourceError, lock};
 
-/// The most messages that wait for the consumer, beside those that librdkafka has fetched.
+/// The most messages buffered between the polling thread and the consumer. librdkafka buffers more.
 const BUFFER: usize = 1_000;
-/// How long the thread waits for a place in the buffer before it pauses the partitions.
+/// If the buffer stays full for this long, the polling thread pauses its Kafka partitions.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// OpenSSL's words for a certificate that either side refuses.
+/// Fragments of OpenSSL's errors that mean that the client or the broker refused a certificate.
 const BAD_CERTIFICATE: [&str; 4] = [
     "verify failed",
     "bad certificate",
@@ -36,9 +36,9 @@ const BAD_CERTIFICATE: [&str; 4] = [
 
 type Fetched = (OwnedMessage, Arc<Offsets>);
 
-/// Dropping it ends the thread, which commits the last offsets and leaves the group.
+/// The handle of the polling thread. Dropping it commits the last offsets and leaves the group.
 pub(super) struct Member {
-    /// Weak, because dropping the client blocks.
+    /// A weak reference, because dropping the Kafka client blocks and must not stall an async task.
     pub(super) client: Weak<BaseConsumer<Group>>,
     pub(super) messages: mpsc::Receiver<Fetched>,
     pub(super) problems: mpsc::Receiver<SourceError>,
@@ -48,7 +48,7 @@ pub(super) struct Member {
 #[derive(Default)]
 pub(super) struct Group {
     partitions: Partitions,
-    /// The text of the latest error. `poll` returns only its code.
+    /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
     reason: Mutex<String>,
 }
 
@@ -89,7 +89,7 @@ impl Member {
 }
 
 impl Group {
-    /// Hands librdkafka the offsets that it may commit.
+    /// Passes each partition's processed offset to librdkafka, which commits it in the background.
     fn store_offsets(&self, consumer: &BaseConsumer<Self>) {
         for ((topic, partition), offset) in self.partitions.settled() {
             if let Err(error) = consumer.store_offset(&topic, partition, offset - 1) {
@@ -98,12 +98,12 @@ impl Group {
         }
     }
 
-    /// `None` if the client recovers by itself, and other brokers may still deliver.
+    /// Classifies a Kafka error as permanent or transient, or `None` if it only needs logging.
     fn classify(&self, error: &KafkaError) -> Option<SourceError> {
         let reason = std::mem::take(&mut *lock(&self.reason));
         let is_permanent = match error.rdkafka_error_code()? {
             Code::AllBrokersDown | Code::UnknownTopicOrPartition => false,
-            // A connection that breaks during a handshake has these codes too.
+            // These two codes are not always permanent: a broken handshake produces them too.
             Code::Authentication => !reason.contains("Local: "),
             Code::SSL => BAD_CERTIFICATE.iter().any(|text| reason.contains(text)),
             Code::SaslAuthenticationFailed
@@ -112,7 +112,7 @@ impl Group {
             | Code::InvalidSessionTimeout
             | Code::InconsistentGroupProtocol
             | Code::AutoOffsetReset
-            // The client would skip the messages that it cannot read.
+            // Stop on undecodable messages, because librdkafka would skip and so lose them.
             | Code::BadCompression
             | Code::NotImplemented => true,
             _ => {
@@ -139,7 +139,7 @@ impl ConsumerContext for Group {
         let Rebalance::Revoke(revoked) = rebalance else {
             return;
         };
-        // A partition that comes back later would still be paused.
+        // Resume revoked partitions, or they would still be paused when they are assigned again.
         if let Err(error) = consumer.resume(revoked) {
             tracing::warn!(%error, "revoked partitions stay paused");
         }
@@ -156,7 +156,7 @@ fn consume(
     problems: &mpsc::Sender<SourceError>,
 ) {
     let group = consumer.context();
-    // A partition that was just assigned can bring a message in spite of a pause.
+    // Messages that do not fit in the buffer. A new partition can deliver even during a pause.
     let mut unsent = VecDeque::new();
     let (mut is_paused, mut stored_at) = (false, Instant::now());
     while !messages.is_closed() {
@@ -202,8 +202,8 @@ fn receive(consumer: &BaseConsumer<Group>, message: OwnedMessage) -> Fetched {
     (message, offsets)
 }
 
-/// Returns whether all messages have found a place in time. The member must poll to stay in its
-/// group, so it cannot wait for long.
+/// Moves messages into the consumer's buffer, and returns `false` if it is still full after
+/// `max_wait`. The wait is short because a member that stops polling is evicted from its group.
 fn hand_over<T>(unsent: &mut VecDeque<T>, messages: &mpsc::Sender<T>, max_wait: Duration) -> bool {
     let start = Instant::now();
     while let Some(message) = unsent.pop_front() {
@@ -218,7 +218,7 @@ fn hand_over<T>(unsent: &mut VecDeque<T>, messages: &mpsc::Sender<T>, max_wait: 
     true
 }
 
-/// A pause is the last resort, because librdkafka discards what it has fetched.
+/// Pauses or resumes all partitions. Pausing is costly: librdkafka discards prefetched messages.
 fn set_paused(consumer: &BaseConsumer<Group>, is_paused: bool) {
     let result = consumer
         .assignment()
@@ -249,8 +249,7 @@ fn commit_back(consumer: &BaseConsumer<Group>, message: &OwnedMessage, offset: i
     }
 }
 
-/// Commits the last offsets and returns the partitions to the group, so that others need not wait
-/// for a timeout.
+/// Commits the last offsets and leaves the group, so other members take over without a timeout.
 fn leave(consumer: &BaseConsumer<Group>) {
     consumer.unsubscribe();
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! The offsets that a member may commit: those before which every message is settled.
+//! Tracks which Kafka offsets are safe to commit: all earlier messages must be acknowledged.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -7,26 +7,24 @@ use std::{
 
 use crate::consumer::lock;
 
-/// A topic and the number of one of its partitions.
 type Partition = (String, i32);
 
-/// The partitions that the group assigned to this member, as far as they have delivered messages.
+/// The offsets of each Kafka partition that is assigned to this member and has delivered a message.
 #[derive(Default)]
 pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Offsets>>>);
 
-/// The offsets of a partition, from its assignment until it is revoked.
 pub(super) type Offsets = Mutex<Segment>;
 
-/// The offsets since the assignment, or since the latest truncation of the log.
+/// The offsets received from one Kafka partition since it was assigned or its log was truncated.
 pub(super) struct Segment {
-    /// The offsets from before the log was truncated at `start`.
+    /// The previous segment, if this one began because Kafka truncated the log at `start`.
     earlier: Option<Arc<Offsets>>,
     start: i64,
-    /// Received, and not settled yet.
+    /// The offsets of the messages that were received but are not acknowledged yet.
     pub(super) unsettled: BTreeSet<i64>,
     /// The offset after the last message that was received.
     end: i64,
-    /// The offset that was last handed to librdkafka.
+    /// The offset that was last passed to librdkafka to be committed.
     stored: i64,
     pub(super) is_revoked: bool,
 }
@@ -39,7 +37,7 @@ impl Segment {
         }
     }
 
-    /// The first unsettled offset that is still in the log, or else the end.
+    /// The offset to commit: the first unacknowledged one still in the log, or else `end`.
     pub(super) fn position(&self) -> i64 {
         let earlier = self.earlier.as_ref().map(|old| lock(old).position());
         let own = self.unsettled.first().copied().unwrap_or(self.end);
@@ -74,7 +72,7 @@ impl Partitions {
         (offsets, was_truncated)
     }
 
-    /// The partitions whose position has changed since the last call, with that position.
+    /// Returns the offset to commit for each partition in which it has changed since the last call.
     pub(super) fn settled(&self) -> Vec<(Partition, i64)> {
         let advance = |(partition, offsets): (&Partition, &Arc<Offsets>)| {
             let mut segment = lock(offsets);
@@ -85,7 +83,7 @@ impl Partitions {
         lock(&self.0).iter().filter_map(advance).collect()
     }
 
-    /// Forgets partitions, and marks their messages as revoked.
+    /// Stops tracking the partitions that Kafka has revoked, and marks their messages as revoked.
     pub(super) fn revoke(&self, is_revoked: impl Fn(&str, i32) -> bool) {
         let mut partitions = lock(&self.0);
         for (_, offsets) in partitions.extract_if(|(topic, number), _| is_revoked(topic, *number)) {

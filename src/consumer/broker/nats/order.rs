@@ -1,6 +1,6 @@
-//! Restores the stream's order. A message is passed on only after every earlier one that may be
-//! unprocessed, even if the server has delivered those to another process or a lost connection.
-//! Reading too many does no harm, because the inbox skips duplicates.
+//! Keeps JetStream messages in stream order. Before a message is passed on, earlier messages that
+//! went to another process or a lost connection are read directly from the stream. Reading one that
+//! was already processed is harmless, because the inbox skips duplicates.
 
 use async_nats::jetstream::{
     consumer::{DeliverPolicy, Info},
@@ -14,13 +14,13 @@ pub(super) struct Order {
     stream: Stream,
     consumer: String,
     filters: Vec<String>,
-    /// Every message up to this sequence of the stream was passed on or acknowledged.
+    /// All messages up to this stream sequence number were passed to the consumer or acknowledged.
     passed: u64,
-    /// The number of the latest delivery that has arrived here.
+    /// The consumer sequence number of the latest delivery. A jump in it reveals missed deliveries.
     number: u64,
-    /// Whether messages after `passed` may have been delivered elsewhere.
+    /// Whether messages after `passed` may have gone to another process or a lost connection.
     has_gap: bool,
-    /// A delivery that waits while the gap before it is read.
+    /// A delivery that is held back while the missed messages before it are read from the stream.
     waiting: Option<Fetched>,
 }
 
@@ -29,7 +29,7 @@ impl Order {
         let passed = match consumer.config.deliver_policy {
             DeliverPolicy::All => 0,
             DeliverPolicy::ByStartSequence { start_sequence } => start_sequence.saturating_sub(1),
-            // The stream does not show which messages such a consumer was meant to skip.
+            // With other deliver policies, missed messages look like intentionally skipped ones.
             _ => {
                 let reason = "order needs the deliver policy `all` or `by_start_sequence`";
                 return Err(permanent(reason));
@@ -64,7 +64,7 @@ impl Order {
             });
         }
         self.passed = self.passed.max(sequence);
-        // Only a first delivery proves that no later message has gone elsewhere.
+        // A redelivery does not close the gap: later messages may have gone to another process.
         self.has_gap &= fetched.is_redelivery;
         Ok(fetched)
     }

@@ -1,5 +1,5 @@
-//! Fetches messages in a task of its own, and knows each one until it is acknowledged. The client's
-//! own stream has a hidden buffer, whose messages can be neither kept alive nor handed back.
+//! Fetches JetStream messages in a background task, and tracks each until it is acknowledged.
+//! async-nats's own stream hides buffered messages, so they could not be kept alive or returned.
 
 use std::{
     collections::BTreeMap,
@@ -26,13 +26,13 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::Fetched;
 use crate::consumer::{BoxError, lock};
 
-/// How long a request for messages waits at the server. A shutdown waits for its end.
+/// How long a pull request waits at the NATS server for messages. It also delays a shutdown.
 const PULL_EXPIRES: Duration = Duration::from_secs(1);
 
-/// The server counts as lost if it does not answer a request for this long.
+/// The NATS connection counts as lost if a pull request gets no answer for this long.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the task waits for room for a whole request, before it sends a smaller one.
+/// How long to wait for acks to free prefetch space, before pulling a smaller batch than usual.
 const ROOM_TIMEOUT: Duration = Duration::from_millis(20);
 
 pub(super) struct Puller {
@@ -41,10 +41,10 @@ pub(super) struct Puller {
     task: AbortOnDropHandle<()>,
 }
 
-/// The deliveries that are not acknowledged.
+/// The JetStream messages that were fetched but are not acknowledged yet.
 pub(super) struct Outstanding {
     client: Client,
-    /// Their subjects for replies, by the number of the delivery.
+    /// The subject to send each message's ack to, by the message's consumer sequence number.
     replies: Mutex<BTreeMap<u64, Subject>>,
     has_room: Notify,
     prefetch: usize,
@@ -99,10 +99,10 @@ impl Puller {
         self.messages.recv().await.ok_or("not connected")?
     }
 
-    /// Returns all deliveries to the server. If that fails, they return after `ack_wait`.
+    /// Naks all unacknowledged messages. If that fails, NATS redelivers them after `ack_wait`.
     pub(super) async fn hand_back(self) {
         self.outstanding.revoked.cancel();
-        // An open request would fetch them again.
+        // Let the open pull request end first, or it would fetch the returned messages again.
         let _ = self.task.await;
         self.outstanding.reply_to_all(AckKind::Nak(None)).await;
         let _ = self.outstanding.client.flush().await;
@@ -160,7 +160,7 @@ impl Task {
         }
     }
 
-    /// Sends one request if there is room, and receives all of its messages.
+    /// Sends one pull request, if the prefetch limit allows it, and receives its messages.
     async fn request(&mut self) -> Result<(), BoxError> {
         let outstanding = &self.outstanding;
         if outstanding.client.connection_state() != State::Connected {

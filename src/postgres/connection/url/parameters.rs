@@ -1,4 +1,4 @@
-//! The syntax of a URL, and the parameters that are supported.
+//! Splits a database URL into its parameters, and refuses those that inboxd does not support.
 //!
 //! The crate `url` cannot read several hosts, so the URL is split here, as libpq splits it.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
 
-/// The variables that are read here. sqlx reads those of the other parameters.
+/// The environment variable for each parameter. sqlx reads the remaining `PG…` variables itself.
 const VARIABLES: [(&str, &str); 15] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
@@ -28,11 +28,11 @@ const VARIABLES: [(&str, &str); 15] = [
 const PASSED_TO_SQLX: &str = "user dbname options sslcert sslkey application_name";
 const READ_HERE: &str = "host port password sslmode sslrootcert connect_timeout";
 
-/// inboxd has its own encoding and deadlines, and always looks for the one writable host.
+/// Accepted but ignored: inboxd sets its own encoding and timeouts, and picks the writable host.
 const WITHOUT_EFFECT: &str = "client_encoding fallback_application_name load_balance_hosts \
     keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout";
 
-/// Parameters of which only these values are supported.
+/// These parameters are supported only with the listed values.
 const LIMITED: [(&str, &str); 7] = [
     ("target_session_attrs", "any read-write primary"),
     ("channel_binding", "disable prefer"),
@@ -48,7 +48,7 @@ const SYNTAX: &str = "write it as a URL, postgres://user:password@host:5432/data
 
 pub(super) type Parameters = BTreeMap<String, String>;
 
-/// The parameters of a URL. They outrank the environment variables.
+/// Returns the connection parameters. A value in the URL overrides its environment variable.
 pub(super) fn read(
     url: &str,
     variable: impl Fn(&str) -> Option<String>,
@@ -60,7 +60,7 @@ pub(super) fn read(
     let mut parameters = Parameters::from_iter(inherited);
     let mut follows_password = false;
     for (key, value) in written {
-        // An unknown name behind `password=` may be the rest of that password, and is not shown.
+        // An unknown parameter after `password=` may be part of the password, so do not print it.
         if follows_password && check_support(&key, &value).is_err() || value.contains('\0') {
             return Err(SYNTAX.into());
         }
@@ -71,7 +71,7 @@ pub(super) fn read(
     parameters
         .iter()
         .try_for_each(|(key, value)| check_support(key, value))?;
-    // These values are shown. `host=db;password=…` is the syntax of other drivers.
+    // Host, database and user are logged, so refuse a value such as `db;password=…` in them.
     let is_shown = |key| lists("host dbname user", key);
     let has_more = |value: &str| value.contains('=') || value.contains("://");
     if parameters
@@ -87,7 +87,7 @@ pub(super) fn is_passed_to_sqlx(key: &str) -> bool {
     lists(PASSED_TO_SQLX, key)
 }
 
-/// `postgres://user:password@host:port,host:port/database?key=value`. Every part is optional.
+/// Parses `postgres://user:password@host:port,host:port/db?key=value`. Every part is optional.
 fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
     let rest = url
         .strip_prefix("postgres://")
@@ -121,7 +121,7 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
         });
     }
     let decode = |(key, value): (&str, &str)| {
-        // Elsewhere, an `@` is the end of a password that has `/` or `?` in it.
+        // An `@` in any other parameter means that a password with `/` or `?` was split wrongly.
         let may_have_at = lists("user password sslpassword application_name", key);
         let decoded = percent_decode_str(value).decode_utf8().ok()?;
         (may_have_at || !value.contains('@')).then(|| (key.into(), decoded.into()))
@@ -129,7 +129,6 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
     pairs.into_iter().map(decode).collect()
 }
 
-/// `db:5432` or `[::1]:5432`
 fn split_port(host: &str) -> (&str, &str) {
     let with_port = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
     let (name, port) = with_port.unwrap_or((host, ""));

@@ -1,4 +1,4 @@
-//! Connection strings that psql takes, those that are refused, and passwords in the wrong place.
+//! Tests that URLs are parsed as psql parses them, and that no error shows a password.
 
 use proptest::prelude::*;
 

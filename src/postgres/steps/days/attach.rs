@@ -1,7 +1,7 @@
-//! Step: attaches a day again that was detached although it must stay, because it is within its
-//! retention or on hold, or because maintenance was paused during its removal.
+//! Step: reattaches a detached partition that must stay: it is within its retention or on hold, or
+//! maintenance was paused during its removal.
 //!
-//! It locks the detached table, which no insert uses, and fails at once if that is in use.
+//! The step locks only the detached table exclusively, and fails at once if that table is in use.
 
 use crate::{
     error::Result,
@@ -17,7 +17,7 @@ use crate::{
 };
 
 pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
-    // If a run has detached the day itself, nobody has damaged the inbox.
+    // If inboxd detached the partition itself, reattaching it is routine and not a repair.
     let is_ours = |day: &Partition| day.name == target.partition && day.is_removing();
     let is_routine = inbox.partitions.iter().any(is_ours);
     Kind {
@@ -42,21 +42,21 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     .await
 }
 
-/// Executes the statements, and attaches the day in the same transaction.
+/// Executes `statements`, and then attaches the partition in the same transaction.
 pub(super) async fn after(
     session: &mut Session,
     inbox: &Inbox,
     day: &Target,
     mut statements: Vec<Sql>,
 ) -> Result<()> {
-    // The guard would trust its filter for this day, and the filter may lack the day's messages.
+    // The filter may lack this partition's messages, so the guard must stop trusting it first.
     if inbox.filter().is_some_and(|one| one.covers(day.range)) {
         reset_guard::apply(session, inbox, None).await?;
     }
     if let Some(default) = inbox.parent.default_partition() {
         statements.push(lock_limits::yield_to_dump(&default.name, inbox.name()));
     }
-    // With a check that matches the bounds, the attach does not read the rows under its own locks.
+    // A check constraint that matches the bounds lets the attach skip its scan of the rows.
     let (partition, within) = (&day.partition, partitions::within(day.range, inbox));
     statements.extend([
         sql!(

@@ -1,8 +1,8 @@
-//! Step: closes the past days, and builds the filter that has their messages.
+//! Step: closes past days to inserts, and adds the hashes of their messages to a new filter.
 //!
-//! First the default of `inbox_day` stops choosing those days, and then the guard refuses them. After
-//! each change, the step waits for the writers that may still use the older guard. Only then can no
-//! further row arrive, so that the filter is complete. It takes no lock that blocks an insert.
+//! First the default of `inbox_day` stops choosing those days, and then the guard refuses them.
+//! After each change, the step waits for the writers that may still use the old guard. Otherwise a
+//! late row could be missing from the filter, and its duplicate be accepted. No insert is blocked.
 
 use crate::{
     error::Result,
@@ -28,7 +28,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Res
     guard.wait_for_writers(session).await?;
     guard.drop_old_filters(session).await?;
 
-    // Somebody may have attached a partition during the waits.
+    // Reload the guard, because somebody may have attached a partition during the waits.
     let guard = Guard::load(session, inbox.name()).await?;
     let oldest = inbox
         .partitions

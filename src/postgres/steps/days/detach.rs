@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(crate) const KIND: Kind = Kind {
-    // An attempt that has timed out may have left the detach pending, which needs a finalize.
+    // No retries: a timeout may leave the detach pending, and then only `finalize` can finish it.
     retries: 0,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,
@@ -49,8 +49,8 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     lock_limits::execute(session, parent, part).await
 }
 
-/// `finalize` locks the partition, and then waits for all older snapshots. A transaction that still
-/// sees the partition would queue behind that lock, so the wait is short while there can be one.
+/// `finalize` locks the partition, and then waits for all older snapshots. Inserts that still see
+/// the partition would queue behind that lock, so the timeout is 80 ms if any such may exist.
 pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let limit_wait = sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
@@ -60,7 +60,7 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
            and (age(backend_xmin) >= age(pg_inherits.xmin) or {visits_all})",
         timeout = SHORT_LOCK_TIMEOUT,
         partition = day.partition.quoted(),
-        // Without a filter, the guard of any transaction visits every day.
+        // Without a filter, every insert searches all partitions and could be blocked.
         visits_all = inbox.guard.is_some() && inbox.filter().is_none(),
     );
     let mut statements = lock_limits::lock_if_unused(&day.partition);
@@ -78,8 +78,8 @@ fn detach(inbox: &Inbox, day: &Target, mode: &'static str) -> Sql {
     )
 }
 
-/// Fails if the day has unfinished work, or if a hold, a pause or another policy has come since the
-/// plan was made. It runs before the detach, and again before the drop.
+/// Returns statements that fail if a row matches `keep_while`, or if a hold, a pause or a policy
+/// change came after the plan was made. They run before the detach, and again before the drop.
 pub(super) fn check_removal(
     partition: &QualifiedName,
     inbox: &Inbox,

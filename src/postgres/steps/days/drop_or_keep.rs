@@ -1,6 +1,6 @@
-//! Steps: drops an expired day that is detached, or with `on_expiry = "keep"` leaves it to its owner.
+//! Steps: drops a detached, expired partition, or stops managing it if `on_expiry = "keep"`.
 //!
-//! Both lock only the detached table, and fail at once if a dump or another session uses it.
+//! Both steps lock only the detached table, and fail at once if any other session uses it.
 
 use super::{attach, detach};
 use crate::{
@@ -51,7 +51,7 @@ async fn check_and_execute(
     ]
     .concat();
     let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(all)).await;
-    // A row has come to match `keep_while` during the detach, and its worker must find it again.
+    // A row began to match `keep_while` during the detach. Reattach, so that workers can find it.
     if matches!(&result, Err(error) if error.kind == ErrorKind::UnfinishedWork) {
         attach::apply(session, inbox, day).await?;
     }

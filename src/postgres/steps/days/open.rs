@@ -1,8 +1,8 @@
-//! Step: opens new days for inserts, by raising the last day that the default of `inbox_day` chooses.
+//! Step: opens new days for inserts, by raising the upper limit of the default of `inbox_day`.
 //!
-//! An insert fails if its session has a cached list of partitions without the new day. PostgreSQL can
-//! leave such a list behind after several attaches in a row. So the step waits for the sessions that
-//! use the inbox, and then invalidates all caches. It takes no lock that blocks an insert.
+//! An insert fails if its session has cached a list of partitions without the new day, which can
+//! happen after several attaches in a row. So the step waits for the sessions that use the inbox,
+//! and then invalidates their caches. It takes no lock that blocks an insert.
 
 use crate::{
     error::{Error, ErrorKind, Result},
@@ -18,7 +18,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Routine,
 };
 
-/// Opens the days that are attached now. It is an error if some of the planned ones are missing.
+/// Opens the days whose partitions are attached. Then fails if a planned day has no partition.
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDays) -> Result<()> {
     let today = catalog::today(session).await?;
     let mut guard = Guard::load(session, inbox.name()).await?;
@@ -29,7 +29,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDay
     guard.wait_for_active_sessions(session).await?;
 
     let days = guard.state.days_to_open(&attached, today);
-    // This changes nothing, but makes every session read the list of partitions again.
+    // This no-op `alter table` makes every session reload its cached list of partitions.
     let mut statements = vec![sql!(
         "alter table only {inbox} alter inbox_day set statistics -1",
         inbox = inbox.name()

@@ -1,6 +1,6 @@
-//! Step: gives one table the row-level security and the replica identity that its inbox calls for.
+//! Step: corrects one table's row-level security and replica identity to suit its inbox.
 //!
-//! It reads no row. Inserts wait for up to 100 ms, and it gives way to a dump.
+//! The step blocks inserts for up to 100 ms, and fails at once if a dump is reading the table.
 
 use crate::{
     error::Result,

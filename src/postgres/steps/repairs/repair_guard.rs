@@ -1,4 +1,4 @@
-//! Step: installs the guard again, because it is damaged or that of an older version.
+//! Step: reinstalls the guard trigger, because it is damaged or an older inboxd installed it.
 //!
 //! Inserts wait for up to 100 ms if a trigger, the default or the sequence must be changed.
 
@@ -27,8 +27,8 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     session.execute(&guard_repair_script(inbox, today)).await
 }
 
-/// Replaces a damaged or older guard by one that searches everywhere, in one transaction. It locks
-/// the inbox only for the parts that need it.
+/// Replaces a damaged or outdated guard in one transaction. The new guard searches all partitions
+/// until it has a filter. The inbox is locked only if a trigger, default or sequence must change.
 pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
     let attached = inbox.parent.attached_days();
     let mut state = inbox.guard.clone().unwrap_or_else(|| {
@@ -56,7 +56,7 @@ pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
     if has(GuardDefect::Sequence) {
         locked.push(restore_sequence(&guard));
     }
-    // An older guard has other locks for the same keys. With the table locked, nobody holds one.
+    // An old guard uses different advisory locks. The table lock ensures that none is still held.
     if has(GuardDefect::Triggers) || has(GuardDefect::Outdated) {
         locked.push(guard::triggers(inbox));
     }
@@ -74,7 +74,7 @@ pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
     )
 }
 
-/// The next closing gives the sequence its value again.
+/// Restores the definition of the guard's sequence. The next filter build restores its value.
 fn restore_sequence(guard: &Guard) -> Sql {
     let sequence = guard.names.sequence();
     let facts = guard.parent.guard_relation(&sequence);
@@ -106,7 +106,7 @@ mod tests {
             inbox.defects.push(Defect::Guard(damage));
             let statements = guard_repair_script(&inbox, today).statements();
             let statements = Vec::from_iter(statements.iter().map(Sql::to_string));
-            // The first statement behind which inserts queue, and the one before it.
+            // Find the first statement that blocks inserts, and the statement before it.
             let first = statements.windows(2).find(|pair| {
                 let starts = [
                     "lock table",

@@ -1,5 +1,5 @@
-//! Steps: restores the triggers that are not part of the guard. Those are the change trigger on each
-//! day, and the check for `ctid` on the parent. Inserts wait for up to 100 ms for each table.
+//! Steps: restores the trigger on each partition that detects `truncate`, and the inbox's triggers
+//! that refuse changes by `ctid` alone. Inserts wait for up to 100 ms for each table.
 
 use crate::{
     error::Result,

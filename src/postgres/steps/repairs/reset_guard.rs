@@ -1,6 +1,6 @@
-//! Step: makes the guard search all days, until the next closing has built a new filter.
+//! Step: makes the guard search all partitions for duplicates, until a new filter is built.
 //!
-//! It waits for the writers that may still trust the old filter, and blocks no insert.
+//! The step waits for the writers that may still trust the old filter. It blocks no insert.
 
 use crate::{
     error::Result,
@@ -16,7 +16,8 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Routine,
 };
 
-/// `reopen` is today, if a clock that was ahead has closed today. The guard then accepts it again.
+/// Resets the guard. If a wrong clock has closed today to inserts too early, `reopen` is today's
+/// date, and the guard accepts rows for that day again.
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<Day>) -> Result<()> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     let attached = guard.parent.attached_days();
@@ -33,8 +34,8 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<D
         guard.wait_for_writers(session).await?;
         (guard.state.open.first_open, guard.state.open.last_day) = (today, today);
     }
-    // No transaction relies on the sequence now. The next closing waits for those that have seen
-    // its old value, and raises it to the latest day that has rows.
+    // Lowering the sequence is safe, because no transaction relies on it now. The next filter build
+    // waits for those that saw the old value, and raises it to the latest day that has rows.
     let lower = sql!(
         "select setval({sequence}, {day})",
         sequence = guard.names.sequence().quoted(),

@@ -1,7 +1,7 @@
-//! Step: builds the unique index of a day again, because somebody has dropped it.
+//! Step: rebuilds the unique index of a partition, because somebody has dropped it.
 //!
-//! The build blocks no insert. It fails if a message has got a second row meanwhile, which only an
-//! operator may remove. Inserts then wait for up to 100 ms, while the index becomes the primary key.
+//! The build blocks no insert. It fails if there are duplicate rows, which only an operator may
+//! remove. Making the index the primary key then blocks inserts for up to 100 ms.
 
 use crate::{
     error::Result,
@@ -20,7 +20,7 @@ use crate::{
 const LOCK_RETRIES: usize = 10;
 
 pub(crate) const KIND: Kind = Kind {
-    // Only the last statement is tried again, because the build is costly.
+    // The index build is too costly to retry at once. Only `add primary key` is retried.
     retries: 0,
     waits_for: WaitsFor::Snapshots,
     reads_whole_days: true,
@@ -32,7 +32,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     let script = |parts| {
         Script::new(Role::owner(&parent.owner), parts).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT)
     };
-    // A longer suffix would cut the date off a long name, and two days would share one name.
+    // Keep the suffix short, or long names lose their date and two partitions' indexes collide.
     let index = day.with_suffix("key");
     let (name, key) = (Identifier(index.name.clone()), inbox.key.names());
     let drop = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
@@ -43,7 +43,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
         key
     ));
     if let Err(error) = session.execute(&script(vec![drop.clone(), create])).await {
-        // If the unfinished index stays, the next attempt drops it.
+        // Drop the invalid index. If that fails too, the next attempt drops it.
         let _ = session.execute(&script(vec![drop])).await;
         return Err(error);
     }
@@ -52,7 +52,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     if inbox.key.is_nullable() || indexes.any(|index| index.is_primary) {
         return Ok(());
     }
-    // Logical replication needs the primary key to publish the move of a duplicate.
+    // Logical replication needs a primary key to publish the guard's updates of duplicate rows.
     let mut statements = vec![lock_limits::yield_to_dump(day, inbox.name())];
     statements.extend(lock_limits::lock_briefly(day, "access exclusive"));
     statements.push(sql!(

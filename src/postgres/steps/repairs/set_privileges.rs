@@ -1,5 +1,5 @@
-//! Step: lets the readers of an inbox read its partitions and filters, and takes every other
-//! privilege on our objects away from roles other than the owner. It blocks no insert.
+//! Step: copies the inbox's read privileges to its partitions and filter tables, and revokes all
+//! other privileges on inboxd's objects, except the owner's. It blocks no insert.
 
 use crate::{
     error::Result,
