@@ -24,7 +24,7 @@ where not relispartition and (relnamespace::regnamespace::text, relname::text)
   left join pg_inherits on inhrelid = pg_class.oid
   where nspname = schema and relkind in ('r', 'p') and starts_with(relname, inbox) and (
     substr(relname, length(inbox) + 1) = '_adopted'
-    or substr(relname, length(inbox) + 1) ~ '^(_[0-9]+)3$' and relispartition
+    or substr(relname, length(inbox) + 1) ~ '^(_[0-9]+){3}$' and relispartition
   )
 )
 union all
