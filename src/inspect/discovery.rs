@@ -110,7 +110,8 @@ pub(crate) fn discover(
 fn policy_of(table: &Parent, remembered: &Remembered) -> StoredPolicy {
     let name = table.name.clone();
     let copy = remembered.inboxes.iter().find(|known| known.table == name);
-    // Other roles can edit the copy, so trust only the consumer roles that already have privileges.
+    // Other roles can edit the policy's copy in `inboxd.inboxes`. So keep only those of its
+    // consumer roles that can read the inbox already.
     let copy = copy.cloned().map(|mut copy| {
         let consumers = &table.readers() - &table.backup_roles();
         copy.policy

@@ -88,13 +88,18 @@ pub(crate) struct Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
+    /// Store the policy, and set privileges.
     Configure,
+    /// Create or attach the days that inserts need.
     Provide,
     RepairGuard,
     RestoreKey,
+    /// Let inserts use the new days.
     Open,
+    /// Repairs that need a short lock on a table which is in use.
     Adjust,
     Remove,
+    /// Close the past days, and build their filter. It comes last, because it reads whole days.
     Close,
 }
 
