@@ -1,6 +1,7 @@
 //! `inboxd adopt` turns a table into an inbox, with its rows, grants and constraints.
 
 mod dry_run;
+mod packages;
 mod under_load;
 mod undo;
 
