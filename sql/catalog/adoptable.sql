@@ -186,6 +186,29 @@ select
     select distinct pubname from pg_publication_tables, tree
     where format('%I.%I', schemaname, tablename) = tree.oid::regclass::text
   ) as publications,
+  array(
+    select json_build_object(
+      'publication', pubname,
+      'is_via_root', pubviaroot,
+      'may_alter', pg_has_role(pubowner, 'usage') and pg_has_role(source.relowner, 'usage'),
+      'columns_and_filter', concat(
+        (
+          select ' (' || string_agg(quote_ident(attname), ', ' order by attnum) || ')'
+          from pg_attribute where attrelid = prrelid and attname <> 'inbox_day'
+            and to_jsonb(member) -> 'prattrs' @> to_jsonb(attnum)
+        ),
+        -- PostgreSQL 14 has no row filters, and pg_get_expr takes only a real column.
+        (
+          select ' where (' || (to_json(published) ->> 'rowfilter') || ')'
+          from pg_publication_tables as published
+          where published.pubname = pg_publication.pubname
+            and format('%I.%I', schemaname, tablename) = source.oid::regclass::text
+        )
+      )
+    )
+    from pg_publication_rel as member join pg_publication on pg_publication.oid = prpubid
+    where prrelid = source.oid
+  ) as memberships,
   exists (select from pg_class where relname = 'ar_internal_metadata') as is_rails,
   exists (select from pg_extension where extname = 'pg_partman') as has_partman,
   (

@@ -67,6 +67,13 @@ begin
     return new;
   end if;
 
+  -- `inboxd adopt --undo` is moving this stored row to the pinned day, so it needs no search.
+  if {is_pinned} and pg_catalog.current_setting('inboxd.guarded', true)
+     operator(pg_catalog.=) 'undo'
+  then
+    return new;
+  end if;
+
   declare
     -- The caller's settings are restored at the end, or by the rollback after an error.
     settings pg_catalog.text[] := array[
@@ -88,7 +95,7 @@ begin
     trial         pg_catalog.text;
     violated      pg_catalog.text;
   begin
-    if new.inbox_day not between {closed_before} and {last_known_day} then
+    if new.inbox_day not between {closed_before} and {last_accepted_day} then
       raise 'inbox_day is %, and that day is not open', new.inbox_day
         using errcode = 'IX002', hint = 'Leave inbox_day out of the statement.';
     end if;

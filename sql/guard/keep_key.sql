@@ -6,6 +6,10 @@ begin
      and current_setting('inboxd.guarded', true) <> ''
   then
     return new;  -- the guard itself is moving a duplicate's row to another day
+  elsif tg_name = 'inboxd_day' and current_setting('inboxd.guarded', true) = 'undo'
+     and has_table_privilege(tg_relid, 'update')
+  then
+    return new;  -- `inboxd adopt --undo` is moving the row. Only the owner may update a day
   elsif current_query() is null and current_setting('session_replication_role') = 'replica' then
     return new;  -- logical replication is applying this update, and an error would stop it
   elsif tg_name = 'inboxd_key' then

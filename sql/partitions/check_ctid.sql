@@ -11,6 +11,8 @@ begin
   perform from old_rows offset 1;
   if not found then
     return null;
+  elsif pg_catalog.current_setting('inboxd.guarded', true) operator(pg_catalog.=) 'undo' then
+    return null;
   end if;
 
   declare

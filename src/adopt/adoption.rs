@@ -6,29 +6,30 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{
+    breaking_statements::{self, Search},
     choose_key::choose_key,
     facts::{Definitions, Source},
     refusals,
-    step::AdoptionStep,
+    report::{Answer, Report},
+    step::{AdoptionStep, lock_adoptions},
     switch::Switch,
-    undo, warnings,
+    warnings,
+    watch::{self, Watch},
     worth::{self, Worth},
 };
 use crate::{
-    error::{Error, ErrorKind, Result},
-    inbox::{Bound, Identifier, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy},
+    error::{Error, Result},
+    format,
+    inbox::{Bound, Day, Identifier, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy},
     inspect::{Inbox, Key, Parent, Relation, fit},
     postgres::{
-        Part, Role, Session, Store, advisory_locks, catalog,
+        Part, Session, Store, advisory_locks, catalog,
         ddl::{comments, keep_while, schemas},
-        retries, sql,
+        sql_file,
         store::{self, inboxes},
     },
     run::Context,
 };
-
-/// Inserts wait together with an exclusive lock, so each wait is short and repeated.
-const LOCK_RETRIES: usize = 50;
 
 pub(crate) struct Adoption {
     pub(crate) context: Context,
@@ -40,101 +41,164 @@ pub(crate) struct Adoption {
     pub(crate) lock_timeout: Duration,
     /// Whether the operator has confirmed that the subscribers of the table are prepared.
     pub(crate) are_subscribers_ready: bool,
+    /// Whether to adopt although statements are in use that will fail afterwards.
+    pub(crate) ignores_statements: bool,
+    /// How long to watch the consumers first. `None` for the default, and zero for not at all.
+    pub(crate) watch: Option<Duration>,
 }
 
 #[derive(Default, Serialize)]
 pub(crate) struct AdoptionPlan {
+    #[serde(flatten)]
+    pub(crate) report: Report,
     pub(crate) key: Vec<Identifier>,
     pub(crate) bytes: i64,
-    /// `None` if the table has partitions already.
+    /// `None` if the table is refused, or has partitions already.
     pub(crate) worth: Option<Worth>,
-    pub(crate) warnings: Vec<String>,
-    /// What the operator must confirm, if the table is published.
-    #[serde(skip)]
-    subscribers: Option<String>,
-    /// Empty if the table is an inbox already.
+    /// Empty if the table is refused, or is an inbox already.
     pub(crate) steps: Vec<AdoptionStep>,
+    /// The facts about a table that the adoption replaces. `None` if it has an inbox's shape.
+    #[serde(skip)]
+    source: Option<Source>,
 }
 
 impl Adoption {
-    /// Decides, and changes nothing. The error has all reasons for a refusal.
-    pub(crate) async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan> {
+    /// Decides, and looks for statements that would break. It changes nothing.
+    ///
+    /// `will_watch` leaves out that the statements cannot be seen, because the watch sees them.
+    pub(crate) async fn look(
+        &self,
+        session: &mut Session,
+        will_watch: bool,
+    ) -> Result<AdoptionPlan> {
+        let mut plan = self.plan(session).await?;
+        if let Some(source) = &plan.source {
+            let (schema, blind) = breaking_statements::visibility(session, source).await?;
+            plan.report.add(blind.filter(|_| !will_watch));
+            if let Some(schema) = schema {
+                plan.report
+                    .add(self.search().in_statistics(session, schema).await?);
+            }
+            plan.report.add(self.search().in_functions(session).await?);
+        }
+        Ok(plan)
+    }
+
+    /// Watches the consumers, applies the steps that are left, and confirms that inserts go on.
+    /// `progress` gets a line when each of these begins.
+    pub(crate) async fn apply(&self, session: &mut Session, progress: impl Fn(&str)) -> Result<()> {
+        lock_adoptions(session).await?;
+        watch::remove_all(session, self.lock_timeout).await?;
+        let table = catalog::table(session, &self.name).await?;
+        let is_replaced = self.next_step(session).await?.is_some() && fit(&table, None).is_err();
+        let mut patience = None;
+        if is_replaced && self.watch != Some(Duration::ZERO) {
+            let watch = self.watch(&table);
+            patience = watch
+                .look(session, &self.search(), self.watch, &progress)
+                .await?;
+        }
+
+        advisory_locks::acquire_run_lock(session).await?;
+        Store::install(session, &[&table]).await?;
+        // The steps can take hours, and the other inboxes need their runs meanwhile.
+        advisory_locks::release_run_lock(session).await?;
+        // Each step is planned again, because the table may have changed during the last one.
+        while let Some(step) = self.next_step(session).await? {
+            progress(&step.title);
+            step.apply(session, &table).await?;
+        }
+        let event = self
+            .context
+            .event(Some(&self.name), format!("adopt {}", self.name));
+        store::write(session, vec![event]).await?;
+
+        let Some(patience) = patience else {
+            return Ok(());
+        };
+        progress("confirm that inserts go on");
+        let inbox = catalog::table(session, &self.name).await?;
+        if self.watch(&inbox).sees_insert(session, patience).await? {
+            return Ok(());
+        }
+        Err(self.inserts_have_stopped(&inbox, patience))
+    }
+
+    fn inserts_have_stopped(&self, inbox: &Parent, silence: Duration) -> Error {
+        let (name, flag) = (&self.name, format::inbox_flag(&self.name));
+        let way_back = format!("go back at once with `inboxd adopt --undo {flag}`, or ");
+        Error::refused(
+            format!(
+                "{name} is an inbox now, but its inserts have stopped: they were flowing before, \
+                 and none has succeeded for {} s",
+                silence.as_secs()
+            ),
+            format!(
+                "Look for errors in the consumers' logs. Then {}correct the consumers and run \
+                 `inboxd run`",
+                if inbox.is_guarded() { &way_back } else { "" }
+            ),
+        )
+    }
+
+    fn search(&self) -> Search<'_> {
+        Search {
+            table: &self.name,
+            partition_by: self.settings.partition_by.unwrap_or_default(),
+            is_overridden: self.ignores_statements,
+        }
+    }
+
+    fn watch<'a>(&self, table: &'a Parent) -> Watch<'a> {
+        Watch {
+            table,
+            lock_timeout: self.lock_timeout,
+        }
+    }
+
+    async fn next_step(&self, session: &mut Session) -> Result<Option<AdoptionStep>> {
+        let AdoptionPlan { report, steps, .. } = self.plan(session).await?;
+        report.require_ready(format!("{} cannot be adopted as it is now.", self.name))?;
+        Ok(steps.into_iter().next())
+    }
+
+    /// Decides from the catalog alone, and changes nothing.
+    async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.name).await?;
         if let Ok(key) = fit(&table, self.settings.partition_by) {
             let key = self.key_of_partitioned(&table, key)?;
             return self.plan_to_manage(session, table, key).await;
         }
         let source = Source::read(session, &table).await?;
-        let worth = worth::assess(session, &table, &source, &self.settings).await?;
-        let key = self.decide(&table, &source, worth.as_ref())?;
+        let mut plan = AdoptionPlan {
+            bytes: source.bytes,
+            ..AdoptionPlan::default()
+        };
+        let Some(key) = self.decide(&table, &source, &mut plan.report) else {
+            return Ok(plan);
+        };
         let inbox = self.describe(&table, &source, key);
         schemas::require_free_names(session, &inbox).await?;
-        let mut steps = prepare(session, &inbox).await?;
-        let definitions = Definitions::read(session, &table).await?;
-        let today = catalog::today(session).await?;
+        let server = catalog::server_state(session).await?;
+        plan.steps = prepare(session, &inbox).await?;
         let switch = Switch {
             table: &table,
             inbox: &inbox,
             source: &source,
-            definitions,
-            today,
+            definitions: Definitions::read(session, &table).await?,
+            original: session
+                .describe(sql_file!("catalog/original"), &table)
+                .await?,
+            today: Day::containing(server.now),
             lock_timeout: self.lock_timeout,
         };
-        steps.extend(switch.steps());
-        let subscribers = refusals::of_subscribers(&source);
-        let mut warnings = Vec::from_iter(subscribers.iter().map(|text| format!("{text}.")));
-        warnings.extend(warnings::of_old_table(&switch));
-        warnings.extend(warnings::collect(session, &inbox, &source).await);
-        Ok(AdoptionPlan {
-            key: inbox.key.names(),
-            bytes: source.bytes,
-            worth,
-            warnings,
-            subscribers,
-            steps,
-        })
-    }
-
-    /// Applies the steps that are left. `progress` gets the title of each when it begins.
-    pub(crate) async fn apply(&self, mut session: Session, progress: impl Fn(&str)) -> Result<()> {
-        let table = self.lock(&mut session).await?;
-        let subscribers = self.plan(&mut session).await?.subscribers;
-        if let Some(reason) = subscribers.filter(|_| !self.are_subscribers_ready) {
-            return Err(Error::refused("nothing was changed", reason));
-        }
-        Store::install(&mut session, &[&table]).await?;
-        // The steps can take hours, and the other inboxes need their runs meanwhile.
-        advisory_locks::release_run_lock(&mut session).await?;
-        // Each step is planned again, because the table may have changed during the last one.
-        while let Some(step) = self.plan(&mut session).await?.steps.first() {
-            progress(&step.title);
-            apply_step(&mut session, &table, step).await?;
-        }
-        self.record(&mut session, "adopt").await
-    }
-
-    pub(crate) async fn undo(&self, mut session: Session) -> Result<()> {
-        let table = self.lock(&mut session).await?;
-        let step = undo::plan(&mut session, &table, self.lock_timeout).await?;
-        Store::install(&mut session, &[&table]).await?;
-        apply_step(&mut session, &table, &step).await?;
-        self.record(&mut session, "undo the adoption of").await
-    }
-
-    async fn record(&self, session: &mut Session, verb: &str) -> Result<()> {
-        let text = format!("{verb} {}", self.name);
-        let event = self.context.event(Some(&self.name), text);
-        store::write(session, vec![event]).await
-    }
-
-    /// Waits for other adoptions, also for a statement of one that was killed, and then for runs.
-    async fn lock(&self, session: &mut Session) -> Result<Parent> {
-        advisory_locks::acquire_adoption_lock(session).await?;
-        advisory_locks::acquire_run_lock(session).await?;
-        // A killed process's statement then ends soon. Not every platform has this setting.
-        let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
-        let _ = session.fetch_value::<String>(&Role::Login, check).await;
-        catalog::table(session, &self.name).await
+        plan.steps.extend(switch.steps());
+        plan.report.add(warnings::of_usage(&inbox, &source));
+        plan.report.add(warnings::of_structure(&inbox, &source));
+        plan.report.notes = warnings::notes(&inbox, &source, &server);
+        plan.worth = worth::assess(session, &table, &source, &self.settings).await?;
+        (plan.key, plan.source) = (inbox.key.names(), Some(source));
+        Ok(plan)
     }
 
     /// The key of a table that is partitioned as an inbox is. `--key` can choose another one only
@@ -155,23 +219,18 @@ impl Adoption {
         })
     }
 
-    /// The key of a table that can be adopted.
-    fn decide(&self, table: &Parent, source: &Source, worth: Option<&Worth>) -> Result<Key> {
-        let mut reasons = refusals::of_table(table, source);
-        reasons.extend(refusals::of_schema(table, source, &self.settings));
-        let key = choose_key(table, source, &self.key).map_err(|reason| reasons.push(reason));
-        if let Ok(key) = &key {
-            reasons.extend(match self.settings.partition_by {
-                Some(PartitionBy::MessageId) => refusals::of_uuid_key(key, source),
-                _ => refusals::of_publication(table, key, source),
-            });
-        }
-        key.ok().filter(|_| reasons.is_empty()).ok_or_else(|| {
-            let mut text = format!("{} cannot be adopted:", self.name);
-            text.extend(reasons.iter().map(|reason| format!("\n  - {reason}.")));
-            text.extend(worth.map(|worth| format!("\nIs it worth it? {}", worth.answer)));
-            Error::new(ErrorKind::Refused, text)
-        })
+    /// Adds all refusals to the report. Returns the key, unless the table is refused.
+    fn decide(&self, table: &Parent, source: &Source, report: &mut Report) -> Option<Key> {
+        report.add(refusals::of_table(table, source));
+        report.add(refusals::of_schema(table, source, &self.settings));
+        report.add(refusals::of_subscribers(source).filter(|_| !self.are_subscribers_ready));
+        let key = choose_key(table, source, &self.key);
+        let key = key.map_err(|refusal| report.add([refusal])).ok()?;
+        report.add(match self.settings.partition_by {
+            Some(PartitionBy::MessageId) => refusals::of_uuid_key(&key, source),
+            _ => refusals::of_publication(table, &key, source),
+        });
+        (report.answer != Answer::Refused).then_some(key)
     }
 
     /// The inbox as it will be, with the old table as its only partition.
@@ -226,7 +285,8 @@ impl Adoption {
         let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
         stored.other_keys = key.count_other_keys(&table);
         if !table.is_guarded() {
-            // A past day without a partition may have been removed.
+            // Treat past days without a partition as removed, so that no run creates them again.
+            // An empty day would accept the duplicates of its old messages.
             let today = catalog::today(session).await?;
             stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
         }
@@ -240,7 +300,7 @@ impl Adoption {
         let days = days.filter(|day| day.range().is_some());
         statements.extend(days.map(|day| comments::mark(&day.name)));
         statements.extend([inboxes::delete(&self.name), inboxes::save(&inbox.stored)]);
-        plan.warnings = vec![
+        plan.report.notes = vec![
             warnings::expiry(&inbox, "Each partition"),
             "The comments of its partitions are replaced.".into(),
         ];
@@ -277,28 +337,4 @@ async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionSte
         is_exclusive: false,
         script,
     })))
-}
-
-async fn apply_step(session: &mut Session, table: &Parent, step: &AdoptionStep) -> Result<()> {
-    let count = if step.is_exclusive { LOCK_RETRIES } else { 0 };
-    let result = retries::execute(session, &step.script, table, count).await;
-    result.map_err(|error| match error.kind {
-        ErrorKind::Busy => error
-            .context(&step.title)
-            .with_hint("Try again later, or allow a longer --lock-timeout"),
-        _ => error.context(&step.title),
-    })
-}
-
-/// How far the build of an index is, such as `building index: scanning table, 43 %`.
-pub(crate) async fn index_progress(session: &mut Session) -> Result<Option<String>> {
-    let query = sql!(
-        "select concat_ws(', ', phase,
-           100 * greatest(blocks_done, tuples_done)
-             / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
-           'session ' || nullif(current_locker_pid, 0))
-         from pg_stat_progress_create_index join pg_stat_activity using (pid)
-         where application_name = 'inboxd' and pg_stat_activity.datname = current_database()"
-    );
-    session.fetch_value(&Role::Login, query).await
 }

@@ -1,6 +1,9 @@
 //! Reads the key of the messages from a table's unique indexes.
 
-use super::facts::Source;
+use super::{
+    facts::Source,
+    report::{Finding, Severity::Refusal},
+};
 use crate::{
     format,
     inbox::Identifier,
@@ -17,12 +20,13 @@ pub(super) fn choose_key(
     table: &Parent,
     source: &Source,
     wanted: &[Identifier],
-) -> Result<Key, String> {
+) -> Result<Key, Finding> {
     if let Some(index) = wanted.iter().position(|name| table.column(name).is_none()) {
         let columns = Vec::from_iter(table.columns.iter().map(|column| &column.name.0));
         let (part, columns) = (index + 1, format::tuple(&columns));
-        return Err(format!(
-            "part {part} of --key is not one of its columns {columns}"
+        return Err(Refusal.finding(
+            format!("part {part} of --key is not one of its columns {columns}"),
+            "Correct --key",
         ));
     }
     let candidates = best_candidates(table, source, wanted);
@@ -34,16 +38,13 @@ pub(super) fn choose_key(
             } else {
                 "Create one on"
             };
-            return Err(format!(
-                "it has no unique key. {remedy} the columns that identify a message"
-            ));
+            let remedy = format!("{remedy} the columns that identify a message");
+            return Err(Refusal.finding("it has no unique key", remedy));
         }
         [] if source.is_partitioned => wanted,
         [] => {
-            return Err(format!(
-                "it has no unique key on {}. Create it, or choose another --key",
-                format::tuple(wanted)
-            ));
+            let cause = format!("it has no unique key on {}", format::tuple(wanted));
+            return Err(Refusal.finding(cause, "Create it, or choose another --key"));
         }
         several => {
             let keys = Vec::from_iter(
@@ -51,14 +52,20 @@ pub(super) fn choose_key(
                     .iter()
                     .map(|index| format!("{} {}", index.name.name, format::tuple(&index.columns))),
             );
-            return Err(format!(
-                "more than one unique key could be meant: {}. Name the columns that identify a \
-                 message with --key. The other keys will hold within a day only",
-                keys.join(" and ")
+            return Err(Refusal.finding(
+                format!(
+                    "more than one unique key could be meant: {}",
+                    keys.join(" and ")
+                ),
+                "Name the columns that identify a message with --key. The other keys will hold \
+                 within a day only",
             ));
         }
     };
-    let key = Key::new(table, columns).ok_or("it has no unique key besides its time")?;
+    let key = Key::new(table, columns).ok_or(Refusal.finding(
+        "it has no unique key besides its time",
+        "Name the columns that identify a message with --key",
+    ))?;
     key.columns
         .iter()
         .try_for_each(|column| check_column(column, source))?;
@@ -121,7 +128,7 @@ pub(super) fn is_filled_by_database(index: &Index, table: &Parent) -> bool {
     }) || !index.has_expressions && columns().all(|column| calls(column, &["("]))
 }
 
-fn check_index<'a>(index: &'a Index, table: &Parent) -> Result<&'a [Identifier], String> {
+fn check_index<'a>(index: &'a Index, table: &Parent) -> Result<&'a [Identifier], Finding> {
     let is_nullable = Key::new(table, &index.columns).is_some_and(|key| key.is_nullable());
     let flaw = if index.is_partial {
         "is partial"
@@ -134,18 +141,14 @@ fn check_index<'a>(index: &'a Index, table: &Parent) -> Result<&'a [Identifier],
     } else {
         return Ok(&index.columns);
     };
-    Err(format!(
-        "its key {} {flaw}. Add a plain unique key, and name it with --key",
-        index.name
-    ))
+    let cause = format!("its key {} {flaw}", index.name);
+    Err(Refusal.finding(cause, "Add a plain unique key, and name it with --key"))
 }
 
-fn check_column(column: &Column, source: &Source) -> Result<(), String> {
+fn check_column(column: &Column, source: &Source) -> Result<(), Finding> {
     if source.inaccessible_columns.contains(&column.name) {
-        return Err(format!(
-            "its owner may not use the type of {}. Grant it `usage` on that type's schema",
-            column.name
-        ));
+        let cause = format!("its owner may not use the type of {}", column.name);
+        return Err(Refusal.finding(cause, "Grant it `usage` on that type's schema"));
     }
     let flaw = if column.is_generated {
         "is generated, and a trigger cannot read it"
@@ -154,8 +157,6 @@ fn check_column(column: &Column, source: &Source) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(format!(
-        "the column {} of its key {flaw}. Add a key on other columns, and name it with --key",
-        column.name
-    ))
+    let cause = format!("the column {} of its key {flaw}", column.name);
+    Err(Refusal.finding(cause, "Add a key on other columns, and name it with --key"))
 }

@@ -6,11 +6,8 @@ use crate::{
     error::Result,
     inbox::{Day, Identifier, QualifiedName},
     inspect::{Index, Parent, Relation},
-    postgres::{Session, Sql, sql_file},
+    postgres::{Session, Sql, sql, sql_file},
 };
-
-const IN_CONSUMER: &str = "Do that work in the consumer";
-const LATER: &str = "Remove it, and create it again after the adoption";
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Source {
@@ -32,7 +29,9 @@ pub(super) struct Source {
     pub(super) has_plain_index: bool,
     pub(super) bytes: i64,
     pub(super) updated_rows: i64,
+    /// All publications that include it, also through its schema or as one of all tables.
     pub(super) publications: Vec<Identifier>,
+    pub(super) memberships: Vec<Membership>,
     pub(super) is_rails: bool,
     pub(super) has_partman: bool,
     /// The schema of `pg_stat_statements`.
@@ -48,44 +47,39 @@ pub(super) struct Leaf {
     pub(super) has_replica_identity: bool,
 }
 
-/// An object that cannot follow the table's name to the inbox. Its text is the reason for the
-/// refusal, with the remedy.
-#[derive(Debug, Deserialize, thiserror::Error)]
-#[serde(tag = "kind", content = "name", rename_all = "snake_case")]
-pub(super) enum Dependent {
-    #[error(
-        "the foreign key {0} references it, and the rows of an inbox expire. Give the consumer a \
-         table that nothing references"
-    )]
-    IncomingForeignKey(String),
-    #[error("its exclusion constraint {0} cannot hold across days. Use a unique key")]
-    ExclusionConstraint(String),
-    #[error("its key {0} is deferrable. Make it immediate")]
-    DeferrableKey(String),
-    #[error("its constraint {0} is `not valid` or `no inherit`. Make it hold for all rows")]
-    PartialConstraint(String),
-    #[error("its row trigger {0} would fire when a duplicate's row moves. {IN_CONSUMER}")]
-    RowTrigger(String),
-    #[error("its trigger {0} on updates would fire for duplicates. {IN_CONSUMER}")]
-    UpdateTrigger(String),
-    #[error(
-        "the function {0} depends on the search_path, and the guard has its own. Run \
-         `alter function {0} set search_path from current`"
-    )]
-    UnqualifiedFunction(String),
-    #[error(
-        "the publication {0} has a row filter or a column list, with which a duplicate's row \
-         cannot move. Publish whole rows, or only inserts"
-    )]
-    PartialPublication(String),
-    #[error("its owner may not create the foreign key to {0} again. Grant it `references` there")]
-    ForbiddenReference(String),
-    #[error("{0} would rewrite the guard's statements. {IN_CONSUMER}")]
-    Rule(String),
-    #[error("the view {0} would not see the new days. {LATER}")]
-    View(String),
-    #[error("{0} uses the table, its row type or its sequence. {LATER}")]
-    User(String),
+/// A publication that lists the table by its name.
+#[derive(Debug, Deserialize)]
+pub(super) struct Membership {
+    pub(super) publication: Identifier,
+    pub(super) is_via_root: bool,
+    /// Whether the connected role owns both the publication and the table.
+    pub(super) may_alter: bool,
+    /// The column list and the row filter as SQL, or an empty text.
+    pub(super) columns_and_filter: String,
+}
+
+/// An object that cannot follow the table's name to another table.
+#[derive(Debug, Deserialize)]
+pub(super) struct Dependent {
+    pub(super) kind: DependentKind,
+    pub(super) name: String,
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum DependentKind {
+    IncomingForeignKey,
+    ExclusionConstraint,
+    DeferrableKey,
+    PartialConstraint,
+    RowTrigger,
+    UpdateTrigger,
+    UnqualifiedFunction,
+    PartialPublication,
+    ForbiddenReference,
+    Rule,
+    View,
+    User,
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -128,6 +122,19 @@ impl Source {
             unique_indexes: unique,
             ..Relation::default()
         }
+    }
+}
+
+impl Membership {
+    /// Adds the table that has this name now to the publication.
+    pub(super) fn add(&self, table: &QualifiedName) -> Sql {
+        sql!(
+            "do $body$ begin alter publication {name} add table {table}{rest};
+exception when duplicate_object then end $body$",
+            name = self.publication,
+            table,
+            rest = Sql::from_catalog(&self.columns_and_filter),
+        )
     }
 }
 

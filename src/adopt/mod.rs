@@ -1,16 +1,26 @@
-//! `inboxd adopt`: makes an inbox of a table that is in use. Consumers go on inserting meanwhile.
+//! `inboxd adopt`: makes an inbox of a table that is in use, and with `--undo` an ordinary table of
+//! an inbox. Consumers go on inserting meanwhile.
 //!
 //! Progress is read from the catalog, so an interrupted adoption can be run again or undone. It
 //! can also stay as it is: the table works as before until the last step.
 
 mod adoption;
+mod breaking_statements;
 mod choose_key;
 mod facts;
 mod refusals;
+mod report;
 mod step;
 mod switch;
 mod undo;
 mod warnings;
+mod watch;
 mod worth;
 
-pub(crate) use self::adoption::{Adoption, AdoptionPlan, index_progress};
+pub(crate) use self::{
+    adoption::{Adoption, AdoptionPlan},
+    report::{Answer, Report},
+    step::step_progress,
+    undo::Undo,
+    watch::remove_abandoned_watch,
+};

@@ -5,12 +5,16 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::{
+    error::{ErrorKind, Result},
     inspect::Parent,
-    postgres::{Part, Role, Script, Sql, ddl::lock_limits, sql},
+    postgres::{Part, Role, Script, Session, Sql, advisory_locks, ddl::lock_limits, retries, sql},
 };
 
 /// Building an index and reading the old rows can take hours, and block no insert.
-const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Inserts queue behind a wait for an exclusive lock, so each wait is short and is repeated.
+pub(super) const LOCK_RETRIES: usize = 50;
 
 #[derive(Serialize)]
 pub(crate) struct AdoptionStep {
@@ -66,4 +70,42 @@ end $body$",
             ..Self::online(title, facts, Part::Transaction(statements))
         }
     }
+
+    pub(super) async fn apply(&self, session: &mut Session, table: &Parent) -> Result<()> {
+        let count = if self.is_exclusive { LOCK_RETRIES } else { 0 };
+        let result = retries::execute(session, &self.script, table, count).await;
+        result.map_err(|error| match error.kind {
+            ErrorKind::Busy => error
+                .context(&self.title)
+                .with_hint("Try again later, or allow a longer --lock-timeout"),
+            _ => error.context(&self.title),
+        })
+    }
+}
+
+/// Takes the lock that lets one adoption or undo at a time work on a database. This also waits for
+/// the last statement of one that was killed.
+pub(super) async fn lock_adoptions(session: &mut Session) -> Result<()> {
+    advisory_locks::acquire_adoption_lock(session).await?;
+    // If this process is killed, its statement then ends soon. Not every platform has this setting.
+    let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
+    let _ = session.fetch_value::<String>(&Role::Login, check).await;
+    Ok(())
+}
+
+/// What a long statement of the adoption is doing, such as `35 s, building index: scanning table,
+/// 43 %`. `None` if no statement has run for a second.
+pub(crate) async fn step_progress(session: &mut Session) -> Result<Option<String>> {
+    let query = sql!(
+        "select concat_ws(', ', round(extract(epoch from now() - query_start)) || ' s',
+           coalesce(phase, 'still working'),
+           100 * greatest(blocks_done, tuples_done)
+             / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
+           'session ' || nullif(current_locker_pid, 0))
+         from pg_stat_activity left join pg_stat_progress_create_index using (pid)
+         where application_name = 'inboxd' and pg_stat_activity.datname = current_database()
+           and state = 'active' and query_start < now() - interval '1 second'
+         order by query_start limit 1"
+    );
+    session.fetch_value(&Role::Login, query).await
 }

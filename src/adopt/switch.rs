@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::{
     facts::{Definitions, Leaf, Source, statements},
     step::AdoptionStep,
@@ -32,6 +34,8 @@ pub(super) struct Switch<'a> {
     pub(super) inbox: &'a Inbox,
     pub(super) source: &'a Source,
     pub(super) definitions: Definitions,
+    /// The result of `sql/catalog/original.sql`, which the inbox keeps for an undo.
+    pub(super) original: Value,
     pub(super) today: Day,
     pub(super) lock_timeout: Duration,
 }
@@ -61,12 +65,12 @@ impl Switch<'_> {
         steps
     }
 
-    pub(super) fn is_guarded(&self) -> bool {
+    fn is_guarded(&self) -> bool {
         self.inbox.partition_by == PartitionBy::InboxDay
     }
 
     /// The `inbox_day` of all rows of the old table.
-    pub(super) fn old_day(&self) -> Day {
+    fn old_day(&self) -> Day {
         let new = self
             .today
             .plus(if self.source.is_partitioned { -1 } else { 1 });
@@ -149,6 +153,14 @@ impl Switch<'_> {
             ));
             locked.push(guard::triggers(inbox));
         }
+        if self.is_guarded() && !self.source.is_partitioned {
+            // This comment follows the inbox through dumps, and ends with it.
+            locked.push(sql!(
+                "comment on trigger inboxd_guard on {inbox} is {original}",
+                inbox = inbox.name(),
+                original = format!("Before the adoption: {}", self.original),
+            ));
+        }
         if self.source.is_partitioned {
             locked.extend(partitions::create_day(inbox, first_open));
         }
@@ -156,7 +168,16 @@ impl Switch<'_> {
             "make {} an inbox, with the old table as its partition {old}",
             inbox.name()
         );
-        AdoptionStep::exclusive(title, self.table, self.lock_timeout, before, locked)
+        let mut step =
+            AdoptionStep::exclusive(title, self.table, self.lock_timeout, before, locked);
+        for membership in &self.source.memberships {
+            let name = &membership.publication;
+            step.script.as_login.extend([
+                sql!("alter publication {name} drop table only {old}", name, old),
+                membership.add(inbox.name()),
+            ]);
+        }
+        step
     }
 
     /// Makes the old table the partition for all days before `end`.
@@ -178,8 +199,15 @@ impl Switch<'_> {
     fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
         let (table, in_transit) = (&self.table.name, self.table.name.sibling(IN_TRANSIT));
         // Logical replication sees a move as a delete, for which it needs an identity.
+        let identity = if self.is_guarded() {
+            self.inbox.parent.needed_identity()
+        } else {
+            self.table.replica_identity
+        };
+        let all_need_full = identity == ReplicaIdentity::Full
+            && self.inbox.parent.identity_of_day(true) == identity;
         let leaves = self.source.leaves.iter();
-        let without_identity = leaves.filter(|leaf| !leaf.has_replica_identity);
+        let without_identity = leaves.filter(|leaf| all_need_full || !leaf.has_replica_identity);
         let make_full = |leaf: &Leaf| alter::replica_identity(&leaf.name, ReplicaIdentity::Full);
         let mut statements = Vec::from_iter(without_identity.map(make_full));
         let tablespace = self.table.tablespace.as_ref();
@@ -195,7 +223,7 @@ impl Switch<'_> {
                 column = self.inbox.parent.range_column,
                 tablespace = tablespace.unwrap_or_default(),
             ),
-            alter::replica_identity(table, self.table.replica_identity),
+            alter::replica_identity(table, identity),
             grants::revoke_all_on_relations(&[table]),
             move_sequences(&in_transit, table),
             rename(&in_transit, old),

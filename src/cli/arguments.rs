@@ -148,7 +148,9 @@ pub(super) enum Command {
     },
     /// Turn a table that is in use into an inbox. Consumers keep inserting.
     ///
-    /// It shows what will change, and asks for confirmation. It can be interrupted and run again.
+    /// It shows what will change, and asks for confirmation. Then it watches the consumers, and
+    /// stops if they send a statement that would fail on an inbox. It can be interrupted and run
+    /// again, and --undo goes back at any time.
     #[command(after_help = "Examples:
   inboxd adopt --inbox processed_events --dry-run
   inboxd adopt --inbox processed_events --retention 30d
@@ -187,17 +189,36 @@ pub(super) struct Adopt {
     #[arg(long, conflicts_with = "undo")]
     pub(super) subscribers_ready: bool,
 
-    /// Show whether and how the table would be adopted. Changes nothing.
+    /// How long to watch the consumers' statements before the adoption.
+    ///
+    /// The default is 1m, or 3s if the table gets no statement. With 0s, inboxd neither watches
+    /// first nor confirms afterwards that inserts go on.
+    #[arg(long, env = "INBOXD_WATCH", value_name = "DURATION", value_parser = watch)]
+    pub(super) watch: Option<Duration>,
+
+    /// Adopt although statements are in use that will fail afterwards, such as a conflict target.
     #[arg(long, conflicts_with = "undo")]
+    pub(super) ignore_statements: bool,
+
+    /// Show whether and how the table would be adopted, or the adoption undone. Changes nothing.
+    #[arg(long)]
     pub(super) dry_run: bool,
 
-    /// With --dry-run: also print the SQL statements.
-    #[arg(long, requires = "dry_run")]
+    /// With --dry-run: also print the SQL statements of the adoption.
+    #[arg(long, requires = "dry_run", conflicts_with = "undo")]
     pub(super) sql: bool,
 
-    /// Restore the original table. Possible until the end of the day after the adoption (UTC).
+    /// Make the inbox an ordinary table again, with all its rows. Possible at any time.
     #[arg(long)]
     pub(super) undo: bool,
+
+    /// With --undo: go on although triggers or publications see each moved row as an insert.
+    #[arg(long, requires = "undo")]
+    pub(super) accept_moves: bool,
+
+    /// With --undo: end an unfinished undo, so that the inbox gets daily partitions again.
+    #[arg(long, requires = "undo", conflicts_with = "dry_run")]
+    pub(super) cancel: bool,
 
     /// How long each attempt to lock the table may block inserts. If every attempt times out, use a
     /// value longer than your longest transaction.
@@ -270,6 +291,14 @@ impl Command {
         }
     }
 
+    /// Whether the command may change objects in the database, and not only read them.
+    pub(super) fn changes_objects(&self) -> bool {
+        match self {
+            Self::Init { dry_run, .. } | Self::Adopt(Adopt { dry_run, .. }) => !dry_run,
+            other => matches!(other, Self::Run(_) | Self::Repair(_) | Self::Unmanage(_)),
+        }
+    }
+
     /// Returns the inbox that `--inbox` limits the command to. `serve` always covers all inboxes.
     pub(super) fn inbox(&self) -> Option<QualifiedName> {
         match self {
@@ -302,4 +331,10 @@ fn lock_timeout(text: &str) -> Result<Duration, &'static str> {
     Some(duration::parse(text)?)
         .filter(|timeout| accepted.contains(timeout))
         .ok_or("use 1ms to 1h")
+}
+
+fn watch(text: &str) -> Result<Duration, &'static str> {
+    Some(duration::parse(text)?)
+        .filter(|length| length.as_secs() <= 7 * 24 * 60 * 60)
+        .ok_or("use 0s to 7d")
 }

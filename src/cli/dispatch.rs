@@ -7,10 +7,12 @@ use super::{
     arguments::{Arguments, Command, Serve},
     embedded::Embedded,
     exit_code, first_start, inbox_commands, log, manual,
-    print::print_text,
+    print::{Output, print_text},
 };
 use crate::{
+    adopt,
     config::{Config, Variables},
+    error::{Error, ErrorKind},
     inbox::Scope,
     postgres::{Audit, ConnectionString, Database},
     run::Context,
@@ -36,7 +38,9 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
                 actor: user.unwrap_or_else(|_| "command line".into()),
                 reason: arguments.reason.clone().unwrap_or_default(),
             };
-            let output = inbox_commands::execute(arguments, &context).await?;
+            let Some(output) = execute_on_database(arguments, &context).await? else {
+                return Ok(exit_code::INTERRUPTED);
+            };
             print_text(if arguments.json {
                 &output.json
             } else {
@@ -46,6 +50,40 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
         }
     }
     Ok(exit_code::SUCCESS)
+}
+
+/// Returns `None` if the command was interrupted.
+async fn execute_on_database(arguments: &Arguments, context: &Context) -> Result<Option<Output>> {
+    let (command, work) = (
+        &arguments.command,
+        inbox_commands::execute(arguments, context),
+    );
+    let result = if matches!(command, Command::Init { .. } | Command::Run(_)) {
+        // These commands watch `stop` themselves, and finish their current SQL statement first.
+        Some(work.await)
+    } else {
+        // The others are safe to cancel: they use one transaction, or can be rerun like `adopt`.
+        context.stop.run_until_cancelled(work).await
+    };
+    // An error can mean that the database is silent, and a second wait for it would help nobody.
+    let is_unreachable = |error: &anyhow::Error| {
+        error
+            .downcast_ref()
+            .is_some_and(|error: &Error| error.kind == ErrorKind::Unreachable)
+    };
+    let has_lost_database = matches!(&result, Some(Err(error)) if is_unreachable(error));
+    if command.changes_objects() && !has_lost_database {
+        remove_watch(&context.database).await;
+    }
+    result.transpose()
+}
+
+/// An adoption that was interrupted during its watch has left a trigger on the table.
+async fn remove_watch(database: &Database) {
+    match adopt::remove_abandoned_watch(database).await {
+        Err(error) if error.kind != ErrorKind::Unreachable => tracing::warn!("{error}"),
+        _ => {}
+    }
 }
 
 fn load_config(arguments: &Arguments) -> Result<Config> {
@@ -85,6 +123,8 @@ async fn serve(config: Config, options: &Serve, stop: &CancellationToken) -> Res
         &config,
         stop,
     );
+    let database = context.database.clone();
+    tokio::spawn(async move { remove_watch(&database).await });
     if options.init {
         first_start::init_and_serve(&config, context).await
     } else {

@@ -36,8 +36,14 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
             Ok(output)
         }
         Command::Run(_) => run_and_check(context, exit_code::of_run).await,
+        Command::Adopt(options) if options.dry_run => {
+            adopt_dialog::dry_run(context, options, arguments.json).await
+        }
+        Command::Adopt(options) if options.cancel => {
+            let context = &adopt_dialog::cancel_undo(context, options).await?;
+            run_and_check(context, exit_code::of_run).await
+        }
         Command::Adopt(options) if options.undo => adopt_dialog::undo(context, options).await,
-        Command::Adopt(options) if options.dry_run => adopt_dialog::dry_run(context, options).await,
         Command::Adopt(options) => {
             let context = &adopt_dialog::ask_and_adopt(context, options).await?;
             let mut output = run_and_check(context, exit_code::of_run).await?;

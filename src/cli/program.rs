@@ -85,16 +85,5 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
 
 async fn run(arguments: &Arguments) -> Result<u8> {
     let stop = signals::stop_on_signal()?;
-    let command = dispatch::execute(arguments, &stop);
-    if matches!(
-        arguments.command,
-        Command::Init { .. } | Command::Run(_) | Command::Serve(_)
-    ) {
-        // These commands watch `stop` themselves, and finish their current SQL statement first.
-        return command.await;
-    }
-    // Other commands are safe to cancel: they use one transaction, or can be rerun like `adopt`.
-    stop.run_until_cancelled(command)
-        .await
-        .unwrap_or(Ok(exit_code::INTERRUPTED))
+    dispatch::execute(arguments, &stop).await
 }

@@ -12,8 +12,13 @@ use crate::{
     format::{self, date, list, rounded, time},
     health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
-    postgres::{Event, RunRecord, ddl::default_table::example_insert, messages::Message},
+    postgres::{
+        Event, RunRecord, StepRecord, ddl::default_table::example_insert, messages::Message,
+        store::runs::StepOutcome,
+    },
 };
+
+const KEPT: &str = "is kept: it has expired, but a row matches keep_while";
 
 /// The hint that `inboxd init` prints at its end, with an insert statement to try.
 pub(super) fn first_insert(inbox: &QualifiedName) -> String {
@@ -60,10 +65,14 @@ fn comment(text: &str) -> String {
 }
 
 pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
-    let lines = run.steps.iter().map(|record| match record.error() {
-        None => format!("{}: {}\n", record.step, record.step.reason),
-        Some(error) => format!("{}: FAILED: {error}\n", record.step),
-    });
+    let lines = run
+        .steps
+        .iter()
+        .map(|StepRecord { step, outcome, .. }| match outcome {
+            StepOutcome::Done => format!("{step}: {}\n", step.reason),
+            StepOutcome::Failed(error) => format!("{step}: FAILED: {error}\n"),
+            StepOutcome::Kept(_) => format!("{} {KEPT}\n", step.table()),
+        });
     let now = snapshot.observed_at.unwrap_or_default();
     let inboxes = snapshot.inboxes.iter().map(|view| inbox(view, now));
     String::from_iter(lines) + &verdict(snapshot, &String::from_iter(inboxes))
@@ -183,7 +192,17 @@ pub(super) fn plan(steps: &[PlannedStep]) -> String {
     let mut text = String::new();
     for day in steps.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
         let _ = writeln!(text, "{}", date(day[0].at));
-        for PlannedStep { step, locks, .. } in day {
+        for PlannedStep {
+            step,
+            locks,
+            is_kept,
+            ..
+        } in day
+        {
+            if *is_kept {
+                let _ = writeln!(text, "  {} {KEPT}", step.table());
+                continue;
+            }
             let _ = writeln!(text, "  {step}: {}", step.reason);
             if !locks.is_empty() {
                 let _ = writeln!(text, "    waits up to 100 ms for a lock on {}", list(locks));

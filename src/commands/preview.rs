@@ -5,9 +5,10 @@ use serde::Serialize;
 
 use crate::{
     error::{Error, ErrorKind, Result},
-    inbox::{Day, QualifiedName},
+    inbox::{Day, Partition, QualifiedName},
     inspect::UnusableTable,
-    plan::{self, Step},
+    plan::{self, Action, Phase, Step},
+    postgres::ddl::keep_while,
     run::{Context, Observation},
 };
 
@@ -20,30 +21,47 @@ pub(crate) struct PlannedStep {
     pub(crate) day: Option<Day>,
     /// The other tables that the step locks because of foreign keys.
     pub(crate) locks: Vec<QualifiedName>,
+    /// Whether a run would skip this removal now, because a row of the day matches `keep_while`.
+    pub(crate) is_kept: bool,
 }
 
 pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
-    let observation = context
-        .observe(&mut context.database.connect().await?)
-        .await?;
+    let session = &mut context.database.connect().await?;
+    let observation = context.observe(session).await?;
+    let mut kept = Vec::new();
+    for inbox in &observation.inboxes {
+        let is_expired = |day: &&Partition| !inbox.policy().retains(day, observation.now);
+        for day in inbox.attached().filter(is_expired) {
+            if keep_while::keeps(session, inbox, &day.name).await? {
+                kept.push(day.name.clone());
+            }
+        }
+    }
     for UnusableTable { name, defect } in &observation.unusable_tables {
         tracing::warn!("nothing is planned for {name}: {defect}");
     }
     // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
-    let forecast = tokio::task::spawn_blocking(move || forecast_all(&observation, days)).await;
+    let forecast =
+        tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept)).await;
     forecast.map_err(|panic| Error::new(ErrorKind::Refused, panic.to_string()))
 }
 
-fn forecast_all(observation: &Observation, days: u16) -> Vec<PlannedStep> {
+/// `kept` has the expired days that `keep_while` keeps at present.
+fn forecast_all(observation: &Observation, days: u16, kept: &[QualifiedName]) -> Vec<PlannedStep> {
     let mut planned = Vec::new();
     for inbox in &observation.inboxes {
         let conditions = observation.conditions_without_pause();
         for (at, step) in plan::forecast(inbox.clone(), conditions, days) {
+            let is_kept = step.phase == Phase::Remove && kept.contains(step.table());
+            if is_kept && !matches!(step.action, Action::Detach(_)) {
+                continue;
+            }
             let related = step.target().map(|_| inbox.parent.related_tables.clone());
             planned.push(PlannedStep {
                 at,
                 day: step.target().and_then(|target| target.range.day()),
                 locks: related.unwrap_or_default(),
+                is_kept,
                 step,
             });
         }

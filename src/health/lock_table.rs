@@ -8,10 +8,8 @@ use crate::{inspect::Inbox, postgres::catalog::ServerState};
 const CONNECTIONS_PER_DUPLICATE: u64 = 4;
 
 pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
-    let policy = inbox.policy();
     inbox.guard.as_ref()?;
-    let days =
-        (policy.retention? + policy.removal_delay).as_secs() / 86_400 + u64::from(policy.ahead) + 1;
+    let days = inbox.policy().partition_count()?;
     let indexes = inbox.parent.attached().map(|day| day.index_count).max()?;
     let locks = days * (1 + indexes);
     let needed = locks.div_ceil(CONNECTIONS_PER_DUPLICATE);

@@ -81,6 +81,7 @@ pub(crate) enum ProblemKind {
     Stall,
     TestInsert,
     TriggersOff,
+    UnfinishedUndo,
     UnknownRetention,
     Unlogged,
     Unmarked,

@@ -189,6 +189,16 @@ fn ask_owner(noun: &str, objects: &[TableObject], advice: &str) -> String {
     )
 }
 
+pub(super) fn of_unfinished_undo(inbox: &Inbox) -> Problem {
+    let undo = format!("inboxd adopt --undo {}", format::inbox_flag(inbox.name()));
+    Problem::warning(Kind::UnfinishedUndo, "an undo is not complete")
+        .detail("Messages are processed once, but nothing expires, and inserts can be slower.")
+        .remedy(format!(
+            "Unless it is still running, complete it with `{undo}`, or go back to daily \
+             partitions with `{undo} --cancel`."
+        ))
+}
+
 pub(super) fn of_publication(inbox: &Inbox, name: &Identifier, risk: SubscriberRisk) -> Problem {
     let summary = format!("a subscriber cannot follow the publication {name}");
     let problem = Problem::warning(Kind::Publication, summary);

@@ -41,6 +41,7 @@ pub(super) struct Evidence {
 /// 4. The clocks of database and host differ, or the database has no inbox.
 /// 5. The table has a defect, but each message is still processed once.
 /// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
+/// 7. An undo has begun and is not complete.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
     let Observation {
         now,
@@ -120,6 +121,11 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     if let Some(error) = evidence.failed_inserts.get(inbox.name()) {
         found.push(failed_insert(inbox, error));
     }
+    found.extend(
+        inbox
+            .is_pinned()
+            .then(|| remedies::of_unfinished_undo(inbox)),
+    );
     found.extend(lock_table::problem(inbox, &observation.server));
     found.extend(retention::unknown(inbox));
     found.extend(retention::shortened(inbox, observation.now));

@@ -40,6 +40,9 @@ pub(crate) struct GuardState {
     /// Whether `inboxd repair` asked for a new filter. It is built even if maintenance is paused.
     #[serde(default)]
     pub(crate) is_filter_requested: bool,
+    /// Whether an undo has pinned the default of `inbox_day` to one day, to move all rows there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_pinned: bool,
     /// Maps a day to the time at which all earlier days were closed to inserts.
     pub(crate) closings: BTreeMap<Day, DateTime<Utc>>,
     /// Transactions that may still run the previous guard function. `None` until a run lists them.
@@ -142,6 +145,16 @@ impl GuardState {
         if let Some((_, at)) = self.closings.split_off(&day).pop_first() {
             self.closings.insert(day, at);
         }
+    }
+
+    /// Makes `day` the only day that takes rows, for an undo. No transaction may use the inbox at
+    /// that moment. A filter cannot be kept if it covers that day.
+    pub(crate) fn pin(&mut self, day: Day, attached: &BTreeSet<Day>) {
+        self.accept_from(day);
+        (self.closed_before, self.open.first_open, self.open.last_day) = (day, day, day);
+        self.filter.take_if(|filter| filter.until > day);
+        self.accept_days(attached);
+        self.is_pinned = true;
     }
 }
 

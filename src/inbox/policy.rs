@@ -80,6 +80,12 @@ impl Default for Policy {
 }
 
 impl Policy {
+    /// The number of days that an inbox has once the first has expired. `None` if none expires.
+    pub(crate) fn partition_count(&self) -> Option<u64> {
+        let past = (self.retention? + self.removal_delay).as_secs() / DAY.as_secs();
+        Some(past + 1 + u64::from(self.ahead))
+    }
+
     /// The fallback when the stored policy is lost: partitions are created, and none is removed.
     pub(crate) fn unknown() -> Self {
         Self {

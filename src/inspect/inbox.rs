@@ -110,6 +110,11 @@ impl Inbox {
         Some(self.guard.as_ref()?.open.last_day)
     }
 
+    /// Whether an undo has begun, and has neither been completed nor cancelled.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.is_pinned)
+    }
+
     pub(crate) fn guard_defects(&self) -> impl Iterator<Item = &GuardDefect> {
         self.defects.iter().filter_map(|defect| match defect {
             Defect::Guard(damage) => Some(damage),
@@ -172,6 +177,8 @@ impl Inbox {
     pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
         let is_lost = match day.stage {
             Stage::Attached => day.marker.as_ref().is_some_and(|marker| marker.is_damaged),
+            // An undo detaches a day only after it has moved all rows out of it.
+            _ if self.is_pinned() && day.is_removing() => false,
             _ => self.has_begun(day, now),
         };
         is_lost && self.policy().retains(day, now)
@@ -185,6 +192,9 @@ impl Inbox {
 
     /// When the partitions created in advance run out (`now` at the earliest). `None` if never.
     pub(crate) fn runway_end(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        if self.is_pinned() {
+            return None;
+        }
         let mut end = Bound::At(self.insert_time(now));
         for partition in self.attached() {
             if partition.range.from <= end {

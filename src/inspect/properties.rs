@@ -62,7 +62,7 @@ impl Parent {
 
     /// The replica identity that the parent needs. With `publish_via_partition_root`, a subscriber
     /// uses it to find the rows that the guard moves, and the parent usually has no primary key.
-    fn needed_identity(&self) -> ReplicaIdentity {
+    pub(crate) fn needed_identity(&self) -> ReplicaIdentity {
         let lacks_identity = match self.replica_identity {
             ReplicaIdentity::Default => !self.unique_indexes.iter().any(|index| index.is_primary),
             ReplicaIdentity::Nothing => self.is_guarded(),

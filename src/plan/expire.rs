@@ -27,7 +27,10 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         }
     }
     let retention = format::duration(inbox.policy().retention.unwrap_or_default());
-    let reason = format!("expired; messages are remembered for {retention}");
+    let mut reason = format!("expired; messages are remembered for {retention}");
+    if inbox.policy().keep_while.is_some() {
+        reason += ", or longer if a row matches keep_while";
+    }
     let last_action = match inbox.policy().on_expiry {
         OnExpiry::Drop => Action::Drop,
         OnExpiry::Keep => Action::Keep,

@@ -22,6 +22,7 @@ use crate::{
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
+/// 9. While an undo has pinned the inbox to one day, no day is created, opened, closed or removed.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
     // A pause may protect a replication that DDL would break. So store only real policy changes.
@@ -34,7 +35,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         if inbox
             .guard
             .as_ref()
-            .is_some_and(|guard| guard.is_filter_requested)
+            .is_some_and(|guard| guard.is_filter_requested && !guard.is_pinned)
         {
             steps.extend(guard::reset(inbox, conditions.now));
             steps.extend(guard::close(inbox, conditions.now));
@@ -42,17 +43,19 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         return steps;
     }
     steps.extend(follow_privileges(inbox));
-    steps.extend(create::create(inbox, conditions));
-    if let Some(repair) = repair_guard(inbox) {
-        steps.push(repair);
-    } else {
-        steps.extend(guard::reset(inbox, conditions.now));
-        steps.extend(guard::open(inbox, &steps, conditions.now));
-        steps.extend(guard::close(inbox, conditions.now));
+    let (repair, is_pinned) = (repair_guard(inbox), inbox.is_pinned());
+    if !is_pinned {
+        steps.extend(create::create(inbox, conditions));
+        if repair.is_none() {
+            steps.extend(guard::reset(inbox, conditions.now));
+            steps.extend(guard::open(inbox, &steps, conditions.now));
+            steps.extend(guard::close(inbox, conditions.now));
+        }
+        steps.extend(expire::remove(inbox, conditions));
     }
+    steps.extend(repair);
     steps.extend(repair_days(inbox));
     steps.extend(adjust_days(inbox));
-    steps.extend(expire::remove(inbox, conditions));
     steps.sort_by_key(|step| step.phase);
     steps
 }

@@ -42,6 +42,15 @@ pub(crate) async fn acquire_run_lock_unless(
     acquire(session, RUN_LOCK, "run", stop).await
 }
 
+/// Takes the adoption lock if no adoption is running, and returns whether it did.
+pub(crate) async fn try_adoption_lock(session: &mut Session) -> Result<bool> {
+    let try_lock = sql!(
+        "select pg_try_advisory_lock({ADOPTION_LOCK})",
+        ADOPTION_LOCK
+    );
+    session.fetch_value(&Role::Login, try_lock).await
+}
+
 pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
     let unlock = sql!("select pg_advisory_unlock({RUN_LOCK})", RUN_LOCK);
     session

@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// Returns the key's columns as fields of a row variable, such as `new.message_id`.
-pub(super) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
+pub(crate) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
     let field = |column: &Column| sql!("{row}.{name}", row = sql!(row), name = column.name);
     key.columns.iter().map(field).collect()
 }
@@ -16,7 +16,7 @@ pub(super) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
 /// Enum columns are left out, because their hashes change after a dump and restore.
 ///
 /// Every name is schema-qualified, because the guard runs this with the caller's `search_path`.
-pub(super) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
+pub(crate) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
     let mut hash = seed.to_sql();
     for (column, value) in key.columns.iter().zip(values) {
         hash = if column.is_enum {
@@ -29,7 +29,7 @@ pub(super) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
 }
 
 /// Returns the advisory lock id for a key: its [`hash`], extended by the enum columns.
-pub(super) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
+pub(crate) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
     let columns = key.columns.iter().zip(values);
     let enums = columns.filter(|(column, _)| column.is_enum);
     enums.fold(hash, |seed, (_, value)| hash_row(value, &seed))

@@ -18,6 +18,8 @@ pub(crate) struct Script {
     pub(crate) lock_timeout: Duration,
     pub(crate) statement_timeout: Duration,
     pub(crate) parts: Vec<Part>,
+    /// Statements that end each transaction, and that run as the connected role and not as `role`.
+    pub(crate) as_login: Vec<Sql>,
 }
 
 #[derive(Debug, Clone)]
@@ -34,6 +36,7 @@ impl Script {
             lock_timeout: LOCK_TIMEOUT,
             statement_timeout: STATEMENT_TIMEOUT,
             parts,
+            as_login: Vec::new(),
         }
     }
 
@@ -61,6 +64,15 @@ set {scope} role to {role}",
         )]
     }
 
+    /// The statements of [`Self::as_login`], after the change of the role.
+    pub(super) fn ending(&self) -> Vec<Sql> {
+        let reset = self
+            .as_login
+            .first()
+            .map(|_| sql!("set local role to default"));
+        reset.into_iter().chain(self.as_login.clone()).collect()
+    }
+
     /// Returns the script in a form that an operator can run in `psql`.
     pub(crate) fn statements(&self) -> Vec<Sql> {
         let mut statements = vec![sql!("set search_path = pg_catalog, pg_temp")];
@@ -68,7 +80,8 @@ set {scope} role to {role}",
         for part in &self.parts {
             match part {
                 Part::Transaction(inner) => {
-                    statements.extend([&[sql!("begin")], &inner[..], &[sql!("commit")]].concat());
+                    statements.extend([&[sql!("begin")], &inner[..], &self.ending()].concat());
+                    statements.push(sql!("commit"));
                 }
                 Part::Standalone(statement) => statements.push(statement.clone()),
             }

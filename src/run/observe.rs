@@ -8,7 +8,7 @@ use super::Context;
 use crate::{
     error::{Error, Result},
     inbox::Scope,
-    inspect::{Candidates, Inbox, Remembered, UnusableTable, discover},
+    inspect::{Candidates, Inbox, Parent, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
         Pause, Session, Store,
@@ -56,7 +56,7 @@ impl Context {
 impl Metadata {
     pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
-        let remembered = Remembered {
+        let mut remembered = Remembered {
             inboxes: store.inboxes().await?,
             partitions: store.partitions().await?,
             configured: HashSet::new(),
@@ -64,6 +64,11 @@ impl Metadata {
         let mut names = scope.named_tables();
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
         let candidates = catalog::tables(session, &names).await?;
+        // An undo may have removed an empty day between the two reads. That day is not lost.
+        let mut guards = candidates.tables.iter().filter_map(Parent::guard_state);
+        if guards.any(|guard| guard.is_pinned) {
+            remembered.partitions = Store::open(session).await?.partitions().await?;
+        }
         Ok(Self {
             candidates,
             remembered,
@@ -134,7 +139,9 @@ impl Observation {
             Error::not_found(match (self.unusable_tables.first(), &scope.only) {
                 (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
                 (None, Some(name)) => format!("{name} is not an inbox; `inboxd status` lists them"),
-                (None, None) => "this database has no inbox; `inboxd init` creates one".into(),
+                (None, None) => {
+                    "this database has no inbox; run `inboxd init` or `inboxd adopt`".into()
+                }
             })
         })
     }

@@ -128,6 +128,9 @@ impl Run {
                 (StepOutcome::Done, None)
             }
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error.context(step)),
+            Err(error) if error.kind == ErrorKind::UnfinishedWork => {
+                (StepOutcome::Kept(error), None)
+            }
             Err(error) => {
                 tracing::debug!(%error, "could not {step}");
                 let now = catalog::server_state(&mut self.session).await?.now;

@@ -114,6 +114,8 @@ fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static st
         Some(NO_COUNTS)
     } else if observation.server.is_read_only {
         Some("A read-only server counts no inserts.")
+    } else if inbox.is_pinned() {
+        Some("An undo is moving rows, which the server counts as inserts.")
     } else {
         (inbox.parent.is_distributed()).then_some("Citus keeps these statistics on its workers.")
     }

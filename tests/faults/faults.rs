@@ -27,9 +27,10 @@ enum Fault {
     ClockAhead,
     ClockBehind,
     ForgottenMessage,
+    UndoAndAdopt,
 }
 
-const FAULTS: [Fault; 13] = [
+const FAULTS: [Fault; 15] = [
     Fault::LongReader,
     Fault::SlowWriter,
     Fault::Analyze,
@@ -43,6 +44,8 @@ const FAULTS: [Fault; 13] = [
     Fault::ClockAhead,
     Fault::ClockBehind,
     Fault::ForgottenMessage,
+    Fault::UndoAndAdopt,
+    Fault::UndoAndAdopt,
 ];
 
 /// A fault that lasts until the end of a day.
@@ -106,6 +109,7 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
             world.show(world.now);
             return Some(Undo::HostClock);
         }
+        Fault::UndoAndAdopt => world.undo_and_adopt().await,
         Fault::HoldOrRelease => world.hold_or_release().await,
         Fault::Pause => {
             let pause = ["pause", "--for", "20h", "--reason", "fault harness"];

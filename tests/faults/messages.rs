@@ -29,6 +29,8 @@ pub(crate) struct Messages {
     pub(crate) acknowledged: usize,
     /// Whether new messages still arrive.
     pub(crate) ended: bool,
+    /// Whether an undo or an adoption is under way.
+    pub(crate) is_adopting: bool,
 }
 
 impl Messages {

@@ -1,6 +1,7 @@
 //! A server, an inbox and its consumers under one clock, and the runs of maintenance.
 
 mod invariants;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

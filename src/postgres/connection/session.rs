@@ -206,6 +206,7 @@ impl Session {
             let statement = isolated.as_ref().unwrap_or(statement);
             message.push(login.confine(&script.role, statement, is_query));
         }
+        message.extend(script.ending());
         self.send(message, script.statement_timeout).await
     }
 

@@ -5,9 +5,10 @@
 
 use super::grants;
 use crate::{
+    error::{ErrorKind, Result},
     inbox::{ObjectNames, QualifiedName, StoredPolicy},
     inspect::Inbox,
-    postgres::{Sql, sql, sql_file},
+    postgres::{Session, Sql, sql, sql_file},
 };
 
 /// Fails if the condition is not valid SQL for this table. The check reads no rows.
@@ -44,11 +45,7 @@ pub(crate) fn compile(inbox: &Inbox) -> Vec<Sql> {
 pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
     let mut statements = compile(inbox);
     if inbox.policy().keep_while.is_some() {
-        statements.push(sql!(
-            "select {function}({day}::regclass)",
-            function = function(&inbox.object_names(), &inbox.stored),
-            day = partition.quoted()
-        ));
+        statements.push(call(inbox, partition));
     }
     statements
 }
@@ -58,4 +55,32 @@ pub(crate) fn function(names: &ObjectNames, stored: &StoredPolicy) -> QualifiedN
     names
         .prefix
         .sibling(format!("keep_while_{}", stored.id.simple()))
+}
+
+/// Whether the stored condition keeps a day now. It reads the day, and changes nothing. If the
+/// condition cannot be evaluated, as by a role that is not the owner, the answer is `false`.
+pub(crate) async fn keeps(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &QualifiedName,
+) -> Result<bool> {
+    if inbox.policy().keep_while.is_none() {
+        return Ok(false);
+    }
+    match session
+        .execute_as(&inbox.parent.owner, vec![call(inbox, day)])
+        .await
+    {
+        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+        result => Ok(result.is_err_and(|error| error.kind == ErrorKind::UnfinishedWork)),
+    }
+}
+
+fn call(inbox: &Inbox, day: &QualifiedName) -> Sql {
+    let function = function(&inbox.object_names(), &inbox.stored);
+    sql!(
+        "select {function}({day}::regclass)",
+        function,
+        day = day.quoted()
+    )
 }

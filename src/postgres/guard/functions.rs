@@ -94,6 +94,7 @@ impl Guard {
             closed_before,
             known_days,
             filter,
+            is_pinned,
             ..
         } = &self.state;
         let (filter, new) = (filter.as_ref(), key_sql::fields(&self.key, "new"));
@@ -115,7 +116,8 @@ impl Guard {
             last_day = open.last_day,
             closed_before,
             days = known_days,
-            last_known_day = known_days.last(),
+            is_pinned,
+            last_accepted_day = is_pinned.then_some(closed_before).or(known_days.last()),
             has_keyless_day = self.parent.partitions.iter().any(|day| day.is_partitioned),
             latest = self.names.sequence().quoted(),
             sequence_locks = SEQUENCE_LOCKS,

@@ -6,5 +6,8 @@ mod functions;
 mod install;
 mod writers;
 
-pub(super) use self::functions::{Guard, report_bypass};
-pub(crate) use self::install::{create, create_day_function, triggers};
+pub(super) use self::functions::report_bypass;
+pub(crate) use self::{
+    functions::Guard,
+    install::{create, create_day_function, triggers},
+};

@@ -56,13 +56,15 @@ pub(crate) enum StepOutcome {
     Done,
     /// The step failed, and a later run tries it again.
     Failed(Error),
+    /// The day was not removed, because a row matches `keep_while`. A later run checks again.
+    Kept(Error),
 }
 
 impl StepRecord {
     pub(crate) fn error(&self) -> Option<&Error> {
         match &self.outcome {
             StepOutcome::Done => None,
-            StepOutcome::Failed(error) => Some(error),
+            StepOutcome::Failed(error) | StepOutcome::Kept(error) => Some(error),
         }
     }
 }

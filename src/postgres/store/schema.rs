@@ -82,8 +82,10 @@ impl<'a> Store<'a> {
             Some(_) => "the schema inboxd is incomplete, or that of an older version",
             None => "the schema inboxd does not exist",
         };
-        Err(Error::new(ErrorKind::NotInitialized, message)
-            .with_hint("Run `inboxd init` on this database"))
+        Err(Error::new(ErrorKind::NotInitialized, message).with_hint(
+            "Run `inboxd init` on this database. To make an inbox of a table that you have, begin \
+             with `inboxd adopt --dry-run`",
+        ))
     }
 
     /// Creates or upgrades the control schema. A new schema belongs to the first inbox's owner.

@@ -80,9 +80,10 @@ async function confirmWithReason(button) {
 async function outcomeOfRun(path) {
   for (;;) {
     const { id, state, steps, error } = await (await call('GET', `.${path}`)).json();
-    const failed = steps.filter((step) => step.outcome !== 'done').length;
+    const done = steps.filter((step) => step.outcome === 'done').length;
+    const failed = steps.filter((step) => step.outcome.failed).length;
     if (error) return `Run ${id} has failed: ${error}`;
-    if (steps.length) return `Run ${id}: ${steps.length - failed} steps done, ${failed} failed.`;
+    if (steps.length) return `Run ${id}: ${done} steps done, ${failed} failed.`;
     if (state !== 'running') return `Run ${id} had nothing to do.`;
     await new Promise((resolve) => setTimeout(resolve, 500));
   }

@@ -1,7 +1,6 @@
 //! The refusals and warnings that come before `inboxd adopt` changes anything.
 
 use super::*;
-use crate::support::Server;
 
 /// The rest of `create table t`, and a part of the reason for its refusal.
 const REFUSALS: &[(&str, &str)] = &[
@@ -110,17 +109,6 @@ async fn a_refusal_has_its_reason_is_that_of_the_dry_run_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn the_refusal_of_a_small_table_adds_that_it_does_not_need_inboxd() {
-    let scenario = table_with_a_message().await;
-    scenario
-        .app
-        .execute("create view all_rows as table inbox")
-        .await;
-    let output = scenario.inboxd(&["adopt", "--dry-run"]).run().await;
-    output.fails(1, "you do not need inboxd");
-}
-
-#[tokio::test]
 async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
     let scenario = table_with_a_message().await;
     scenario.app.execute("create index on inbox (topic)").await;
@@ -142,7 +130,6 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
             "--partition-schema=public",
             "Choose another --partition-schema",
         ),
-        ("--undo", "no adoption"),
     ] {
         scenario
             .inboxd(&["adopt", "--yes", flag])
@@ -154,38 +141,70 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
 }
 
 #[tokio::test]
-async fn what_will_break_is_said_beforehand() {
-    let scenario = Scenario::on(Server::start(&[(
-        "shared_preload_libraries",
-        "pg_stat_statements",
-    )]))
-    .await;
-    scenario.app.execute(TABLE).await;
+async fn the_answer_comes_first_then_the_findings_and_only_then_the_notes() {
+    let scenario = table_with_a_message().await;
+    let dry_run = async |flags: &[&str]| {
+        scenario
+            .inboxd(&[&["adopt", "--dry-run"], flags].concat())
+            .run()
+            .await
+    };
+    let text = dry_run(&["--retention=30d"]).await.success().stdout;
+    let parts = [
+        "public.inbox is ready to be adopted",
+        "BLIND",
+        "Good to know",
+        "inbox_pkey",
+        "all 39 partitions",
+        "under 6400 messages",
+        "you do not need inboxd",
+    ];
+    let places = parts.map(|part| text.find(part).unwrap_or_else(|| panic!("{part}: {text}")));
+    assert!(places[0] == 0 && places.is_sorted(), "{text}");
+
+    for (change, answer, remedy) in [
+        (
+            "create publication feed for table inbox",
+            "ready_after_changes",
+            r#"alter publication "feed" set (publish_via_partition_root = true)"#,
+        ),
+        (
+            "create view recent as table inbox",
+            "refused",
+            "create it again",
+        ),
+    ] {
+        scenario.app.execute(change).await;
+        dry_run(&[]).await.fails(1, remedy);
+        let output = dry_run(&["--json"]).await;
+        let plan = output.json();
+        assert_eq!((output.code, &plan["answer"]), (Some(1), &answer.into()));
+        let mut findings = plan["findings"].as_array().unwrap().iter();
+        assert!(findings.any(|one| one["remedy"].as_str().unwrap().contains(remedy)));
+        assert_eq!(plan["worth"].is_null(), answer == "refused");
+    }
+}
+
+#[tokio::test]
+async fn a_warning_appears_only_if_it_applies() {
+    let scenario = table_with_a_message().await;
     let dry_run = async || scenario.ok(&["adopt", "--dry-run"]).await.stdout;
     let before = dry_run().await;
-    scenario
-        .admin
-        .execute("create extension pg_stat_statements")
-        .await;
-    let usage = format!(
-        "{}; update inbox set done_at = now(); delete from inbox where ctid = '(9,9)';
-         create table ar_internal_metadata (); create publication feed for table inbox;
-         create table topics (name text unique);
-         alter table inbox add x text references topics (name)",
-        insert(1).replace("conflict", "conflict (message_id)")
-    );
-    scenario.app.psql(&usage).await.unwrap();
+    let usage = "update inbox set done_at = now();
+        create table ar_internal_metadata (); create table topics (name text unique);
+        alter table inbox add x text references topics (name);
+        create function claim(id uuid) returns void language sql as $$
+            insert into inbox values (id) on conflict (message_id) do update set topic = '' $$";
+    scenario.app.psql(usage).await.unwrap();
     scenario
         .wait_for("select from pg_stat_user_tables where n_tup_upd > 0")
         .await;
     let after = dry_run().await;
     for text in [
-        "conflict (message_id)",
-        "where ctid",
-        "keep_while",
+        "an update does not renew a row",
         "Rails",
-        "publication feed",
         "locks public.topics",
+        "the function public.claim(uuid) contains an upsert",
     ] {
         assert!(
             after.contains(text) && !before.contains(text),

@@ -4,6 +4,8 @@ mod dry_run;
 mod packages;
 mod under_load;
 mod undo;
+mod undo_under_load;
+mod watch;
 
 use crate::support::scenario::{Scenario, attempt, insert};
 
@@ -105,8 +107,7 @@ async fn an_interrupted_adoption_has_no_deadline() {
     }
     scenario.skip_days(60);
     assert_eq!(scenario.deliver(2).await, Ok(1));
-    let output = scenario.ok(&["adopt", "--yes"]).await;
-    assert!(output.stderr.contains("cannot be undone"), "{output:?}");
+    scenario.ok(&["adopt", "--yes"]).await;
     scenario.live_days(3).await;
     assert_eq!(
         (scenario.deliver(1).await, scenario.deliver(2).await),
@@ -145,7 +146,10 @@ async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
     );
     command(&["adopt", "--undo"])
         .await
-        .fails(1, "no adoption that can be undone");
+        .fails(1, "(message_id) must be unique");
+    scenario.admin.execute("delete from inbox_adopted").await;
+    command(&["adopt", "--undo"]).await.success();
+    assert_eq!(attempt(&scenario.admin, &insert(1)).await, Ok(0));
 }
 
 #[tokio::test]
@@ -172,6 +176,11 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
         scenario.problems().await,
         ["inbox: an expired day cannot be removed"]
     );
+    for command in ["plan", "run"] {
+        let text = scenario.ok(&[command]).await.stdout;
+        assert!(text.contains("inbox_adopted is kept"), "{text}");
+        assert!(!text.contains("drop inboxd_partitions.inbox_adopted") && !text.contains("FAILED"));
+    }
     scenario
         .app
         .execute("update inbox set done_at = now()")
@@ -306,4 +315,28 @@ async fn a_user_who_names_no_table_is_told_the_flag() {
     let scenario = Scenario::empty().await;
     let output = scenario.inboxd(&["adopt", "--undo"]).run().await;
     output.fails(1, "name yours with --inbox");
+}
+
+#[tokio::test]
+async fn a_consumer_role_can_use_the_sequence_of_a_serial_column() {
+    let scenario = table_with_a_message().await;
+    scenario.admin.execute("create role orders login").await;
+    scenario
+        .app
+        .execute("alter table inbox add number serial")
+        .await;
+    scenario
+        .ok(&["adopt", "--yes", "--consumer-roles=orders"])
+        .await;
+    assert_eq!(
+        attempt(&scenario.admin.as_role("orders"), &insert(2)).await,
+        Ok(1)
+    );
+}
+
+#[tokio::test]
+async fn the_status_of_a_database_without_an_inbox_offers_adopt() {
+    let scenario = table_with_a_message().await;
+    let status = scenario.inboxd(&["status"]).run().await.stdout;
+    assert!(status.contains("inboxd adopt"), "{status}");
 }

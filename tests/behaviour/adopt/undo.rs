@@ -1,51 +1,267 @@
-//! `inboxd adopt --undo` restores the ordinary table.
+//! `inboxd adopt --undo` makes an ordinary table of an inbox, at any time.
 
 use super::*;
+use crate::support::{eventually, scenario::commit};
 
-#[tokio::test]
-async fn an_undo_gives_the_table_back_as_it_was_with_the_rows_since() {
-    let scenario = rich_table().await;
-    let definition = async || {
-        scenario
-            .admin
-            .psql(r"\d+ inbox \dp public.* \dt+ inbox \d inbox_id_seq \df")
-            .await
-            .unwrap()
-    };
-    let before = definition().await;
-    for number in [2, 3] {
-        scenario
-            .ok(&[
-                "adopt",
-                "--yes",
-                "--keep-while=done_at is null",
-                "--subscribers-ready",
-            ])
-            .await;
+/// The parts of a table that an inbox does not have, and that expire with the adopted table.
+const RARE_PARTS: &str = r#"
+    alter table inbox add constraint "Own key" primary key (id) with (fillfactor = 70),
+        drop constraint inbox_id_key, alter topic set statistics 500,
+        alter topic set (n_distinct = 3), alter done_at set default null,
+        set (vacuum_truncate = true, fillfactor = 80);
+    create unique index wider on inbox (topic, message_id) include (number) where number > 0;
+    alter table inbox cluster on inbox_message_id_key, replica identity using index "Own key";
+    create statistics together on topic, number from inbox;
+    comment on index pending is 'a'; comment on constraint "Own key" on inbox is 'b';
+    comment on policy known on inbox is 'c'; comment on sequence inbox_id_seq is 'd';
+    comment on constraint inbox_topic_check on inbox is 'e'"#;
+
+const SHORT_LIFE: [&str; 4] = ["adopt", "--yes", "--retention=2d", "--removal-delay=0s"];
+const UNDO: [&str; 2] = ["adopt", "--undo"];
+const UNFINISHED: &str = "inbox: an undo is not complete";
+
+async fn definition(scenario: &Scenario) -> String {
+    scenario.admin.schema(&["--schema=public"]).await
+}
+
+/// Lives through days. On each, a new message arrives and message 1 arrives again.
+async fn live(scenario: &Scenario, messages: std::ops::Range<u32>) {
+    for number in messages {
         scenario.live_days(1).await;
-        assert_eq!(scenario.deliver(number).await, Ok(1));
-        scenario.ok(&["adopt", "--undo"]).await;
-        assert_eq!(definition().await, before);
+        assert_eq!(
+            (scenario.deliver(1).await, scenario.deliver(number).await),
+            (Ok(0), Ok(1))
+        );
     }
-    let ids = "select array_agg(id order by id) from inbox";
-    assert_eq!(scenario.app.value::<Vec<i64>>(ids).await, [5, 10, 15]);
 }
 
 #[tokio::test]
-async fn an_undo_is_refused_once_another_day_has_rows() {
-    let scenario = table_with_a_message().await;
-    scenario.ok(&["adopt", "--yes"]).await;
-    scenario.skip_days(2);
-    assert_eq!(scenario.deliver(1).await, Ok(0));
+async fn the_table_comes_back_as_it_was_on_any_day_and_can_be_adopted_again() {
+    let scenario = rich_table().await;
+    scenario.admin.execute("drop publication everything").await;
+    scenario.app.execute(RARE_PARTS).await;
+    let before = definition(&scenario).await;
+    // The adopted table is open, closed, and gone.
+    for (messages, is_adopted_left) in [(2..3, true), (3..6, true), (6..11, false)] {
+        scenario
+            .ok(&[&SHORT_LIFE[..], &["--keep-while=topic is null"]].concat())
+            .await;
+        live(&scenario, messages).await;
+        assert_eq!(scenario.exists("inbox_adopted").await, is_adopted_left);
+        let rows =
+            "select string_agg(row(id, number, message_id)::text, ' ' order by id) from inbox";
+        let stored: String = scenario.app.value(rows).await;
+        scenario.ok(&UNDO).await;
+        assert_eq!(definition(&scenario).await, before);
+        assert_eq!(scenario.app.value::<String>(rows).await, stored);
+        let left = scenario.admin.schema(&["--schema=inboxd_partitions"]).await;
+        assert_eq!(left.matches("CREATE").count(), 1, "{left}");
+    }
+    assert!(
+        scenario
+            .ok(&UNDO)
+            .await
+            .stdout
+            .contains("no adoption to undo")
+    );
+}
+
+#[tokio::test]
+async fn migrations_since_the_adoption_stay() {
+    let migration = "alter table inbox add region text default 'eu' check (region <> '');
+        alter table inbox rename id to position; alter table inbox drop number;
+        create index by_region on inbox (region); comment on column inbox.region is 'new';
+        alter table inbox alter topic set default 'test'";
+    let ordinary = rich_table().await;
+    ordinary.app.execute(migration).await;
+    let scenario = rich_table().await;
+    scenario.admin.execute("drop publication everything").await;
+    scenario.ok(&SHORT_LIFE).await;
+    live(&scenario, 2..7).await;
+    scenario.app.execute(migration).await;
+    scenario.ok(&UNDO).await;
+    assert_eq!(definition(&scenario).await, definition(&ordinary).await);
+}
+
+#[tokio::test]
+async fn the_table_of_init_becomes_one_with_a_primary_key() {
+    let scenario = Scenario::inbox().await;
+    live(&scenario, 2..4).await;
+    scenario.ok(&UNDO).await;
+    let targeted = insert(2).replace("conflict", "conflict on constraint inbox_pkey");
+    assert_eq!(attempt(&scenario.app, &targeted).await, Ok(0));
+    let table = definition(&scenario).await;
+    assert!(
+        table.contains("DEFAULT now()")
+            && !table.contains("inbox_day")
+            && !table.contains("vacuum")
+    );
+}
+
+#[tokio::test]
+async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id uuid primary key, topic text, number int unique);
+        create function nothing() returns trigger language plpgsql as 'begin return null; end'";
     scenario
-        .inboxd(&["adopt", "--undo"])
+        .app
+        .execute(&format!("{table}; {}", insert(1)))
+        .await;
+    scenario.ok(&["adopt", "--yes", "--key=message_id"]).await;
+    live(&scenario, 2..5).await;
+    let clash = format!(
+        "(7) in the message ({}) of 2027-03-02",
+        crate::support::scenario::message_id(2)
+    );
+    for (cause, reason, cure) in [
+        (
+            "create function newest() returns inbox language sql as 'table inbox limit 1'",
+            "function public.newest() depends on it",
+            "drop function newest",
+        ),
+        (
+            "create view recent as table inbox",
+            "view public.recent",
+            "drop view recent",
+        ),
+        (
+            "create trigger mail after insert on inbox for each row execute function nothing()",
+            "trigger mail would fire for each moved row",
+            "drop trigger mail on inbox",
+        ),
+        (
+            "create publication feed for table inbox with (publish_via_partition_root)",
+            "--accept-moves",
+            "drop publication feed",
+        ),
+        (
+            "update inbox set number = 7 where message_id::text ~ '[23]$'",
+            &clash,
+            "update inbox set number = null",
+        ),
+    ] {
+        scenario.app.execute(cause).await;
+        let before = scenario.admin.schema(&[]).await;
+        let output = scenario.inboxd(&UNDO).run().await;
+        output.fails(1, reason);
+        assert!(!output.stderr.contains("CASCADE"), "{output:?}");
+        assert_eq!(scenario.admin.schema(&[]).await, before, "{cause}");
+        scenario.app.execute(cure).await;
+    }
+    scenario.ok(&["hold", "2027-03-03"]).await;
+    scenario.inboxd(&UNDO).run().await.fails(1, "is on hold");
+    scenario.ok(&["release", "2027-03-03"]).await;
+    let costs = scenario.ok(&["adopt", "--undo", "--dry-run"]).await.stdout;
+    assert!(
+        ["3 rows must move", "disk space", "40001"]
+            .iter()
+            .all(|part| costs.contains(part)),
+        "{costs}"
+    );
+
+    let by_id = Scenario::inbox_with(&["--partition-by=message_id"]).await;
+    by_id.inboxd(&UNDO).run().await.fails(1, "UUIDv7");
+}
+
+/// Leaves an undo unfinished. A trigger of the test makes its first move fail.
+async fn interrupt_undo(scenario: &Scenario) {
+    let fail = "create function fail() returns trigger language plpgsql as 'begin raise data_corrupted; end';
+        create trigger fail after insert on inbox for each row execute function fail()";
+    scenario.app.execute(fail).await;
+    let undo = scenario.inboxd(&["adopt", "--undo", "--accept-moves"]);
+    undo.run().await.fails(1, "--undo --cancel");
+    scenario.app.execute("drop function fail cascade").await;
+}
+
+#[tokio::test]
+async fn an_unfinished_undo_is_a_warning_survives_midnight_and_can_be_cancelled() {
+    for (days, days_to_wait) in [(3, 3), (5, 3), (5, 0)] {
+        let scenario = table_with_a_message().await;
+        let before = definition(&scenario).await;
+        scenario.ok(&SHORT_LIFE).await;
+        live(&scenario, 2..2 + days).await;
+        interrupt_undo(&scenario).await;
+        live(&scenario, 10..10 + days_to_wait).await;
+        scenario.run().await;
+        assert_eq!(scenario.problems().await, [UNFINISHED]);
+        assert_eq!(
+            scenario.deliver(1 + days).await,
+            Ok(0),
+            "nothing expires meanwhile"
+        );
+
+        scenario.ok(&["adopt", "--undo", "--cancel"]).await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+        if days_to_wait > 0 {
+            live(&scenario, 20..22).await;
+            assert_eq!(
+                scenario.deliver(12).await,
+                Ok(0),
+                "the retention counts from the cancel"
+            );
+            live(&scenario, 22..26).await;
+            assert_eq!(scenario.deliver(10).await, Ok(1), "days expire again");
+        }
+        scenario.ok(&UNDO).await;
+        assert_eq!(definition(&scenario).await, before);
+    }
+}
+
+#[tokio::test]
+async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_update() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    interrupt_undo(&scenario).await;
+    let worker = scenario
+        .open_transaction("update inbox set topic = 'done'")
+        .await;
+    let mut program = scenario.inboxd(&UNDO).start();
+    eventually("a move", async || {
+        program.log().contains("move the rows").then_some(())
+    })
+    .await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    commit(worker).await;
+    assert!(program.ended().await.success(), "{}", program.log());
+    assert_eq!(
+        scenario
+            .app
+            .value::<String>("select min(topic) from inbox")
+            .await,
+        "done"
+    );
+}
+
+#[tokio::test]
+async fn a_publication_follows_the_table_in_both_directions() {
+    let scenario = table_with_a_message().await;
+    let publish = "create publication feed for table inbox (message_id, topic) where (topic <> '')
+        with (publish = 'insert', publish_via_partition_root)";
+    scenario.admin.execute(publish).await;
+    let before = scenario.admin.schema(&["-N", "inboxd*"]).await;
+    let adopt = ["adopt", "--yes", "--subscribers-ready"];
+    scenario
+        .inboxd(&adopt)
         .run()
         .await
-        .fails(1, "too late");
+        .fails(1, r#"alter publication "feed" owner to "app""#);
+
+    let as_superuser =
+        async |arguments: &[&str]| scenario.inboxd_as("postgres", arguments).run().await;
+    let published = "select string_agg(concat(tablename, attnames, rowfilter), ',')
+        from pg_publication_tables";
+    let expected: String = scenario.app.value(published).await;
+    as_superuser(&adopt).await.success();
+    assert_eq!(scenario.app.value::<String>(published).await, expected);
+    live(&scenario, 2..5).await;
+    as_superuser(&["adopt", "--undo", "--accept-moves"])
+        .await
+        .success();
+    assert_eq!(scenario.admin.schema(&["-N", "inboxd*"]).await, before);
 }
 
 #[tokio::test]
-async fn an_undo_does_not_read_the_old_rows() {
+async fn an_undo_does_not_read_the_old_rows_while_no_other_day_has_any() {
     let scenario = table_with_a_message().await;
     let rows_read = async |table: &str| -> i64 {
         // A session reports its statistics when it ends.
@@ -57,6 +273,6 @@ async fn an_undo_does_not_read_the_old_rows() {
     };
     scenario.ok(&["adopt", "--yes"]).await;
     let before = rows_read("inbox_adopted").await;
-    scenario.ok(&["adopt", "--undo"]).await;
+    scenario.ok(&UNDO).await;
     assert_eq!(rows_read("inbox").await, before);
 }

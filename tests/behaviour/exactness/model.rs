@@ -1,7 +1,10 @@
 //! Random sequences of inserts, steps of the clock, runs and accidents, against a model of what
 //! must be remembered.
 
+mod undo;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use chrono::{DateTime, NaiveDate, TimeDelta, TimeZone, Utc};
 use proptest::prelude::*;
@@ -42,6 +45,9 @@ enum Action {
     /// Somebody detaches a partition, so that a run does not know it again, and attaches it later.
     TakePartition(Index),
     ReturnPartitions,
+    /// An undo that is killed after some milliseconds. If it is complete, an adoption follows.
+    Undo(u64),
+    CancelUndo,
 }
 
 fn action() -> impl Strategy<Value = Action> {
@@ -64,6 +70,8 @@ fn action() -> impl Strategy<Value = Action> {
         1 => any::<Index>().prop_map(Action::DetachPartition),
         1 => any::<Index>().prop_map(Action::TakePartition),
         2 => Just(Action::ReturnPartitions),
+        3 => prop_oneof![200..1_500_u64, Just(30_000)].prop_map(Action::Undo),
+        1 => Just(Action::CancelUndo),
     ]
 }
 
@@ -193,6 +201,7 @@ impl<'a> World<'a> {
             // Only the control schema knows the range of a partition that somebody has detached.
             Action::DropControlSchema if self.partition_removed => {}
             Action::DropControlSchema => {
+                self.cancel_undo().await;
                 self.database
                     .execute("drop schema if exists inboxd cascade")
                     .await
@@ -208,6 +217,8 @@ impl<'a> World<'a> {
                 self.remove_partition(index, &take).await;
             }
             Action::ReturnPartitions => self.return_partitions().await,
+            Action::Undo(milliseconds) => self.undo(Duration::from_millis(milliseconds)).await,
+            Action::CancelUndo => self.cancel_undo().await,
         }
     }
 
@@ -269,7 +280,7 @@ impl<'a> World<'a> {
                 .clock(&self.server.clock)
                 .run(),
         );
-        tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         if inboxd(&self.database, &["hold", &day.to_string()])
             .run()
             .await
@@ -328,6 +339,8 @@ impl<'a> World<'a> {
     }
 
     async fn remove_partition(&mut self, index: Index, statement: &str) {
+        // A run does not replace the day of an unfinished undo. It reports the loss.
+        self.cancel_undo().await;
         let partitions = "select oid::regclass::text, pg_get_expr(relpartbound, oid)
              from pg_class join pg_inherits on oid = inhrelid
              where inhparent = 'inbox'::regclass order by 1";

@@ -102,8 +102,11 @@ async fn a_published_inbox_gets_the_full_identity_unless_that_would_refuse_its_u
             "{status}"
         );
         if rest != by_id {
-            let undo = scenario.inboxd(&["adopt", "--undo"]).run().await;
-            undo.fails(1, "the publication feed would lose public.inbox");
+            scenario.ok(&["adopt", "--undo"]).await;
+            assert_eq!(scenario.app.value::<String>(parent).await, "d");
+            scenario
+                .wait_for("select from pg_publication_tables where tablename = 'inbox'")
+                .await;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Subscribers on another server, with the commands of docs/replication.md.
 
 use super::*;
-use crate::support::{Server, eventually};
+use crate::support::{Server, eventually, traffic::CREATE_WORK};
 
 /// A stepped clock would end the connection between the two servers.
 const SETTINGS: [(&str, &str); 4] = [
@@ -236,7 +236,12 @@ async fn init_and_adopt_name_a_publication_before_they_change_anything() {
         .await;
     for command in [
         &["init", "--dry-run"][..],
-        &["adopt", "--inbox=events", "--dry-run"],
+        &[
+            "adopt",
+            "--inbox=events",
+            "--dry-run",
+            "--subscribers-ready",
+        ],
     ] {
         let output = scenario.ok(command).await;
         assert!(output.stdout.contains("a new table each day"), "{output:?}");
@@ -255,4 +260,48 @@ async fn init_and_adopt_name_a_publication_before_they_change_anything() {
             "{output:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_subscriber_follows_a_table_through_its_adoption_and_the_undo() {
+    let start = async || Scenario::on(Server::start(&SETTINGS)).await;
+    let (publisher, subscriber) = (start().await, start().await);
+    let table = "create table inbox (message_id uuid primary key, topic text";
+    let publish = "create publication feed for table inbox with (publish_via_partition_root)";
+    publisher
+        .app
+        .execute(&format!("{table}); {CREATE_WORK}; {publish}"))
+        .await;
+    subscriber
+        .admin
+        .execute(&format!("{table}, inbox_day date)"))
+        .await;
+    let url = &publisher.admin.url;
+    subscriber
+        .admin
+        .execute(&format!(
+            "create subscription feed connection '{url}' publication feed"
+        ))
+        .await;
+    subscriber
+        .wait_for("select from pg_subscription_rel where srsubstate = 'r'")
+        .await;
+
+    let traffic = Traffic::start(&publisher.app, usual_claim, 10).await;
+    publisher
+        .ok(&["adopt", "--yes", "--subscribers-ready"])
+        .await;
+    for _ in 0..3 {
+        publisher.live_days(1).await;
+        traffic.flow().await;
+    }
+    publisher.ok(&["adopt", "--undo", "--accept-moves"]).await;
+    traffic.assert_exact(&publisher.app).await;
+    let rows = "select count(*) from inbox";
+    let expected: i64 = publisher.app.value(rows).await;
+    subscriber
+        .wait_for(&format!("select where ({rows}) = {expected}"))
+        .await;
+    let log = subscriber.server.log();
+    assert!(!log.contains("ERROR"), "{log}");
 }

@@ -33,6 +33,8 @@ pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
     }
     command
         .env("DATABASE_URL", &database.url)
+        // An adoption would watch for 3 to 60 seconds. The tests of the watch override this.
+        .env("INBOXD_WATCH", "0s")
         .stdin(Stdio::null())
         .kill_on_drop(true);
     command.envs(database.clock.iter().flat_map(|clock| clock.environment()));

@@ -106,7 +106,10 @@ pub(super) async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
         match blockers(&database).await {
             Ok(found) if !found.is_empty() => {
                 let since = blocked_since.get_or_insert_with(Instant::now);
-                let is_excused = found.iter().all(|statement| locks_one_message(statement))
+                // An adoption and an undo take short locks on the table, and on the rows they move.
+                let is_adopting = messages.lock().unwrap().is_adopting;
+                let is_excused = (is_adopting
+                    || found.iter().all(|statement| locks_one_message(statement)))
                     && since.elapsed() < Duration::from_secs(1);
                 assert!(is_excused, "an insert waits for {found:?}");
             }

@@ -1,0 +1,12 @@
+-- unique_keys: the unique indexes of a table, with their columns and conditions as SQL.
+-- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+select
+  (
+    select string_agg(pg_get_indexdef(indexrelid, number, false), ', ' order by number)
+    from generate_series(1, indnkeyatts) as number
+  ) as columns,
+  coalesce(pg_get_expr(indpred, indrelid), 'true') as predicate,
+  coalesce((to_json(pg_index) ->> 'indnullsnotdistinct')::boolean, false) as has_equal_nulls
+from pg_index
+where indisunique and indisvalid and indrelid =
+  regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)

@@ -1,0 +1,261 @@
+//! `inboxd adopt` watches the consumers before it changes the table, and again afterwards.
+
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::support::{Database, Output, Server, eventually, scenario::attempt_on};
+
+const SECRET: &str = "top secret";
+const INSERT: &str =
+    "insert into inbox (message_id, topic) values (gen_random_uuid(), 'top secret')";
+
+/// A consumer with a role of its own, which repeats its statements until it is stopped.
+struct Consumer {
+    stop: CancellationToken,
+    task: JoinHandle<Vec<String>>,
+}
+
+impl Consumer {
+    async fn start(scenario: &Scenario, statements: &str) -> Self {
+        let (stop, statements) = (CancellationToken::new(), statements.to_owned());
+        let mut session = scenario.admin.as_role("orders").connect().await;
+        attempt_on(&mut session, &statements).await.unwrap();
+        let stopped = stop.clone();
+        let task = tokio::spawn(async move {
+            let mut errors = Vec::new();
+            for _ in (0..20_000).take_while(|_| !stopped.is_cancelled()) {
+                errors.extend(attempt_on(&mut session, &statements).await.err());
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+            errors
+        });
+        Self { stop, task }
+    }
+
+    /// Returns the SQLSTATEs of its errors.
+    async fn stop(self) -> Vec<String> {
+        self.stop.cancel();
+        self.task.await.unwrap()
+    }
+}
+
+async fn shared_table(server: Server) -> Scenario {
+    let scenario = Scenario::on(server).await;
+    scenario.admin.execute("create role orders login").await;
+    let setup = format!(
+        "{TABLE}; grant all on inbox to orders;
+         create function claim(id uuid) returns void language plpgsql as $$ begin
+             insert into inbox values (id) on conflict (message_id) do update set topic = 'again';
+         end $$"
+    );
+    scenario.app.execute(&setup).await;
+    scenario
+}
+
+/// With an empty variable, the watch has its default length.
+async fn adopt(scenario: &Scenario, flags: &[&str]) -> Output {
+    let program = scenario.inboxd(&[&["adopt", "--yes"], flags].concat());
+    program.env("INBOXD_WATCH", "").run().await
+}
+
+async fn is_watched(database: &Database) -> bool {
+    database
+        .value("select count(*) = 1 from pg_trigger where tgname = 'inboxd_watch'")
+        .await
+}
+
+/// `blindness` is why a dry run cannot see the statements.
+async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
+    let server = Server::start(&[("shared_preload_libraries", "pg_stat_statements")]);
+    let scenario = shared_table(server).await;
+    scenario.admin.execute(setup).await;
+    let before = scenario.admin.schema(&[]).await;
+    let good = format!("{INSERT} on conflict do nothing");
+    let cleanup = "delete from inbox where ctid in (select ctid from inbox limit 1)";
+    for (statements, kind) in [
+        (
+            format!("{INSERT} on conflict (message_id) do nothing"),
+            "an insert with a conflict target",
+        ),
+        ("select claim(gen_random_uuid())".into(), "an upsert"),
+        (
+            format!("{good}; {cleanup}"),
+            "a delete or an update by `ctid`",
+        ),
+    ] {
+        let consumer = Consumer::start(&scenario, &statements).await;
+        let output = adopt(&scenario, &[]).await;
+        output.fails(1, &format!("CHANGE   the role orders sends {kind}"));
+        assert!(!output.stderr.contains(SECRET), "{output:?}");
+        assert_eq!(consumer.stop().await, [""; 0]);
+        assert_eq!(scenario.admin.schema(&[]).await, before);
+    }
+    if let Some(cause) = blindness {
+        let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
+        assert!(
+            plan["findings"][0]["cause"]
+                .as_str()
+                .unwrap()
+                .contains(cause),
+            "{plan}"
+        );
+    }
+
+    let consumer = Consumer::start(&scenario, &good).await;
+    let output = adopt(&scenario, &["--watch=2s"]).await.success();
+    assert_eq!(
+        output.stderr.contains("but not just now"),
+        blindness.is_none()
+    );
+    assert_eq!(consumer.stop().await, [""; 0]);
+    assert!(!is_watched(&scenario.admin).await);
+}
+
+#[tokio::test]
+async fn statements_that_would_break_are_found_without_pg_stat_statements() {
+    statements_in_use_are_refused("", Some("not installed")).await;
+}
+
+#[tokio::test]
+async fn statements_that_would_break_are_found_although_pg_stat_statements_hides_them() {
+    statements_in_use_are_refused("create extension pg_stat_statements", Some("hidden")).await;
+}
+
+#[tokio::test]
+async fn statements_that_pg_stat_statements_remembers_count_only_while_they_are_in_use() {
+    let setup = "create extension pg_stat_statements; grant pg_read_all_stats to app";
+    statements_in_use_are_refused(setup, None).await;
+}
+
+#[tokio::test]
+async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed() {
+    let scenario = shared_table(Server::start(&[("max_prepared_transactions", "1")])).await;
+    let others = "create table work (id int primary key); create table inbox2 (id int primary key);
+        create function in_sql() returns void language sql as
+            'insert into inbox values (gen_random_uuid()) on conflict (message_id) do nothing'";
+    scenario.app.execute(others).await;
+    let before = scenario.admin.schema(&[]).await;
+    let mut program = scenario.inboxd(&["adopt", "--yes", "--watch=10m"]).start();
+    eventually("the watch", async || {
+        is_watched(&scenario.admin).await.then_some(())
+    })
+    .await;
+    // Another command leaves the watch of a running adoption alone.
+    scenario.inboxd(&["run"]).run().await;
+    program.process.kill().await.unwrap();
+
+    let other_table = "insert into work select 1 from new on conflict (id) do update set id = 1";
+    for (statement, kind) in [
+        (
+            format!("{INSERT} on conflict do nothing -- on conflict (id)"),
+            "",
+        ),
+        (
+            INSERT.replace(SECRET, "on conflict (id); delete from inbox where ctid"),
+            "",
+        ),
+        (
+            format!("with new as ({INSERT} on conflict do nothing returning 1) {other_table}"),
+            "",
+        ),
+        (
+            format!("{INSERT}; insert into inbox2 values (1) on conflict (id) do nothing"),
+            "",
+        ),
+        (
+            "delete from inbox where (tableoid, ctid) = (0, '(0,1)')".into(),
+            "",
+        ),
+        ("update inbox set topic = '' returning ctid".into(), ""),
+        (format!("begin; {INSERT}; prepare transaction 'x'"), ""),
+        (
+            format!("{INSERT} ON CONFLICT ON CONSTRAINT inbox_pkey DO NOTHING"),
+            "conflict_target",
+        ),
+        ("select in_sql()".into(), "conflict_target"),
+        (
+            r#"insert into "public"."inbox" select gen_random_uuid() on conflict("message_id")
+            do update set topic = ''"#
+                .into(),
+            "upsert",
+        ),
+        ("execute cleanup".into(), "ctid"),
+        (
+            "do $$ begin update inbox set topic = '' where ctid = '(9,9)'; end $$".into(),
+            "ctid",
+        ),
+    ] {
+        let prepare = "prepare cleanup as delete from only inbox where ctid = '(9,9)'";
+        let mut session = scenario.app.connect().await;
+        if statement.starts_with("execute") {
+            attempt_on(&mut session, prepare).await.unwrap();
+        }
+        attempt_on(&mut session, &statement).await.unwrap();
+        let seen = "select concat(string_agg(substr(sequencename, 14), ',')) from pg_sequences
+            where last_value = 'app'::regrole::bigint";
+        assert_eq!(
+            scenario.app.value::<String>(seen).await,
+            kind,
+            "{statement}"
+        );
+        if !kind.is_empty() {
+            scenario
+                .app
+                .execute(&format!("select setval('inboxd_watch_{kind}', 1)"))
+                .await;
+        } else if statement.contains("prepare transaction") {
+            scenario.app.execute("commit prepared 'x'").await;
+        }
+    }
+    scenario
+        .app
+        .execute("drop sequence inboxd_watch_inserts")
+        .await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+
+    scenario
+        .wait_for("select from pg_stat_activity having every(application_name <> 'inboxd')")
+        .await;
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(scenario.admin.schema(&[]).await, before);
+}
+
+#[tokio::test]
+async fn an_interrupted_watch_is_removed_at_once() {
+    let scenario = table_with_a_message().await;
+    let mut program = scenario.inboxd(&["adopt", "--yes", "--watch=10m"]).start();
+    eventually("the watch", async || {
+        program.log().contains("inboxd: watch").then_some(())
+    })
+    .await;
+    program.signal("INT");
+    assert_eq!(program.ended().await.code(), Some(130));
+    assert!(!is_watched(&scenario.admin).await);
+}
+
+#[tokio::test]
+async fn an_idle_table_is_watched_only_briefly() {
+    // The tests' patience is shorter than a whole watch and an adoption.
+    let output = adopt(&table_with_a_message().await, &[]).await.success();
+    assert!(output.stderr.contains("0 inserts"), "{output:?}");
+}
+
+#[tokio::test]
+async fn inserts_that_stop_with_the_adoption_are_an_error_that_offers_the_way_back() {
+    let scenario = shared_table(Server::start(&[])).await;
+    let statement = "select claim(gen_random_uuid())";
+    let consumer = Consumer::start(&scenario, statement).await;
+    let output = adopt(&scenario, &["--ignore-statements", "--watch=4s"]).await;
+    output.fails(1, "its inserts have stopped");
+    let way_back = output
+        .stderr
+        .split('`')
+        .find_map(|part| part.strip_prefix("inboxd adopt --undo "));
+    let flags = Vec::from_iter(way_back.unwrap().split(' '));
+    scenario
+        .ok(&[&["adopt", "--undo"], &flags[..]].concat())
+        .await;
+    assert!(consumer.stop().await.contains(&"42P10".into()));
+    scenario.admin.as_role("orders").execute(statement).await;
+}
