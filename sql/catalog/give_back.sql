@@ -14,6 +14,18 @@ select
     union all
     select format('alter table %s reset (autovacuum_vacuum_insert_threshold, vacuum_truncate)', name)
     where pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE'  -- only a new day has our values
+    union all
+    -- The original's values of those two come back. Setting the others again restores their order.
+    select format('alter table %s set (%s)', name, parameter)
+    from jsonb_array_elements_text(nullif(original -> 'storage_parameters', 'null')) as old
+    cross join lateral (
+      select old where old ~ '^(autovacuum_vacuum_insert_threshold|vacuum_truncate)='
+      union all
+      select own from unnest(day.reloptions) as own
+      where split_part(own, '=', 1) = split_part(old, '=', 1)
+      limit 1
+    ) as chosen (parameter)
+    where pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE'
   ) as required,
   -- A migration may have removed the object of such a statement, or taken its name.
   array(

@@ -12,7 +12,8 @@ select
       'name', index.relname,
       'constraint', contype,
       'definition', substr(pg_get_indexdef(indexrelid),
-        length(format('CREATE UNIQUE INDEX %I ON %s ', index.relname, name)))
+        length(format('CREATE UNIQUE INDEX %I ON %s.%I ',
+          index.relname, source.relnamespace::regnamespace, source.relname)))
     )
     from pg_index
     join pg_class as index on index.oid = indexrelid
@@ -27,10 +28,8 @@ select
       where indrelid = name and indisreplident
     ), 'default')
   end) as replica_identity,
+  reloptions as storage_parameters,
   array(
-    select format('alter table %s set (%s)', name, option) from unnest(reloptions) as option
-    where option ~ '^(autovacuum_vacuum_insert_threshold|vacuum_truncate)='
-    union all
     select format('alter table %s cluster on %I', name, relname)
     from pg_index join pg_class on oid = indexrelid where indrelid = name and indisclustered
     union all
@@ -48,9 +47,9 @@ select
     from pg_description, pg_identify_object(classoid, objoid, 0)
     where objsubid = 0 and (classoid, objoid) in (
       select classid, objid from pg_depend
-      where refclassid = 'pg_class'::regclass and refobjid = name and deptype in ('a', 'i')
+      where refclassid = 'pg_class'::regclass and refobjid = source.oid and deptype in ('a', 'i')
       union all
-      select 'pg_class'::regclass, indexrelid from pg_index where indrelid = name
+      select 'pg_class'::regclass, indexrelid from pg_index where indrelid = source.oid
     )
   ) as statements
 from pg_class as source, cast(source.oid as regclass) as name

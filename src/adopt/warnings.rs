@@ -135,8 +135,8 @@ fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String>
     }
     if let Some(days) = inbox.policy().partition_count() {
         notes.push(format!(
-            "A `select` by the key searches all {days} partitions, at about {days} times the cost \
-             of one. If consumers select before they insert, let the insert decide instead."
+            "A `select` by the key needs {days} index lookups in place of one, one for each day. \
+             If consumers select before they insert, let the insert alone decide."
         ));
     }
     notes.push(format!(

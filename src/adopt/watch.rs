@@ -72,11 +72,11 @@ impl Watch<'_> {
         progress: &impl Fn(&str),
     ) -> Result<Option<Duration>> {
         let (may_end_if_idle, mut length) = (length.is_none(), length.unwrap_or(DEFAULT_LENGTH));
-        let planned = format::duration(length);
+        let seconds = length.as_secs();
         self.begin(session, "insert or update or delete", length)
             .await?;
         progress(&format!(
-            "watch the consumers' statements for up to {planned} (--watch)"
+            "watch the consumers' statements for up to {seconds} s (--watch)"
         ));
 
         let (start, mut found) = (Instant::now(), BTreeSet::new());

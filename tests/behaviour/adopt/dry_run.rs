@@ -155,8 +155,8 @@ async fn the_answer_comes_first_then_the_findings_and_only_then_the_notes() {
         "BLIND",
         "Good to know",
         "inbox_pkey",
-        "all 39 partitions",
-        "under 6400 messages",
+        "39 index lookups",
+        "under 12800 messages",
         "you do not need inboxd",
     ];
     let places = parts.map(|part| text.find(part).unwrap_or_else(|| panic!("{part}: {text}")));

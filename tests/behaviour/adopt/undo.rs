@@ -193,13 +193,13 @@ async fn an_unfinished_undo_is_a_warning_survives_midnight_and_can_be_cancelled(
         scenario.ok(&["adopt", "--undo", "--cancel"]).await;
         assert_eq!(scenario.problems().await, [""; 0]);
         if days_to_wait > 0 {
-            live(&scenario, 20..22).await;
+            live(&scenario, 20..21).await;
             assert_eq!(
                 scenario.deliver(12).await,
                 Ok(0),
                 "the retention counts from the cancel"
             );
-            live(&scenario, 22..26).await;
+            live(&scenario, 21..25).await;
             assert_eq!(scenario.deliver(10).await, Ok(1), "days expire again");
         }
         scenario.ok(&UNDO).await;
