@@ -102,8 +102,8 @@ impl From<sqlx::Error> for Error {
             return Self::new(ErrorKind::Unreachable, error.to_string());
         };
         let kind = match server.code() {
-            // lock_not_available, query_canceled, deadlock_detected, object_in_use, and the
-            // serialization_failure of a statement whose row a consumer has moved
+            // lock_not_available, query_canceled, deadlock_detected, object_in_use,
+            // serialization_failure
             "55P03" | "57014" | "40P01" | "55006" | "40001" => ErrorKind::Busy,
             // integrity_constraint_violation, data_exception
             code if code.starts_with("23") || code.starts_with("22") => ErrorKind::InvalidData,

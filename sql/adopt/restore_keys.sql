@@ -60,7 +60,7 @@ begin
       alter table {day_table} replica identity full;
     end if;
   exception when syntax_error_or_access_rule_violation then
-    -- Migrations have changed too much for the old definitions. The day keeps its own keys.
+    raise warning 'the keys get new names, because the old definitions no longer fit: %', sqlerrm;
   end;
 end
 $body$

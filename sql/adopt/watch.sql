@@ -4,18 +4,20 @@
 create or replace function {function}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
 declare
+  prefix constant text := quote_ident({schema}) || '.inboxd_watch_';
   caller text;
 begin
   if current_setting('application_name') = 'inboxd' then
     return null;
   end if;
-  perform nextval(format({sequences}, case tg_op when 'INSERT' then 'inserts' else 'others' end));
+  perform nextval(prefix || case tg_op when 'INSERT' then 'inserts' else 'others' end);
 
   -- After its first line, the context has the statements of the calling functions. It lacks the
-  -- text of a loop, a prepared statement or an SQL function, so those are looked up.
+  -- text of a loop, a prepared statement or an SQL function, so those are looked up, as in
+  -- sql/partitions/check_ctid.sql.
   get diagnostics caller = pg_context;
   caller := coalesce(substring(caller from e'\n(.*)'), current_query());
-  perform setval(format({sequences}, breaking.kind), (
+  perform setval(prefix || breaking.kind, (
     select oid::bigint from pg_roles
     where rolname = coalesce(nullif(current_setting('role'), 'none'), session_user)
   ))
@@ -26,7 +28,8 @@ begin
       select statement from pg_cursors where caller is distinct from current_query()
       union all
       select statement from pg_prepared_statements
-      where from_sql and caller ~* ('\mexecute\s+"?' || regexp_replace(name, '\W', '.', 'g') || '\M')
+      where from_sql
+        and caller ~* ('\mexecute\s+"?' || regexp_replace(name, '\W', '.', 'g') || '\M')
       union all
       select coalesce(pg_get_function_sqlbody(oid), prosrc) from pg_proc
       where caller is distinct from current_query()

@@ -12,10 +12,11 @@ select
     from pg_attribute
     where attrelid = name and attnum > 0 and not attisdropped and attname <> 'inbox_day'
     union all
-    select format('alter table %s reset (autovacuum_vacuum_insert_threshold, vacuum_truncate)', name)
+    select 'alter table ' || name || ' reset (autovacuum_vacuum_insert_threshold, vacuum_truncate)'
     where pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE'  -- only a new day has our values
     union all
-    -- The original's values of those two come back. Setting the others again restores their order.
+    -- Restore the original values of these two. Set the others again, so that pg_dump lists them in
+    -- the old order.
     select format('alter table %s set (%s)', name, parameter)
     from jsonb_array_elements_text(nullif(original -> 'storage_parameters', 'null')) as old
     cross join lateral (
@@ -40,7 +41,8 @@ select
       or pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE' and own.relname ~ '_key_[0-9]+$')
     union all
     -- If the inbox was renamed, these statements would change another table.
-    select jsonb_array_elements_text(original -> 'statements') where original ->> 'table' = name::text
+    select jsonb_array_elements_text(original -> 'statements')
+    where original ->> 'table' = name::text
     union all
     -- A run sets the identity `full` only for a publication. Otherwise the user has chosen it.
     select original ->> 'replica_identity'
@@ -48,19 +50,12 @@ select
       select from pg_publication_tables
       where format('%I.%I', schemaname, tablename) = name::text and inbox.relreplident = 'f'
     ))
-    union all
-    select format('comment on constraint %I on %s is %L', conname, name, description)
-    from pg_constraint join pg_description on classoid = pg_constraint.tableoid and objoid = oid
-    where conrelid = name
-    union all
-    select format('comment on index %s is %L', indexrelid::regclass, description)
-    from pg_index join pg_description on classoid = 'pg_class'::regclass and objoid = indexrelid
-    where indrelid = name
   ) as optional,
   original
 from pg_class as inbox
 cross join cast(inbox.oid as regclass) as name
-left join pg_class as day on day.oid = (select min(inhrelid) from pg_inherits where inhparent = name)
+left join pg_class as day
+  on day.oid = (select min(inhrelid) from pg_inherits where inhparent = name)
 cross join cast((
   select substring(obj_description(oid, 'pg_trigger') from '^Before the adoption: ([{].*[}])$')
   from pg_trigger where tgrelid = name and tgname = 'inboxd_guard'

@@ -34,10 +34,12 @@ select
     from pg_index join pg_class on oid = indexrelid where indrelid = name and indisclustered
     union all
     select format('alter table %s alter %I set statistics %s', name, attname, attstattarget)
-    from pg_attribute where attrelid = name and attnum > 0 and not attisdropped and attstattarget >= 0
+    from pg_attribute
+    where attrelid = name and attnum > 0 and not attisdropped and attstattarget >= 0
+      and attname <> 'inbox_day'
     union all
     select format('alter table %s alter %I set (%s)', name, attname, unnest(attoptions))
-    from pg_attribute where attrelid = name and not attisdropped
+    from pg_attribute where attrelid = name and not attisdropped and attname <> 'inbox_day'
     union all
     select pg_get_statisticsobjdef(oid) from pg_statistic_ext where stxrelid = name
     union all
@@ -45,7 +47,7 @@ select
     select format('comment on %s %s is %L',
       regexp_replace(type, '^table | object$', ''), identity, description)
     from pg_description, pg_identify_object(classoid, objoid, 0)
-    where objsubid = 0 and (classoid, objoid) in (
+    where objsubid = 0 and identity !~ '^inboxd_\w+ on ' and (classoid, objoid) in (
       select classid, objid from pg_depend
       where refclassid = 'pg_class'::regclass and refobjid = source.oid and deptype in ('a', 'i')
       union all

@@ -65,7 +65,7 @@ pub(crate) struct AdoptionPlan {
 impl Adoption {
     /// Decides, and looks for statements that would break. It changes nothing.
     ///
-    /// `will_watch` leaves out that the statements cannot be seen, because the watch sees them.
+    /// With `will_watch`, the finding that it is blind is left out, because the watch is not.
     pub(crate) async fn look(
         &self,
         session: &mut Session,
@@ -90,11 +90,12 @@ impl Adoption {
         lock_adoptions(session).await?;
         watch::remove_all(session, self.lock_timeout).await?;
         let table = catalog::table(session, &self.name).await?;
-        let is_replaced = self.next_step(session).await?.is_some() && fit(&table, None).is_err();
-        let mut patience = None;
-        if is_replaced && self.watch != Some(Duration::ZERO) {
+        let will_replace_table =
+            self.next_step(session).await?.is_some() && fit(&table, None).is_err();
+        let mut max_silence = None;
+        if will_replace_table && self.watch != Some(Duration::ZERO) {
             let watch = self.watch(&table);
-            patience = watch
+            max_silence = watch
                 .look(session, &self.search(), self.watch, &progress)
                 .await?;
         }
@@ -113,15 +114,20 @@ impl Adoption {
             .event(Some(&self.name), format!("adopt {}", self.name));
         store::write(session, vec![event]).await?;
 
-        let Some(patience) = patience else {
+        let Some(max_silence) = max_silence else {
             return Ok(());
         };
         progress("confirm that inserts go on");
         let inbox = catalog::table(session, &self.name).await?;
-        if self.watch(&inbox).sees_insert(session, patience).await? {
-            return Ok(());
+        match self.watch(&inbox).sees_insert(session, max_silence).await {
+            Ok(true) => {}
+            Ok(false) => return Err(self.inserts_have_stopped(&inbox, max_silence)),
+            Err(error) => tracing::warn!(
+                "{} is adopted, but check yourself that its inserts go on: {error}",
+                self.name
+            ),
         }
-        Err(self.inserts_have_stopped(&inbox, patience))
+        Ok(())
     }
 
     fn inserts_have_stopped(&self, inbox: &Parent, silence: Duration) -> Error {

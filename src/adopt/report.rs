@@ -12,7 +12,7 @@ pub(crate) struct Report {
     /// In the order of their severity.
     findings: Vec<Finding>,
     /// Consequences that apply to this table, and that need no action.
-    pub(super) notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]

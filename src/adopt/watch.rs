@@ -118,23 +118,25 @@ impl Watch<'_> {
             self.table.name
         ))?;
         removal?;
-        let summary = last.summary(watched);
-        progress(
-            format!("  {summary}. A job that runs less often was not seen.\n{warnings}").trim_end(),
-        );
+        let limit = if last.inserts + last.others == 0 {
+            "So nothing is known about the consumers' statements"
+        } else {
+            "Jobs that did not run in this time were not checked"
+        };
+        progress(format!("  {}. {limit}.\n{warnings}", last.summary(watched)).trim_end());
         let is_flowing = last.inserts > 0 && longest_gap * 2 <= watched;
         Ok(is_flowing.then(|| (longest_gap * 4).clamp(PROGRESS_INTERVAL, DEFAULT_LENGTH * 2)))
     }
 
-    /// Returns whether an insert succeeds within `patience`.
+    /// Returns whether an insert succeeds within `max_silence`.
     pub(super) async fn sees_insert(
         &self,
         session: &mut Session,
-        patience: Duration,
+        max_silence: Duration,
     ) -> Result<bool> {
         // A trigger on updates would also fire for the guard's moves.
-        self.begin(session, "insert", patience).await?;
-        let (deadline, mut has_insert) = (Instant::now() + patience, false);
+        self.begin(session, "insert", max_silence).await?;
+        let (deadline, mut has_insert) = (Instant::now() + max_silence, false);
         while !has_insert && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             has_insert = self.read(session).await?.inserts > 0;
@@ -162,11 +164,7 @@ impl Watch<'_> {
             sql!(
                 sql_file!("adopt/watch"),
                 function,
-                sequences = self
-                    .sequence("\0")
-                    .quoted()
-                    .replace('%', "%%")
-                    .replace('\0', "%s"),
+                schema = table.schema,
                 breaking_kinds = kinds_query(table),
             ),
             grants::revoke_all_on_function(&function, ""),
@@ -283,7 +281,8 @@ pub(crate) async fn remove_abandoned_watch(database: &Database) -> Result<()> {
 
 async fn watched_tables(session: &mut Session) -> Result<Vec<QualifiedName>> {
     let query = sql!(
-        "select array(select tgrelid::regclass from pg_trigger join pg_class on pg_class.oid = tgrelid
+        "select array(select tgrelid::regclass from pg_trigger
+           join pg_class on pg_class.oid = tgrelid
            where tgname = {NAME} and pg_has_role(relowner, 'member'))",
         NAME
     );

@@ -3,7 +3,6 @@
 use std::{fmt::Write, io::IsTerminal, time::Duration};
 
 use anyhow::{Result, bail, ensure};
-use serde::Serialize;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -17,7 +16,7 @@ use crate::{
     format,
     inbox::QualifiedName,
     postgres::{Session, catalog},
-    run::Context,
+    run::{Context, control_schema},
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,21 +26,21 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
     let (mut output, answer) = if options.undo {
         let undo = undo_of(context, options).await?;
         let report = undo.look(session).await?;
-        output_of(&report, &report, explain_undo(&undo.name, &report))?
+        (
+            Output::new(&report, explain_undo(&undo.name, &report))?,
+            report.answer,
+        )
     } else {
         let adoption = adoption(context, options).await?;
         let plan = adoption.look(session, false).await?;
-        output_of(&plan, &plan.report, explain(&adoption, &plan, options.sql))?
+        let text = explain(&adoption, &plan, options.sql);
+        (Output::new(&plan, text)?, plan.report.answer)
     };
     if answer != Answer::Ready {
         ensure!(is_json, "{}", output.text.trim_end());
         output.exit_code = exit_code::ERROR;
     }
     Ok(output)
-}
-
-fn output_of(value: &impl Serialize, report: &Report, text: String) -> Result<(Output, Answer)> {
-    Ok((Output::new(value, text)?, report.answer))
 }
 
 /// Returns the context for the run that must follow, which is limited to the new inbox.
@@ -69,11 +68,12 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
 pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     let undo = undo_of(context, options).await?;
     let name = &undo.name;
+    control_schema::restore(&mut context.database.connect().await?, &context.stop).await?;
     note("check whether all rows fit into one table");
     let report = undo.look(&mut context.database.connect().await?).await?;
     let text = explain_undo(name, &report);
     ensure!(report.answer == Answer::Ready, "{}", text.trim_end());
-    if !report.to_string().is_empty() {
+    if !report.notes.is_empty() {
         print_note(text);
         if !options.yes && std::io::stdin().is_terminal() {
             confirm(format!("Make {name} an ordinary table?")).await?;

@@ -64,12 +64,13 @@ set {scope} role to {role}",
         )]
     }
 
-    /// The statements of [`Self::as_login`], after the change of the role.
+    /// The statements of [`Self::as_login`]. They hardly wait for a lock, because inserts may be
+    /// waiting for this transaction by then.
     pub(super) fn ending(&self) -> Vec<Sql> {
         let reset = self
             .as_login
             .first()
-            .map(|_| sql!("set local role to default"));
+            .map(|_| sql!("set local role to default; set local lock_timeout = '5ms'"));
         reset.into_iter().chain(self.as_login.clone()).collect()
     }
 

@@ -44,6 +44,7 @@ const FAULTS: [Fault; 15] = [
     Fault::ClockAhead,
     Fault::ClockBehind,
     Fault::ForgottenMessage,
+    // Twice as often as the others, because most undos are killed before their end.
     Fault::UndoAndAdopt,
     Fault::UndoAndAdopt,
 ];

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::Value;
 
-use super::RESUME;
+use super::pin::RESUME;
 use crate::{
     adopt::{
-        facts::{Definitions, Source, statements},
+        facts::{Definitions, Ending, Source, statements},
         step::AdoptionStep,
         switch::{IN_TRANSIT, move_sequences, rename},
     },
@@ -24,28 +23,21 @@ use crate::{
     },
 };
 
-/// The result of `sql/catalog/give_back.sql`.
+/// The part of `sql/catalog/original.sql` that a migration may have given the inbox itself.
 #[derive(Deserialize)]
-pub(super) struct Ending {
-    required: Vec<String>,
-    /// These are skipped if a migration has removed their object, or taken its name.
-    optional: Vec<String>,
-    /// What `sql/catalog/original.sql` read at the adoption. `None` if `init` created the inbox.
-    pub(super) original: Option<Value>,
+struct Present {
+    statements: Vec<String>,
 }
 
 impl Ending {
-    pub(super) async fn read(session: &mut Session, inbox: &Parent) -> Result<Self> {
-        session
-            .describe(sql_file!("catalog/give_back"), inbox)
-            .await
-    }
-
     fn statements(&self) -> Vec<Sql> {
         let optional = self.optional.iter().map(|statement| {
             sql!(
                 "begin execute {statement};
-exception when syntax_error_or_access_rule_violation then end",
+exception when duplicate_object or duplicate_table then
+  when syntax_error_or_access_rule_violation then
+    raise warning 'skipped %: %', {statement}, sqlerrm;
+end",
                 statement
             )
         });
@@ -87,10 +79,17 @@ pub(super) async fn replace_inbox(
         ));
     };
     let definitions = Definitions::read(session, parent).await?;
-    let ending = Ending::read(session, parent).await?;
+    let mut ending = Ending::read(session, parent).await?;
+    // These come last, because a migration's comments and statistics replace the original ones.
+    let present: Present = session
+        .describe(sql_file!("catalog/original"), parent)
+        .await?;
+    ending.optional.extend(present.statements);
     let locked = [swap(parent, day, &definitions), ending.statements()].concat();
     let title = format!("make {name} an ordinary table");
-    let before = vec![inboxes::delete(name), event];
+    let condition = keep_while::function(&inbox.object_names(), &inbox.stored);
+    let drop_condition = sql!("drop function if exists {condition}", condition);
+    let before = vec![inboxes::delete(name), drop_condition, event];
     let mut step = AdoptionStep::exclusive(title, parent, lock_timeout, before, locked);
     let memberships = Source::read(session, parent).await?.memberships;
     step.script.as_login = memberships.iter().map(|one| one.add(name)).collect();
@@ -100,18 +99,17 @@ pub(super) async fn replace_inbox(
             // The server's hint for a table that others depend on is `drop … cascade`.
             ErrorKind::Refused => error.with_hint(RESUME),
             _ => error,
-        })?;
-    // After a rollback to a savepoint, a consumer keeps its lock on the sequence but not on the
-    // table. Waiting for it with the table locked would deadlock.
-    let result = session.execute_as(&parent.owner, drop_guard(parent)).await;
-    if let Err(error) = result {
-        let (schema, cause) = (
-            inbox.object_names().prefix.schema,
-            error.detail.unwrap_or(error.message),
-        );
-        tracing::warn!("some unused objects of the guard remain in the schema {schema}: {cause}");
+        })
+}
+
+/// This has a transaction of its own. After a rollback to a savepoint, a consumer keeps its lock on
+/// the sequence but not on the table, so a wait for it with the table locked would deadlock.
+pub(super) async fn drop_guard(session: &mut Session, table: &Parent) {
+    let drop = sql!(sql_file!("adopt/drop_guard"), name = Sql::json(&table.name));
+    if let Err(error) = session.execute_as(&table.owner, vec![drop]).await {
+        let cause = error.detail.unwrap_or(error.message);
+        tracing::warn!("the unused guard could not be dropped: {cause}. Run the undo again later");
     }
-    Ok(())
 }
 
 fn swap(parent: &Parent, day: &Relation, definitions: &Definitions) -> Vec<Sql> {
@@ -141,27 +139,4 @@ end if",
     }
     locked.extend(statements(&definitions.properties));
     locked
-}
-
-fn drop_guard(table: &Parent) -> Vec<Sql> {
-    let Some(guard) = &table.objects else {
-        return Vec::new();
-    };
-    let sequence = guard.names.sequence();
-    let condition = table
-        .stored_policy()
-        .map(|stored| keep_while::function(&guard.names, &stored));
-    let functions = Vec::from_iter(guard.names.functions().into_iter().chain(condition));
-    let parent = table
-        .guard_relations()
-        .filter(|found| found.is_partitioned && found.is_marked());
-    let filters = table.filters().chain(parent);
-    let mut statements =
-        Vec::from_iter(filters.map(|filter| sql!("drop table {name}", name = filter.name)));
-    statements.push(sql!(
-        "drop function if exists {functions};\ndrop sequence if exists {sequence}",
-        functions,
-        sequence
-    ));
-    statements
 }

@@ -14,10 +14,11 @@ mod refusals;
 
 use std::time::Duration;
 
+use self::pin::RESUME;
 use super::{
     facts::Source,
-    report::Report,
-    step::{LOCK_RETRIES, lock_adoptions},
+    report::{Answer, Report},
+    step::lock_adoptions,
     watch,
 };
 use crate::{
@@ -25,9 +26,12 @@ use crate::{
     inbox::{Partition, QualifiedName, Stage},
     inspect::Inbox,
     plan::{self, Action},
-    postgres::{Session, advisory_locks, catalog, guard::Guard, steps, store},
-    run::{self, Context, control_schema, record},
+    postgres::{Role, Session, advisory_locks, catalog, guard::Guard, sql, steps, store},
+    run::{self, Context, record},
 };
+
+/// An attempt to detach a day waits 2 seconds for the transactions that use the inbox.
+const MAX_DROP_ATTEMPTS: u32 = 10;
 
 pub(crate) struct Undo {
     /// It is limited to the table, and has no settings that would change its policy.
@@ -47,8 +51,7 @@ impl Undo {
             Report::default(),
         );
         report.add(refusals::of_shape(&table));
-        if table.is_guarded() && report.answer == super::Answer::Ready {
-            control_schema::restore(session, &self.context.stop).await?;
+        if table.is_guarded() && report.answer == Answer::Ready {
             let observation = self.context.observe(session).await?;
             report.add(observation.pause.as_ref().map(refusals::of_pause));
             let inbox = observation.only_inbox(&self.context.scope)?;
@@ -71,6 +74,7 @@ impl Undo {
             let step = give_back::remove_column(&table, &function, self.lock_timeout);
             return step.apply(session, &table).await.map(|()| true);
         } else if !table.is_guarded() {
+            give_back::drop_guard(session, &table).await;
             return Ok(false);
         }
 
@@ -84,6 +88,7 @@ impl Undo {
                     format!("undo the adoption of {}", self.name),
                 );
                 give_back::replace_inbox(session, &inbox, self.lock_timeout, event).await?;
+                give_back::drop_guard(session, &table).await;
                 return Ok(true);
             };
             // The move can take hours, and the other inboxes need their runs meanwhile.
@@ -91,6 +96,7 @@ impl Undo {
             if day.stage == Stage::Attached {
                 move_rows::empty_day(session, &inbox, day, &progress).await?;
             }
+            progress(&format!("drop the empty day {}", day.name));
             self.drop_empty_day(session, day).await?;
         }
     }
@@ -107,7 +113,7 @@ impl Undo {
                 self.name
             )));
         }
-        // A day that the undo has detached but not dropped must be attached again by that run.
+        // A day that the undo has detached but not dropped is attached again by the next run.
         let mut guard = Guard::load(session, &self.name).await?;
         guard
             .change(session, |state| state.is_pinned = false)
@@ -123,6 +129,9 @@ impl Undo {
         if !has_sound_guard(&inbox) || pin::choose_day(session, &inbox).await?.is_none() {
             advisory_locks::release_run_lock(session).await?;
             progress("do a run first, to repair the guard or to create a day");
+            // The server would end this session if that run takes longer than a minute.
+            let stay = sql!("select set_config('idle_session_timeout', '0', false)");
+            session.fetch_value::<String>(&Role::Login, stay).await?;
             run::run(&self.context).await?;
             inbox = self.lock_and_observe(session).await?;
         }
@@ -149,7 +158,7 @@ impl Undo {
             advisory_locks::release_run_lock(session).await?;
             match result {
                 Ok(()) => break,
-                Err(error) if error.kind == ErrorKind::Busy && attempt < LOCK_RETRIES / 5 => {}
+                Err(error) if error.kind == ErrorKind::Busy && attempt < MAX_DROP_ATTEMPTS => {}
                 // The server's hint for a table that others depend on is `drop … cascade`.
                 Err(error) => {
                     return Err(error
@@ -169,9 +178,6 @@ impl Undo {
         observation.only_inbox(&self.context.scope)
     }
 }
-
-const RESUME: &str = "The inbox still works. Remove the cause and run the undo again, or end it \
-                      with --undo --cancel";
 
 async fn remove(session: &mut Session, inbox: &Inbox, name: &QualifiedName) -> Result<()> {
     let Some(day) = pin::other_days(inbox).find(|day| day.name == *name) else {

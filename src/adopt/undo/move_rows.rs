@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use super::{RESUME, refusals};
+use super::{pin::RESUME, refusals};
 use crate::{
     adopt::step::ONLINE_TIMEOUT,
     error::{Error, ErrorKind, Result},
@@ -73,7 +73,7 @@ pub(super) async fn empty_day(
             progress(&format!("move the rows of {}", day.name));
         } else if mover.last_move.elapsed() > MAX_STANDSTILL {
             let message = format!(
-                "open transactions have kept rows of {} locked for a minute",
+                "no row of {} could be moved for a minute. A transaction may have locked them",
                 day.name
             );
             return Err(Error::refused(message, RESUME));

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::give_back::Ending;
 use crate::{
-    adopt::step::AdoptionStep,
+    adopt::{facts::Ending, step::AdoptionStep},
     error::Result,
     inbox::{Day, GuardState, Partition, Stage},
     inspect::{Inbox, Relation},
     postgres::{Role, Session, Sql, catalog, guard::Guard, sql, sql_file},
 };
+
+/// The hint for an error that leaves the inbox pinned.
+pub(super) const RESUME: &str = "The inbox still works. Remove the cause and run the undo again, or end it \
+                      with --undo --cancel";
 
 pub(super) struct TargetDay<'a> {
     pub(super) partition: &'a Relation,

@@ -3,7 +3,7 @@
 use chrono::TimeDelta;
 use serde::Deserialize;
 
-use super::{RESUME, pin};
+use super::pin::{self, RESUME};
 use crate::{
     adopt::{
         facts::{Dependent, DependentKind, Source},
@@ -117,8 +117,8 @@ pub(super) async fn of_inbox(
             format::elapsed(TimeDelta::seconds(rows / ROWS_PER_SECOND + 1)),
             format::bytes(bytes),
         ),
-        "Consumers go on, but inserts can be slower meanwhile. A worker that updates a row while it \
-         moves gets the error 40001, and must try again."
+        "Consumers go on, but inserts can be slower meanwhile. A worker that updates a row while \
+         it moves gets the error 40001, and must try again."
             .into(),
         "You can interrupt the undo. Then run it again, or end it with --undo --cancel.".into(),
     ];
@@ -171,6 +171,7 @@ fn of_defect(defect: &Defect, has_moves: bool, accepts_moves: bool) -> Option<Fi
             has_moves
         }
         Defect::MissingKey { .. }
+        | Defect::OtherUniqueIndexes(_)
         | Defect::DefaultPartition(_)
         | Defect::OtherOwner { .. }
         | Defect::UnreadablePolicy => true,

@@ -71,7 +71,8 @@ async fn migrations_since_the_adoption_stay() {
     let migration = "alter table inbox add region text default 'eu' check (region <> '');
         alter table inbox rename id to position; alter table inbox drop number;
         create index by_region on inbox (region); comment on column inbox.region is 'new';
-        alter table inbox alter topic set default 'test'";
+        alter table inbox alter topic set default 'test', alter topic set statistics 7;
+        create statistics pair on topic, region from inbox; comment on policy known on inbox is 'f'";
     let ordinary = rich_table().await;
     ordinary.app.execute(migration).await;
     let scenario = rich_table().await;
@@ -151,6 +152,9 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
     scenario.ok(&["hold", "2027-03-03"]).await;
     scenario.inboxd(&UNDO).run().await.fails(1, "is on hold");
     scenario.ok(&["release", "2027-03-03"]).await;
+    scenario.ok(&["pause", "--for=1h"]).await;
+    scenario.inboxd(&UNDO).run().await.fails(1, "inboxd resume");
+    scenario.ok(&["resume"]).await;
     let costs = scenario.ok(&["adopt", "--undo", "--dry-run"]).await.stdout;
     assert!(
         ["3 rows must move", "disk space", "40001"]
@@ -165,7 +169,8 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
 
 /// Leaves an undo unfinished. A trigger of the test makes its first move fail.
 async fn interrupt_undo(scenario: &Scenario) {
-    let fail = "create function fail() returns trigger language plpgsql as 'begin raise data_corrupted; end';
+    let fail = "create function fail() returns trigger language plpgsql
+            as 'begin raise data_corrupted; end';
         create trigger fail after insert on inbox for each row execute function fail()";
     scenario.app.execute(fail).await;
     let undo = scenario.inboxd(&["adopt", "--undo", "--accept-moves"]);
@@ -221,6 +226,13 @@ async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_upd
     })
     .await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
+    let cancel = scenario
+        .inboxd(&["adopt", "--undo", "--cancel"])
+        .run()
+        .await;
+    cancel.fails(1, "Stop it first");
+    let waiting = "select count(*) from pg_locks where not granted";
+    assert_eq!(scenario.admin.value::<i64>(waiting).await, 0);
     commit(worker).await;
     assert!(program.ended().await.success(), "{}", program.log());
     assert_eq!(
@@ -265,9 +277,7 @@ async fn an_undo_does_not_read_the_old_rows_while_no_other_day_has_any() {
     let scenario = table_with_a_message().await;
     let rows_read = async |table: &str| -> i64 {
         // A session reports its statistics when it ends.
-        scenario
-            .wait_for("select from pg_stat_activity having every(application_name <> 'inboxd')")
-            .await;
+        scenario.admin.wait_for_end_of_inboxd().await;
         let query = format!("select pg_stat_get_tuples_returned('{table}'::regclass)");
         scenario.admin.value(&query).await
     };

@@ -18,9 +18,10 @@ use crate::support::{
 };
 
 /// The beginnings of the lines with which the undo announces its steps.
-const STEPS: [&str; 4] = [
+const STEPS: [&str; 5] = [
     "send all new rows",
     "move the rows",
+    "drop the empty day",
     "move the rows",
     "make public.inbox",
 ];
@@ -60,7 +61,8 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
                 end.min(start + 20_000) - 1
             );
             app.execute(&format!(
-                "insert into inbox (message_id, topic) select md5(n::text)::uuid, '0' from {numbers};
+                "insert into inbox (message_id, topic)
+                 select md5(n::text)::uuid, '0' from {numbers};
                  insert into work (number) select n from {numbers}"
             ))
             .await;
@@ -70,6 +72,8 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
     assert_eq!(scenario.exists("inbox_adopted").await, empty_days == 0);
 
     let (rows, stop) = (rows / 7 * 7, CancellationToken::new());
+    // A longer wait fails the test. benches/undo measures the waits, on a quiet machine.
+    app.execute("alter role app set lock_timeout = '1s'").await;
     let traffic = Traffic::start(app, usual_claim, rows).await;
     let worker = tokio::spawn(work(app.clone(), rows, stop.clone()));
     for step in STEPS {
@@ -78,6 +82,8 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
     }
     undo_until(&scenario, None).await;
     assert_eq!(scenario.admin.schema(&["--table=inbox"]).await, before);
+    let left = scenario.admin.schema(&["--schema=inboxd_partitions"]).await;
+    assert_eq!(left.matches("CREATE").count(), 1, "{left}");
     scenario.ok(&["adopt", "--yes"]).await;
     stop.cancel();
     let updates = worker.await.unwrap();

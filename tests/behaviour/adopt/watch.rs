@@ -85,7 +85,8 @@ async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
         ),
     ] {
         let consumer = Consumer::start(&scenario, &statements).await;
-        let output = adopt(&scenario, &[]).await;
+        // The watch ends soon after its first finding.
+        let output = adopt(&scenario, &["--watch=1m"]).await;
         output.fails(1, &format!("CHANGE   the role orders sends {kind}"));
         assert!(!output.stderr.contains(SECRET), "{output:?}");
         assert_eq!(consumer.stop().await, [""; 0]);
@@ -213,10 +214,17 @@ async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed(
         .execute("drop sequence inboxd_watch_inserts")
         .await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario.skip_days(1);
+    let count = "select last_value from inboxd_watch_others";
+    let counted: i64 = scenario.app.value(count).await;
+    scenario.app.execute("delete from inbox").await;
+    assert_eq!(
+        scenario.app.value::<i64>(count).await,
+        counted,
+        "it has stopped by itself"
+    );
 
-    scenario
-        .wait_for("select from pg_stat_activity having every(application_name <> 'inboxd')")
-        .await;
+    scenario.admin.wait_for_end_of_inboxd().await;
     scenario.inboxd(&["run"]).run().await;
     assert_eq!(scenario.admin.schema(&[]).await, before);
 }
@@ -236,9 +244,14 @@ async fn an_interrupted_watch_is_removed_at_once() {
 
 #[tokio::test]
 async fn an_idle_table_is_watched_only_briefly() {
-    // The tests' patience is shorter than a whole watch and an adoption.
     let output = adopt(&table_with_a_message().await, &[]).await.success();
-    assert!(output.stderr.contains("0 inserts"), "{output:?}");
+    assert!(
+        output
+            .stderr
+            .contains("nothing is known about the consumers"),
+        "{output:?}"
+    );
+    assert!(!output.stderr.contains("60 s:"), "{output:?}");
 }
 
 #[tokio::test]
@@ -246,7 +259,7 @@ async fn inserts_that_stop_with_the_adoption_are_an_error_that_offers_the_way_ba
     let scenario = shared_table(Server::start(&[])).await;
     let statement = "select claim(gen_random_uuid())";
     let consumer = Consumer::start(&scenario, statement).await;
-    let output = adopt(&scenario, &["--ignore-statements", "--watch=4s"]).await;
+    let output = adopt(&scenario, &["--ignore-statements", "--watch=8s"]).await;
     output.fails(1, "its inserts have stopped");
     let way_back = output
         .stderr

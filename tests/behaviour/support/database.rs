@@ -126,6 +126,18 @@ impl Database {
         .await;
     }
 
+    /// Waits until the server has completed the last statement of a program that was killed.
+    pub(crate) async fn wait_for_end_of_inboxd(&self) {
+        let ended = "select from pg_stat_activity having every(application_name <> 'inboxd')";
+        self.wait_for(ended).await;
+    }
+
+    /// Whether the table `inbox` is an ordinary one.
+    pub(crate) async fn is_inbox_ordinary(&self) -> bool {
+        self.value("select relkind = 'r' from pg_class where oid = 'inbox'::regclass")
+            .await
+    }
+
     /// Waits until a table exists.
     pub(crate) async fn wait_for_table(&self, name: &str) {
         let query = format!("select where to_regclass('{name}') is not null");

@@ -4,6 +4,10 @@ use super::*;
 
 const UNDO: &[&str] = &["adopt", "--undo"];
 const ADOPT: &[&str] = &["adopt", "--yes", "--retention=8d"];
+const CANCEL: &[&str] = &["adopt", "--undo", "--cancel"];
+
+/// The errors that other faults cause: a hold or a pause, a view of a day, and a missing day.
+const EXCUSES: [&str; 3] = ["after these changes", "(2BP01)", "no day for all rows"];
 
 impl World {
     /// Other faults may refuse or block the undo. If it is not complete, it is cancelled.
@@ -19,16 +23,14 @@ impl World {
             self.kill_after(Duration::from_secs(15), UNDO).await;
         }
 
-        let is_ordinary = "select relkind = 'r' from pg_class where oid = 'inbox'::regclass";
-        if self.admin.value(is_ordinary).await {
+        if self.admin.is_inbox_ordinary().await {
             let grant = "grant create on schema inboxd_partitions to inboxd";
             self.admin.execute(grant).await;
             self.kill_after(Duration::from_millis(delay / 4), ADOPT)
                 .await;
             self.program(ADOPT).run().await.success();
         } else {
-            self.kill_after(Duration::from_secs(50), &["adopt", "--undo", "--cancel"])
-                .await;
+            self.kill_after(Duration::from_secs(50), CANCEL).await;
         }
         // The undo has dropped days without their rows, and the check of the work shows that.
         self.partitions.clear();
@@ -39,13 +41,23 @@ impl World {
     async fn kill_after(&mut self, time: Duration, command: &[&str]) {
         let output = tokio::time::timeout(time, self.program(command).run()).await;
         let outcome = output.map_or(format!("killed after {time:?}"), |output| {
-            assert!(!output.stderr.contains("panicked"), "{output:?}");
+            let is_excused = EXCUSES.iter().any(|text| output.stderr.contains(text));
+            assert!(
+                output.code == Some(0) || is_excused || command == CANCEL,
+                "{output:?}"
+            );
             let last_line = output.stderr.lines().last().unwrap_or_default();
             format!("{:?}, {last_line}", output.code)
         });
         self.note(format!("  {}: {outcome}", command.join(" ")));
         // The server completes the last statement of a program that was killed.
-        let ended = "select from pg_stat_activity having every(application_name <> 'inboxd')";
-        self.admin.wait_for(ended).await;
+        let is_busy = "select count(*) > 0 from pg_stat_activity where application_name = 'inboxd'";
+        for _ in 0..1_000 {
+            if !self.admin.value::<bool>(is_busy).await {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        panic!("a session of inboxd has not ended");
     }
 }

@@ -15,15 +15,14 @@ impl World<'_> {
         let before = self.remembered().await;
         let undo = inboxd(&app, &["adopt", "--undo"]).clock(clock).run();
         if let Ok(output) = tokio::time::timeout(time_limit, undo).await {
-            let is_refused =
-                output.stderr.contains("after these changes") || self.partition_removed;
+            let is_refused = output.stderr.contains("after these changes")
+                || self.partition_removed && output.stderr.contains("no day for all rows");
             assert!(output.code == Some(0) || is_refused, "{output:?}");
         }
-        self.wait_for_inboxd().await;
+        self.database.wait_for_end_of_inboxd().await;
         assert_eq!(self.remembered().await, before);
 
-        let is_ordinary = "select relkind = 'r' from pg_class where oid = 'inbox'::regclass";
-        if self.database.value(is_ordinary).await {
+        if self.database.is_inbox_ordinary().await {
             let ids = Vec::from_iter(before.into_iter().take(20).chain([Uuid::new_v4()]));
             self.deliver(Style::Skip, &ids).await;
             let adopt = inboxd(&app, &["adopt", "--yes", "--retention=10d"]);
@@ -40,11 +39,5 @@ impl World<'_> {
             assert!(!self.database.value::<bool>(pinned).await);
             self.run("app").await;
         }
-    }
-
-    /// The server completes the last statement of a program that was killed.
-    async fn wait_for_inboxd(&self) {
-        let ended = "select from pg_stat_activity having every(application_name <> 'inboxd')";
-        self.database.wait_for(ended).await;
     }
 }
