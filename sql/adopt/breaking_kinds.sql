@@ -2,13 +2,26 @@
 -- It is a lateral subquery, for the watch and for the dry run alike.
 select kind
 from concat(
-  '\s+(?:only\s+)?(?:"?', regexp_replace(lower({schema}), '\W', '.', 'g'), '"?\s*\.\s*)?"?',
+  '\M\s*(?:only\M\s*)?(?:(?:(?:"[^"]*"|\w+)\s*\.\s*)?"?',
+  regexp_replace(lower({schema}), '\W', '.', 'g'), '"?\s*\.\s*)?"?',
   regexp_replace(lower({table}), '\W', '.', 'g'), '"?(?![\w.])(.*)'
 ) as table_and_rest
+-- The patterns would take seconds on a large batch. Its values are in the middle, and are left out.
+cross join lateral (
+  select sent.text where octet_length(sent.text) <= 8000
+  union all
+  select case when length(rest) <= 8000 then rest else left(rest, 4000) || right(rest, 4000) end
+  from (
+    select string_agg(piece, ' ') from string_to_table(sent.text, '''')
+      with ordinality as pieces (piece, number)
+    where number % 2 = 1
+  ) as without_literals (rest)
+  where octet_length(sent.text) > 8000
+) as short (text)
 -- Comments and literals may contain any word.
-cross join regexp_replace(lower(sent.text), $pattern$(?x)
-  --[^\n]* | /\*(?:[^*]|\*+[^*/])*\*+/
-  | \me'(?:[^'\\]|\\.)*' | '[^']*' | \$(?:[a-z_]\w*)?\$[^$]*\$(?:[a-z_]\w*)?\$
+cross join regexp_replace(lower(short.text), $pattern$(?x)
+  --[^\n]* | /\*(?:[^*]|\*+[^*/])*\*+/ | \me'(?:[^'\\]|\\.)*' | '[^']*'
+  | \$\$(?:[^$]|\$[^$])*\$\$ | \$[a-z_]\w*\$(?:[^$]|\$[^a-z_])*\$[a-z_]\w*\$
 $pattern$, ' ', 'g') as code
 -- A conflict clause belongs to the last insert before it, which may be into another table.
 cross join string_to_table(regexp_replace(code, '\minsert\s+into\M', ';\&', 'g'), ';') as part

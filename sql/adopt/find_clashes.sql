@@ -6,8 +6,9 @@ with clash (value) as materialized (
   limit 5
 )
 select coalesce(json_agg(description), '[]') from (
-  select format('%s in %s', row({columns})::text,
-    string_agg(format('the message %s of %s', row({key}), inbox_day), ' and ' order by inbox_day))
+  select left(format('%s in %s', row({columns})::text,
+    string_agg(format('the message %s of %s', row({key}), inbox_day), ' and ' order by inbox_day)
+  ), 1000)
   from {inbox}
   where exists (table clash) and row({columns})::text in (table clash) and ({predicate})
   group by row({columns})::text

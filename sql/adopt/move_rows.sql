@@ -1,17 +1,25 @@
 -- move_rows: moves some rows of one day to the pinned day, for an undo. It takes the guard's lock
 -- on each key, and skips the rows that a consumer is using, so that it never waits for one.
-with batch as materialized (
-  select array(
-    select ctid from only {leaf} as stored
-    where ctid > {after}::tid and ctid < {before}::tid
-      and pg_try_advisory_xact_lock({lock}) is not false  -- a key with a null has no lock
-    limit {limit}
-    for update skip locked
-  ) as addresses
+with locked as materialized (
+  select locked.*
   from set_config('inboxd.guarded', 'undo', true) as guard_setting,
     -- Consumers wait for these keys until the commit, so nothing may delay it.
     set_config('lock_timeout', '20ms', true) as lock_setting,
-    set_config('synchronous_commit', 'off', true) as commit_setting
+    set_config('synchronous_commit', 'off', true) as commit_setting,
+    lateral (
+      select ctid as address, {size} as bytes from only {leaf} as stored
+      where ctid > {after}::tid and ctid < {before}::tid
+        and concat(guard_setting, lock_setting, commit_setting) is not null  -- they come first
+        and pg_try_advisory_xact_lock({lock}) is not false  -- a key with a null has no lock
+      limit {limit}
+      for update skip locked
+    ) as locked
+),
+-- Large values are copied with their row, so a batch also ends after about 500 kB.
+batch (addresses) as materialized (
+  select array_agg(address order by address)
+  from (select address, sum(bytes) over (order by address) - bytes as earlier from locked) as sums
+  where earlier < 500000
 ),
 moved as (
   update {inbox} as stored set inbox_day = {day}
@@ -21,5 +29,8 @@ moved as (
 )
 select json_build_object(
   'moved', (select count(*) from moved),
-  'last', (select addresses[{limit}] from batch)
+  'last', (
+    select addresses[cardinality(addresses)] from batch
+    where cardinality(addresses) = {limit} or cardinality(addresses) < (select count(*) from locked)
+  )
 )

@@ -5,12 +5,14 @@ create or replace function {function}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
 declare
   prefix constant text := quote_ident({schema}) || '.inboxd_watch_';
+  counter constant text := prefix || case tg_op when 'INSERT' then 'inserts' else 'others' end;
   caller text;
 begin
   if current_setting('application_name') = 'inboxd' then
     return null;
   end if;
-  perform nextval(prefix || case tg_op when 'INSERT' then 'inserts' else 'others' end);
+  -- `nextval` would change the consumer's lastval(). Without it, the counts are approximate.
+  perform setval(counter, coalesce(pg_sequence_last_value(counter), 0) + 1);
 
   -- After its first line, the context has the statements of the calling functions. It lacks the
   -- text of a loop, a prepared statement or an SQL function, so those are looked up, as in
@@ -33,10 +35,11 @@ begin
       union all
       select coalesce(pg_get_function_sqlbody(oid), prosrc) from pg_proc
       where caller is distinct from current_query()
-        and proname = any (regexp_split_to_array(caller, '[^[:alnum:]_]+')::name[])
+        -- The planner evaluates this in any case, which would take long for a large statement.
+        and proname = any (regexp_split_to_array(left(caller, 4000), '[^[:alnum:]_]+')::name[])
         and prolang = (select oid from pg_language where lanname = 'sql')
     ) as source (text)
-    where text ~* 'ctid|conflict\s*[(o/-]'
+    where text ~* '\mctid\M|\mconflict\s*(\(|on\M|/\*|--)'
     offset 0  -- most statements end here, before the costly patterns
   ) as sent
   cross join lateral ({breaking_kinds}) as breaking;

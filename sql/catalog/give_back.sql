@@ -41,8 +41,10 @@ select
       or pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE' and own.relname ~ '_key_[0-9]+$')
     union all
     -- If the inbox was renamed, these statements would change another table.
-    select jsonb_array_elements_text(original -> 'statements')
+    select statement from jsonb_array_elements_text(original -> 'statements') as statement
     where original ->> 'table' = name::text
+      -- The adopted table still has its statistics, unless a migration has dropped them.
+      and (statement !~ '^CREATE STATISTICS' or pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE')
     union all
     -- A run sets the identity `full` only for a publication. Otherwise the user has chosen it.
     select original ->> 'replica_identity'

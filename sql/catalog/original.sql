@@ -43,6 +43,16 @@ select
     union all
     select pg_get_statisticsobjdef(oid) from pg_statistic_ext where stxrelid = name
     union all
+    select format('alter statistics %s.%I set statistics %s', stxnamespace::regnamespace, stxname,
+      stxstattarget)
+    from pg_statistic_ext where stxrelid = name and stxstattarget >= 0
+    union all
+    select format('revoke %s on %s from %s', privilege_type, name, source.relowner::regrole)
+    from aclexplode(acldefault('r', source.relowner))
+    where privilege_type not in (
+      select privilege_type from aclexplode(source.relacl) where grantee = source.relowner
+    ) and source.relacl is not null
+    union all
     -- The comments on its indexes, constraints, policies, triggers, sequences and statistics.
     select format('comment on %s %s is %L',
       regexp_replace(type, '^table | object$', ''), identity, description)

@@ -51,7 +51,8 @@ begin
       union all
       select coalesce(pg_get_function_sqlbody(oid), prosrc) from pg_proc
       where caller is distinct from current_query()
-        and proname = any (regexp_split_to_array(caller, '[^[:alnum:]_]+')::name[])
+        -- The planner evaluates this in any case, which would take long for a large statement.
+        and proname = any (regexp_split_to_array(left(caller, 4000), '[^[:alnum:]_]+')::name[])
         and prolang = (select oid from pg_language where lanname = 'sql')
     ) as source (text)
     cross join string_to_table(regexp_replace(text, comments_and_literals, ' ', 'g'), ';') as part

@@ -86,7 +86,7 @@ impl Watch<'_> {
             sleep(POLL_INTERVAL).await;
             let reading = self.read(session).await?;
             longest_gap = longest_gap.max(last_insert.elapsed());
-            if reading.inserts > last.inserts {
+            if reading.inserts != last.inserts {
                 last_insert = Instant::now();
             }
             let roles = reading

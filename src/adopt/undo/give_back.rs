@@ -35,7 +35,7 @@ impl Ending {
             sql!(
                 "begin execute {statement};
 exception when duplicate_object or duplicate_table then
-  when syntax_error_or_access_rule_violation then
+  when syntax_error_or_access_rule_violation or invalid_schema_name then
     raise warning 'skipped %: %', {statement}, sqlerrm;
 end",
                 statement

@@ -13,8 +13,8 @@ use crate::{
     error::{Error, ErrorKind, Result},
     format,
     inbox::{GuardState, Partition, QualifiedName},
-    inspect::{Inbox, Parent},
-    postgres::{Role, Session, ddl::partitions, key_sql, sql, sql_file},
+    inspect::{Column, Inbox, Parent},
+    postgres::{Role, Session, Sql, ddl::partitions, key_sql, sql, sql_file},
 };
 
 const BATCH_TIME: Duration = Duration::from_millis(15);
@@ -148,6 +148,8 @@ impl Mover<'_> {
     ) -> Result<Option<String>> {
         let (inbox, key) = (self.inbox, &self.inbox.key);
         let stored = key_sql::fields(key, "stored");
+        let size =
+            |column: &Column| sql!("coalesce(pg_column_size({name}), 0)", name = column.name);
         let query = sql!(
             sql_file!("adopt/move_rows"),
             inbox = inbox.name(),
@@ -156,6 +158,7 @@ impl Mover<'_> {
             after,
             before,
             limit = self.batch_rows,
+            size = Sql::join(inbox.parent.columns.iter().map(size), " + "),
             lock = key_sql::lock(key, &stored, key_sql::hash(key, &stored, self.state.seed)),
             day = self.state.open.first_open,
             within = partitions::within(self.day.range, inbox),
@@ -169,7 +172,8 @@ impl Mover<'_> {
             Err(error) => return Err(refusals::explain_failed_move(session, inbox, error).await),
         };
         if start.elapsed() > BATCH_TIME {
-            self.batch_rows -= self.batch_rows / 4;
+            let share = BATCH_TIME.div_duration_f64(start.elapsed()).max(0.25);
+            self.batch_rows = (f64::from(self.batch_rows) * share).ceil() as u32;
         } else if batch.last.is_some() {
             self.batch_rows = MAX_BATCH_ROWS.min(self.batch_rows + self.batch_rows.div_ceil(4));
         }

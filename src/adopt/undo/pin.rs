@@ -110,6 +110,7 @@ impl TargetDay<'_> {
                 day_table = day,
                 prefix = key_prefix(self.partition),
                 key = inbox.key.names(),
+                key_names = Vec::from_iter(inbox.key.columns.iter().map(|column| &column.name.0)),
             )
         });
         let mut guard = Guard::new(inbox, self.state);

@@ -11,7 +11,7 @@ const RARE_PARTS: &str = r#"
         set (vacuum_truncate = true, fillfactor = 80);
     create unique index wider on inbox (topic, message_id) include (number) where number > 0;
     alter table inbox cluster on inbox_message_id_key, replica identity using index "Own key";
-    create statistics together on topic, number from inbox;
+    create statistics together on topic, number from inbox; revoke truncate on inbox from app;
     comment on index pending is 'a'; comment on constraint "Own key" on inbox is 'b';
     comment on policy known on inbox is 'c'; comment on sequence inbox_id_seq is 'd';
     comment on constraint inbox_topic_check on inbox is 'e'"#;
@@ -82,6 +82,44 @@ async fn migrations_since_the_adoption_stay() {
     scenario.app.execute(migration).await;
     scenario.ok(&UNDO).await;
     assert_eq!(definition(&scenario).await, definition(&ordinary).await);
+}
+
+#[tokio::test]
+async fn a_unique_key_that_a_migration_has_removed_does_not_come_back() {
+    let scenario = table_with_a_message().await;
+    scenario
+        .app
+        .execute("alter table inbox add number int unique")
+        .await;
+    scenario
+        .ok(&[&SHORT_LIFE[..], &["--key=message_id"]].concat())
+        .await;
+    let migration = "alter table inbox drop number; alter table inbox add number int default 0";
+    scenario.app.execute(migration).await;
+    live(&scenario, 2..7).await;
+    scenario.ok(&UNDO).await;
+    assert_eq!(
+        (scenario.deliver(6).await, scenario.deliver(7).await),
+        (Ok(0), Ok(1))
+    );
+}
+
+#[tokio::test]
+async fn large_rows_move_in_small_transactions() {
+    let scenario = table_with_a_message().await;
+    scenario
+        .app
+        .execute("alter table inbox alter topic set storage external")
+        .await;
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(2).await;
+    let fill = "insert into inbox select gen_random_uuid(), repeat('x', (n / 1001) * 300000)
+        from generate_series(1, 1020) as n";
+    scenario.app.execute(fill).await;
+    scenario.ok(&UNDO).await;
+    let largest = "select max(count) from (select count(*) from inbox
+        where pg_column_size(topic) > 1000 group by xmin::text) as transactions";
+    assert!(scenario.app.value::<i64>(largest).await <= 2);
 }
 
 #[tokio::test]

@@ -133,6 +133,7 @@ async fn statements_that_pg_stat_statements_remembers_count_only_while_they_are_
 async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed() {
     let scenario = shared_table(Server::start(&[("max_prepared_transactions", "1")])).await;
     let others = "create table work (id int primary key); create table inbox2 (id int primary key);
+        create sequence numbers start 900;
         create function in_sql() returns void language sql as
             'insert into inbox values (gen_random_uuid()) on conflict (message_id) do nothing'";
     scenario.app.execute(others).await;
@@ -176,7 +177,24 @@ async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed(
         ),
         ("select in_sql()".into(), "conflict_target"),
         (
-            r#"insert into "public"."inbox" select gen_random_uuid() on conflict("message_id")
+            INSERT.replace(SECRET, &"on conflict (ctid) ".repeat(50_000)),
+            "",
+        ),
+        (
+            format!(
+                "{} on conflict (message_id) do nothing",
+                INSERT.replace(SECRET, &"x".repeat(9_000))
+            ),
+            "conflict_target",
+        ),
+        (
+            "insert into postgres.public.inbox values (gen_random_uuid(), $$it's $5$$)
+            on conflict (message_id) do nothing returning 'x'"
+                .into(),
+            "conflict_target",
+        ),
+        (
+            r#"insert into"public"."inbox" select gen_random_uuid() on conflict("message_id")
             do update set topic = ''"#
                 .into(),
             "upsert",
@@ -209,6 +227,8 @@ async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed(
             scenario.app.execute("commit prepared 'x'").await;
         }
     }
+    let last = format!("select nextval('numbers'); {INSERT}; select 1 / (lastval() = 900)::int");
+    scenario.app.execute(&last).await;
     scenario
         .app
         .execute("drop sequence inboxd_watch_inserts")
