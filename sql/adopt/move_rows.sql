@@ -7,7 +7,8 @@ with locked as materialized (
     set_config('lock_timeout', '20ms', true) as lock_setting,
     set_config('synchronous_commit', 'off', true) as commit_setting,
     lateral (
-      select ctid as address, {size} as bytes from only {leaf} as stored
+      select ctid as address, clock_timestamp() as locked_at, {size} as bytes
+      from only {leaf} as stored
       where ctid > {after}::tid and ctid < {before}::tid
         and concat(guard_setting, lock_setting, commit_setting) is not null  -- they come first
         and pg_try_advisory_xact_lock({lock}) is not false  -- a key with a null has no lock
@@ -29,6 +30,7 @@ moved as (
 )
 select json_build_object(
   'moved', (select count(*) from moved),
+  'seconds', (select extract(epoch from clock_timestamp() - min(locked_at)) from locked),
   'last', (
     select addresses[cardinality(addresses)] from batch
     where cardinality(addresses) = {limit} or cardinality(addresses) < (select count(*) from locked)

@@ -1,7 +1,7 @@
 //! The long step of an undo: moves the rows of one day to the pinned day, in small transactions.
 //!
 //! A consumer that delivers or updates one of these messages waits for one such transaction. So
-//! their size adapts until each takes about [`BATCH_TIME`]. `sql/adopt/move_rows.sql` has the SQL.
+//! their size adapts until each takes about 15 ms. `sql/adopt/move_rows.sql` has the SQL.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::{
     postgres::{Role, Session, Sql, ddl::partitions, key_sql, sql, sql_file},
 };
 
-const BATCH_TIME: Duration = Duration::from_millis(15);
+const BATCH_SECONDS: f64 = 0.015;
 
 /// Each row takes one place in the server's lock table, which consumers need too.
 const MAX_BATCH_ROWS: u32 = 256;
@@ -34,6 +34,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Deserialize)]
 struct Batch {
     moved: u64,
+    /// For how long it has held locks, without the way over the network. `None` if it took none.
+    seconds: Option<f64>,
     /// The ctid of its last row, as `(page,item)`. `None` if it has searched all its pages.
     last: Option<String>,
 }
@@ -163,7 +165,7 @@ impl Mover<'_> {
             day = self.state.open.first_open,
             within = partitions::within(self.day.range, inbox),
         );
-        let (start, role) = (Instant::now(), Role::owner(&inbox.parent.owner));
+        let role = Role::owner(&inbox.parent.owner);
         let batch: Batch = match session.fetch_json(&role, query, MAX_STANDSTILL).await {
             Ok(batch) => batch,
             // A consumer was in the way. The next pass visits these pages again.
@@ -171,8 +173,8 @@ impl Mover<'_> {
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
             Err(error) => return Err(refusals::explain_failed_move(session, inbox, error).await),
         };
-        if start.elapsed() > BATCH_TIME {
-            let share = BATCH_TIME.div_duration_f64(start.elapsed()).max(0.25);
+        if let Some(seconds) = batch.seconds.filter(|seconds| *seconds > BATCH_SECONDS) {
+            let share = (BATCH_SECONDS / seconds).max(0.25);
             self.batch_rows = (f64::from(self.batch_rows) * share).ceil() as u32;
         } else if batch.last.is_some() {
             self.batch_rows = MAX_BATCH_ROWS.min(self.batch_rows + self.batch_rows.div_ceil(4));

@@ -14,8 +14,8 @@ use crate::{
 };
 
 /// The hint for an error that leaves the inbox pinned.
-pub(super) const RESUME: &str = "The inbox still works. Remove the cause and run the undo again, or end it \
-                      with --undo --cancel";
+pub(super) const RESUME: &str = "The inbox still works. Remove the cause and run the undo again, \
+                                 or end it with --undo --cancel";
 
 pub(super) struct TargetDay<'a> {
     pub(super) partition: &'a Relation,

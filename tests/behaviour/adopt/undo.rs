@@ -72,7 +72,8 @@ async fn migrations_since_the_adoption_stay() {
         alter table inbox rename id to position; alter table inbox drop number;
         create index by_region on inbox (region); comment on column inbox.region is 'new';
         alter table inbox alter topic set default 'test', alter topic set statistics 7;
-        create statistics pair on topic, region from inbox; comment on policy known on inbox is 'f'";
+        create statistics pair on topic, region from inbox;
+        comment on policy known on inbox is 'f'";
     let ordinary = rich_table().await;
     ordinary.app.execute(migration).await;
     let scenario = rich_table().await;
