@@ -57,7 +57,8 @@ select
     select format('comment on %s %s is %L',
       regexp_replace(type, '^table | object$', ''), identity, description)
     from pg_description, pg_identify_object(classoid, objoid, 0)
-    where objsubid = 0 and identity !~ '^inboxd_\w+ on ' and (classoid, objoid) in (
+    where objsubid = 0 and type <> 'table' and identity !~ '^inboxd_\w+ on '
+      and (classoid, objoid) in (
       select classid, objid from pg_depend
       where refclassid = 'pg_class'::regclass and refobjid = source.oid and deptype in ('a', 'i')
       union all

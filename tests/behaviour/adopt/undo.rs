@@ -51,7 +51,8 @@ async fn the_table_comes_back_as_it_was_on_any_day_and_can_be_adopted_again() {
         let rows =
             "select string_agg(row(id, number, message_id)::text, ' ' order by id) from inbox";
         let stored: String = scenario.app.value(rows).await;
-        scenario.ok(&UNDO).await;
+        let log = scenario.ok(&UNDO).await.stderr;
+        assert!(!log.contains("WARN"), "{log}");
         assert_eq!(definition(&scenario).await, before);
         assert_eq!(scenario.app.value::<String>(rows).await, stored);
         let left = scenario.admin.schema(&["--schema=inboxd_partitions"]).await;

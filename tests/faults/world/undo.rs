@@ -13,6 +13,9 @@ impl World {
     /// Other faults may refuse or block the undo. If it is not complete, it is cancelled.
     pub(crate) async fn undo_and_adopt(&mut self) {
         self.messages.lock().unwrap().is_adopting = true;
+        if self.held.is_some() {
+            self.hold_or_release().await;
+        }
         let delay = self.random.random_range(0..3_000);
         self.kill_after(Duration::from_millis(delay), UNDO).await;
         if self.random.random_ratio(1, 3) {
@@ -46,7 +49,9 @@ impl World {
                 output.code == Some(0) || is_excused || command == CANCEL,
                 "{output:?}"
             );
-            let last_line = output.stderr.lines().last().unwrap_or_default();
+            let mut lines = output.stderr.lines();
+            let refusal = lines.clone().find(|line| line.contains("CHANGE"));
+            let last_line = refusal.or(lines.next_back()).unwrap_or_default();
             format!("{:?}, {last_line}", output.code)
         });
         self.note(format!("  {}: {outcome}", command.join(" ")));
