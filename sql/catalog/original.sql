@@ -59,11 +59,11 @@ select
     from pg_description, pg_identify_object(classoid, objoid, 0)
     where objsubid = 0 and type <> 'table' and identity !~ '^inboxd_\w+ on '
       and (classoid, objoid) in (
-      select classid, objid from pg_depend
-      where refclassid = 'pg_class'::regclass and refobjid = source.oid and deptype in ('a', 'i')
-      union all
-      select 'pg_class'::regclass, indexrelid from pg_index where indrelid = source.oid
-    )
+        select classid, objid from pg_depend
+        where refclassid = 'pg_class'::regclass and refobjid = source.oid and deptype in ('a', 'i')
+        union all
+        select 'pg_class'::regclass, indexrelid from pg_index where indrelid = source.oid
+      )
   ) as statements
 from pg_class as source, cast(source.oid as regclass) as name
 where source.oid =

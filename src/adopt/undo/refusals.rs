@@ -18,7 +18,7 @@ use crate::{
     format,
     inbox::{Partition, PartitionBy, Stage},
     inspect::{Defect, Inbox, Parent, Relation},
-    postgres::{Pause, Role, Session, Sql, sql, sql_file},
+    postgres::{Pause, Role, Session, Sql, catalog, remedy_sql, sql, sql_file},
 };
 
 /// For the estimate. It is less than docs/performance.md has measured on a busy server.
@@ -67,6 +67,13 @@ pub(super) async fn of_inbox(
             .filter_map(|one| refusals::of_membership(table, one)),
     );
     report.add(inbox.partitions.iter().filter_map(of_day));
+    for schema in [&table.name.schema, &inbox.object_names().prefix.schema] {
+        if !catalog::may_create_in(session, &table.owner.name, schema).await? {
+            let grant = remedy_sql::grant_create(schema, &table.owner.name);
+            let cause = format!("its owner may not create objects in the schema {schema}");
+            report.add([Change.finding(cause, format!("Run `{grant}`"))]);
+        }
+    }
 
     // Without a target yet, a run creates a new day, and all rows move there.
     let target = pin::choose_day(session, inbox)

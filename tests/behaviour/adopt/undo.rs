@@ -166,6 +166,11 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
             "drop view recent",
         ),
         (
+            "revoke create on schema inboxd_partitions from app",
+            "grant create on schema",
+            "grant create on schema inboxd_partitions to app",
+        ),
+        (
             "create trigger mail after insert on inbox for each row execute function nothing()",
             "trigger mail would fire for each moved row",
             "drop trigger mail on inbox",

@@ -6,7 +6,7 @@ const UNDO: &[&str] = &["adopt", "--undo"];
 const ADOPT: &[&str] = &["adopt", "--yes", "--retention=8d"];
 const CANCEL: &[&str] = &["adopt", "--undo", "--cancel"];
 
-/// The errors that other faults cause: a hold or a pause, a view of a day, and a missing day.
+/// The errors that other faults cause: a refusal, a view of a day, and a missing day.
 const EXCUSES: [&str; 3] = ["after these changes", "(2BP01)", "no day for all rows"];
 
 impl World {
