@@ -51,9 +51,14 @@ async fn main() -> anyhow::Result<()> {
     let brokers = env::var("KAFKA_BROKERS").context("KAFKA_BROKERS")?;
     let settings = [("bootstrap.servers", &*brokers), ("group.id", "billing")];
     let source = KafkaSource::new(settings, ["orders.web", "orders.shop"], "orders.dead");
-    Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"))
-        .with_batches(100, Duration::from_millis(10))
-        .run(source, shutdown, handle)
-        .await?;
+    Consumer::new(
+        "billing",
+        Inbox::new("inbox")?,
+        pool,
+        IdSource::header("event-id"),
+    )
+    .with_batches(100, Duration::from_millis(10))
+    .run(source, shutdown, handle)
+    .await?;
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Writes each message of the JetStream stream `orders` to the table `orders` once, in order within
-//! each subject. The id is the header `Nats-Msg-Id`.
+//! each subject. The id is the header `Nats-Msg-Id`. Create the pull consumer `billing` without
+//! `max_deliver`, and a stream for the subject `dead.orders`.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… NATS_URL=localhost:4222
@@ -51,7 +52,7 @@ async fn main() -> anyhow::Result<()> {
     let client = async_nats::connect(env::var("NATS_URL").context("NATS_URL")?).await?;
     let context = async_nats::jetstream::new(client);
     let source = NatsSource::new(context, "orders", "billing", "dead.orders");
-    Consumer::new(Inbox::new("inbox")?, pool, IdSource::property())
+    Consumer::new("billing", Inbox::new("inbox")?, pool, IdSource::property())
         .ordered_by(|delivery| Some(delivery.topic.clone()))
         .run(source, shutdown, handle)
         .await?;

@@ -11,7 +11,11 @@ use std::{env, time::Duration};
 use anyhow::Context;
 use inboxd::consumer::{
     Failure, HandlerTransaction, Inbox,
-    broker::{Consumer, Delivery, IdSource, RabbitSource},
+    broker::{Consumer, Delivery, IdSource, RabbitSource, lapin},
+};
+use lapin::{
+    options::QueueDeclareOptions,
+    types::{AMQPValue, FieldTable},
 };
 use serde::Deserialize;
 use sqlx::postgres::PgPoolOptions;
@@ -34,6 +38,32 @@ async fn handle(mut transaction: HandlerTransaction, delivery: Delivery) -> anyh
     Ok(())
 }
 
+/// A quorum queue drops a message after 20 returns, unless it has a dead-letter exchange.
+async fn declare_queues(url: &str) -> anyhow::Result<()> {
+    let text = |text: &str| AMQPValue::LongString(text.into());
+    let dead_letters = vec![("x-delivery-limit", AMQPValue::LongInt(-1))];
+    let orders = vec![
+        ("x-dead-letter-exchange", text("")),
+        ("x-dead-letter-routing-key", text("orders.dead")),
+        ("x-dead-letter-strategy", text("at-least-once")),
+        ("x-overflow", text("reject-publish")),
+    ];
+    let connection = lapin::Connection::connect(url, Default::default()).await?;
+    let channel = connection.create_channel().await?;
+    for (queue, further) in [("orders.dead", dead_letters), ("orders", orders)] {
+        let mut arguments = FieldTable::default();
+        arguments.insert("x-queue-type".into(), text("quorum"));
+        for (name, value) in further {
+            arguments.insert(name.into(), value);
+        }
+        let options = QueueDeclareOptions::durable();
+        channel
+            .queue_declare(queue.into(), options, arguments)
+            .await?;
+    }
+    Ok(connection.close(200, "".into()).await?)
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().init();
@@ -49,8 +79,9 @@ async fn main() -> anyhow::Result<()> {
         .connect_lazy(&env::var("DATABASE_URL").context("DATABASE_URL")?)?;
 
     let url = env::var("AMQP_URL").context("AMQP_URL")?;
+    declare_queues(&url).await?;
     let source = RabbitSource::new(url, "orders", "orders.dead");
-    Consumer::new(Inbox::new("inbox")?, pool, IdSource::property())
+    Consumer::new("billing", Inbox::new("inbox")?, pool, IdSource::property())
         .run(source, shutdown, handle)
         .await?;
     Ok(())

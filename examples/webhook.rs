@@ -49,7 +49,7 @@ async fn receive(
     tracing::warn!(payment.event_id, %error, "a payment was not booked");
     match error.disposition() {
         Disposition::Reject => StatusCode::UNPROCESSABLE_ENTITY,
-        Disposition::Retry | Disposition::Pause => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 

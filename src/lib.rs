@@ -40,7 +40,8 @@
 //! | --- | --- |
 //! | use a table with another key or further columns | [`consumer::Inbox`] |
 //! | reject or postpone a message, also from your own error type | [`consumer::Failure`] |
-//! | test a handler | [`consumer::broker::MemorySource`] |
+//! | test a handler | [`consumer::HandlerTransaction::run`], [`consumer::broker::MemorySource`] |
+//! | let several services process each message | [`consumer::broker::Consumer::new`] |
 //! | process many messages in one transaction | [`consumer::Inbox::process_batch`] |
 //! | begin and commit yourself | [`consumer::Inbox::claim`] |
 //! | know what to do after an error | [`consumer::ErrorKind`], [`consumer::Disposition`] |
@@ -56,8 +57,8 @@
 //!
 //! | feature | adds |
 //! | --- | --- |
-//! | `rabbitmq` | `RabbitSource`, with TLS |
-//! | `nats` | `NatsSource`. You connect with `async-nats` 0.51 |
+//! | `rabbitmq` | `RabbitSource`, with TLS, and `lapin` |
+//! | `nats` | `NatsSource`. You connect with `consumer::broker::async_nats` |
 //! | `kafka` | `KafkaSource`, with gzip, snappy, lz4 and zstd. It needs a C compiler and make |
 //! | `kafka-tls` | the same with TLS and SCRAM. It needs OpenSSL's headers and pkg-config |
 //! | `service`, the default | the program `inboxd`. It has no API, so consumers leave it out |

@@ -9,9 +9,9 @@ use std::{
 };
 
 use chrono::TimeDelta;
-use sqlx::{PgConnection, Postgres, Transaction};
+use sqlx::{Connection, Executor, PgConnection, PgPool};
 
-use super::{Disposition, Error, ErrorKind, Message, lock, table::Table};
+use super::{Error, ErrorKind, Message, lock, table::Table, transaction::Lease};
 use crate::{
     clock,
     name::{InvalidTable, QualifiedName},
@@ -25,6 +25,16 @@ pub enum Claim {
     New,
     /// The message was processed before, or occurs earlier in the same batch. Acknowledge it.
     Duplicate,
+}
+
+/// An isolation level that is stricter than PostgreSQL's default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Isolation {
+    /// `repeatable read`
+    RepeatableRead,
+    /// `serializable`
+    Serializable,
 }
 
 /// The name and settings of an inbox table. It holds no connection and is cheap to clone.
@@ -54,6 +64,7 @@ pub struct Inbox {
     pub(super) id_column: String,
     pub(super) lock_timeout: Duration,
     pub(super) persistent: bool,
+    isolation: Option<Isolation>,
     retention: Option<TimeDelta>,
     table: Arc<Mutex<Option<Arc<Table>>>>,
 }
@@ -76,6 +87,7 @@ impl Inbox {
             id_column: "message_id".to_owned(),
             lock_timeout: Duration::from_secs(5),
             persistent: true,
+            isolation: None,
             retention: None,
             table: Arc::default(),
         })
@@ -99,6 +111,13 @@ impl Inbox {
         self
     }
 
+    /// Sets the isolation level of the handlers' transactions. The default is the database's.
+    #[must_use]
+    pub fn with_isolation(mut self, isolation: Isolation) -> Self {
+        self.isolation = Some(isolation);
+        self
+    }
+
     /// Avoids named prepared statements, which break with a pooler in transaction mode, such as
     /// pgbouncer before 1.21. Use `persistent(false)` for your handlers' queries as well.
     #[must_use]
@@ -109,20 +128,22 @@ impl Inbox {
 
     /// Declares that the inbox is partitioned by `message_id` and keeps this many days. If a
     /// message has no partition because its id is too old, too far ahead or not a UUIDv7, the error
-    /// is then [`ErrorKind::OutsideRetention`] instead of [`ErrorKind::NoPartition`].
+    /// is then [`ErrorKind::Rejected`] instead of [`ErrorKind::NoPartition`].
     #[must_use]
     pub fn partitioned_by_message_id(mut self, retention_days: u32) -> Self {
         self.retention = Some(TimeDelta::days(retention_days.into()));
         self
     }
 
-    /// Records a message in your own transaction. End that with [`commit`](super::commit()).
+    /// Records a message in an open transaction: your own, which you end with
+    /// [`commit`](super::commit()), or one that a framework has begun on this connection.
     ///
     /// Set `lock_timeout` in the transaction. Otherwise this call waits without limit while another
     /// transaction is processing the same message.
     ///
     /// # Errors
-    /// Fails if the message could not be recorded. You must then roll back the transaction.
+    /// Fails if the message could not be recorded. You must then roll back the transaction. Also
+    /// fails outside a transaction, where the message would be recorded without its work.
     ///
     /// # Examples
     /// ```no_run
@@ -140,11 +161,11 @@ impl Inbox {
     /// ```
     pub async fn claim(
         &self,
-        transaction: &mut Transaction<'_, Postgres>,
+        transaction: &mut PgConnection,
         message: &Message,
     ) -> Result<Claim, Error> {
         let messages = std::slice::from_ref(message);
-        Ok(self.claim_on(transaction, messages).await?[0])
+        Ok(self.claim_batch(transaction, messages).await?[0])
     }
 
     /// Records several messages with one statement, and returns their claims in the same order.
@@ -157,44 +178,58 @@ impl Inbox {
     /// [`ErrorKind::Database`], claim the messages one at a time to find the one at fault.
     pub async fn claim_batch(
         &self,
-        transaction: &mut Transaction<'_, Postgres>,
-        messages: &[Message],
-    ) -> Result<Vec<Claim>, Error> {
-        self.claim_on(transaction, messages).await
-    }
-
-    pub(super) async fn claim_on(
-        &self,
-        connection: &mut PgConnection,
+        transaction: &mut PgConnection,
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
         if messages.len() > Self::MAX_BATCH {
-            return Err(Error::new(ErrorKind::TooManyMessages));
+            return Err(Error::new(
+                ErrorKind::Blocked,
+                "the batch exceeds Inbox::MAX_BATCH",
+            ));
+        }
+        if !transaction.is_in_transaction() {
+            // sqlx does not know of a plain BEGIN, so let the server check for a transaction.
+            let check = transaction.execute("savepoint inboxd; release inboxd");
+            check.await.map_err(|error| match Error::from(error) {
+                error if error.kind != ErrorKind::RolledBack => error,
+                _ => Error::misconfigured("a claim needs an open transaction"),
+            })?;
         }
         let cached = lock(&self.table).clone();
         let table = match cached {
             Some(table) => table,
-            None => self.read_table(connection).await?,
+            None => self.read_table(transaction).await?,
         };
-        let error = match table.insert(self, connection, messages).await {
+        let mut error = match table.insert(self, transaction, messages).await {
             Ok(claims) => return Ok(claims),
             Err(error) => error,
         };
         // Discard the cached columns and keys, because a migration may have changed the table.
-        if let ErrorKind::Unusable | ErrorKind::Misconfigured | ErrorKind::Rejected = error.kind() {
+        if let ErrorKind::Blocked | ErrorKind::Misconfigured | ErrorKind::Rejected = error.kind {
             *lock(&self.table) = None;
         }
-        let error = match error.kind() {
-            ErrorKind::NoPartition if self.is_any_outside_retention(messages) => {
-                error.with_kind(ErrorKind::OutsideRetention)
-            }
-            _ => error,
-        };
-        match error.disposition() {
-            // Do not reject a whole batch for one bad message, because the others may be valid.
-            Disposition::Reject if messages.len() > 1 => Err(error.with_kind(ErrorKind::Database)),
-            _ => Err(error),
+        if error.kind == ErrorKind::NoPartition && self.is_any_outside_retention(messages) {
+            let reason = "its id is not a UUIDv7 of a day that the inbox keeps, so it may have \
+                been processed before";
+            error = Error::new(ErrorKind::Rejected, reason);
         }
+        // Do not reject a whole batch for one bad message, because the others may be valid.
+        if error.kind == ErrorKind::Rejected && messages.len() > 1 {
+            error.kind = ErrorKind::Database;
+        }
+        Err(error)
+    }
+
+    pub(super) async fn begin(&self, pool: &PgPool) -> Result<Lease, Error> {
+        let isolation = match self.isolation {
+            None => "",
+            Some(Isolation::RepeatableRead) => "set transaction isolation level repeatable read;",
+            Some(Isolation::Serializable) => "set transaction isolation level serializable;",
+        };
+        // Use at least 1 ms, because a `lock_timeout` of 0 disables the timeout.
+        let milliseconds = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
+        let settings = format!("{isolation} set local lock_timeout = {milliseconds}");
+        Lease::begin(pool, settings).await
     }
 
     pub(super) async fn read_table(

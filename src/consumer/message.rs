@@ -9,9 +9,10 @@ use super::MessageId;
 pub struct Message {
     /// The id of the message. It must be the same in every delivery.
     pub id: MessageId,
-    /// A topic, subject or routing key. It is stored if the table has a column `topic`.
+    /// A topic, subject or routing key. It is stored if the table has a column `topic`, and cut to
+    /// that column's length unless it is part of a key.
     pub topic: String,
-    pub(super) columns: BTreeMap<String, Vec<u8>>,
+    pub(super) columns: BTreeMap<String, Option<Vec<u8>>>,
 }
 
 impl Message {
@@ -31,13 +32,26 @@ impl Message {
     /// works for numbers, UUIDs, chrono's times and `serde_json::Value`.
     #[must_use]
     pub fn with(self, column: impl Into<String>, value: impl fmt::Display) -> Self {
-        self.with_bytes(column, value.to_string())
+        self.with_optional(column, Some(value))
+    }
+
+    /// Sets a column like [`Message::with`], or to null. A null in the key rejects the message.
+    #[must_use]
+    pub fn with_optional(
+        mut self,
+        column: impl Into<String>,
+        value: Option<impl fmt::Display>,
+    ) -> Self {
+        let value = value.map(|value| value.to_string().into());
+        self.columns.insert(column.into(), value);
+        self
     }
 
     /// Sets a column to bytes, such as a payload. They must be UTF-8 unless the column is `bytea`.
     #[must_use]
     pub fn with_bytes(mut self, column: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
-        self.columns.insert(column.into(), value.as_ref().to_vec());
+        self.columns
+            .insert(column.into(), Some(value.as_ref().into()));
         self
     }
 }

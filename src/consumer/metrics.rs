@@ -1,8 +1,10 @@
 //! The metrics of consumers, through the `metrics` facade. Without a recorder nothing is recorded.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use metrics::{Unit, counter, describe_counter, describe_histogram, histogram};
+use metrics::{
+    Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+};
 
 use super::{Claim, ErrorKind, Inbox};
 
@@ -10,6 +12,8 @@ const MESSAGES: &str = "inboxd_consumer_messages_total";
 const DURATION: &str = "inboxd_consumer_duration_seconds";
 const RETRIES: &str = "inboxd_consumer_retries_total";
 const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
+const WAITING: &str = "inboxd_consumer_waiting_messages";
+const OLDEST: &str = "inboxd_consumer_oldest_waiting_seconds";
 
 /// Registers descriptions of the consumer's metrics with the recorder of the crate `metrics` 0.24.
 ///
@@ -21,7 +25,11 @@ const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
 /// | `inboxd_consumer_retries_total` | `reason` |
 /// | `inboxd_consumer_dead_letters_total` | `reason` |
 /// | `inboxd_consumer_duration_seconds`, a histogram of committed transactions | |
+/// | `inboxd_consumer_waiting_messages`: received, and not processed yet | `consumer` |
+/// | `inboxd_consumer_oldest_waiting_seconds`: since the oldest of those arrived | `consumer` |
 pub fn describe_metrics() {
+    describe_gauge!(WAITING, Unit::Count, "Messages that the consumer holds.");
+    describe_gauge!(OLDEST, Unit::Seconds, "Age of the oldest held message.");
     describe_counter!(MESSAGES, Unit::Count, "Attempts by their result.");
     describe_counter!(RETRIES, Unit::Count, "Messages to be tried again.");
     describe_counter!(DEAD_LETTERS, Unit::Count, "Dead letters that were stored.");
@@ -46,4 +54,13 @@ pub(super) fn retried(inbox: &Inbox, kind: ErrorKind) {
 
 pub(super) fn dead_lettered(inbox: &Inbox, kind: ErrorKind) {
     counter!(DEAD_LETTERS, "inbox" => inbox.label.clone(), "reason" => kind.label()).increment(1);
+}
+
+pub(super) fn waiting(inbox: &Inbox, consumer: &str, messages: usize, oldest: Duration) {
+    let labels = [
+        ("inbox", inbox.label.clone()),
+        ("consumer", consumer.into()),
+    ];
+    gauge!(WAITING, &labels).set(messages as f64);
+    gauge!(OLDEST, &labels).set(oldest);
 }

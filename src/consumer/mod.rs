@@ -14,11 +14,11 @@
 
 mod backoff;
 pub mod broker;
-mod cause;
-mod disposition;
 mod error;
 mod failure;
 mod inbox;
+mod judge;
+mod kind;
 mod message;
 mod message_id;
 mod metrics;
@@ -28,14 +28,15 @@ mod transaction;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use disposition::Disposition;
-pub use error::{BoxError, Error, ErrorKind};
+pub use error::{BoxError, Error};
 pub use failure::Failure;
-pub use inbox::{Claim, Inbox};
+pub use inbox::{Claim, Inbox, Isolation};
+pub use kind::{Disposition, ErrorKind};
 pub use message::Message;
 pub use message_id::{InvalidId, MessageId};
 pub use metrics::describe_metrics;
 pub use process::Outcome;
+pub use sqlx;
 pub use transaction::{HandlerTransaction, commit};
 
 pub use crate::name::InvalidTable;

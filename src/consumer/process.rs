@@ -5,8 +5,11 @@ use std::time::{Duration, Instant};
 use sqlx::PgPool;
 
 use super::{
-    BoxError, Claim, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message,
-    backoff::Backoff, cause, metrics, transaction::Lease,
+    BoxError, Claim, Error, ErrorKind, HandlerTransaction, Inbox, Message,
+    backoff::Backoff,
+    kind::Blame,
+    metrics,
+    transaction::{Aborted, Lease, Shared},
 };
 
 /// How often a transaction is tried if it keeps hitting deadlocks or serialization failures.
@@ -71,7 +74,7 @@ impl Inbox {
         E: Into<BoxError>,
     {
         let messages = std::slice::from_ref(message);
-        let result = self.transact(pool, messages, move |transaction, _| handler(transaction));
+        let result = self.with_retries(pool, messages, move |transaction, _| handler(transaction));
         let (_, outcome) = result
             .await
             .inspect_err(|error| metrics::failed(self, error.kind()))?;
@@ -82,8 +85,8 @@ impl Inbox {
     /// The handler gets the indexes of the new messages, and does not run if there are none.
     ///
     /// If a message may have caused a failure, each half of the batch is retried separately. So
-    /// only a poison message fails, and the others are committed. After an outage or
-    /// [`Failure::retry_after`](super::Failure::retry_after), all messages of that attempt fail.
+    /// only a poison message fails, and the others are committed. After a lost connection, a
+    /// lock timeout or [`Failure::retry_after`](super::Failure::retry_after), the whole part fails.
     ///
     /// # Examples
     /// ```no_run
@@ -118,12 +121,12 @@ impl Inbox {
             let handle = move |transaction, new: Vec<usize>| {
                 handler(transaction, new.into_iter().map(|n| offset + n).collect())
             };
-            match self.transact(pool, part, handle).await {
+            match self.with_retries(pool, part, handle).await {
                 Ok((claims, _)) => results.extend(claims.into_iter().map(|claim| match claim {
                     Claim::New => Ok(Outcome::Processed(())),
                     Claim::Duplicate => Ok(Outcome::Duplicate),
                 })),
-                Err(error) if part.len() > 1 && is_worth_splitting(&error) => {
+                Err(error) if part.len() > 1 && is_worth_splitting(error.kind) => {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.extend([second, first]);
                 }
@@ -139,7 +142,7 @@ impl Inbox {
     }
 
     /// Processes messages in one transaction. Retries it after a deadlock or serialization failure.
-    async fn transact<T, E, F>(
+    async fn with_retries<T, E, F>(
         &self,
         pool: &PgPool,
         messages: &[Message],
@@ -151,25 +154,17 @@ impl Inbox {
     {
         let mut attempt = 1;
         loop {
-            let (mut lease, handler) = (Lease::begin(self, pool).await?, handler.clone());
-            let start = Instant::now();
-            let work = async {
-                let claims = self.claim_on(&mut *lease.lend()?, messages).await?;
-                let new: Vec<_> = (0..claims.len())
-                    .filter(|n| claims[*n] == Claim::New)
-                    .collect();
-                let mut outcome = Outcome::Duplicate;
-                if !new.is_empty() {
-                    let result = handler(lease.lend()?, new).await.map_err(Into::into);
-                    outcome = Outcome::Processed(result.map_err(Error::from_handler)?);
+            let (lease, handler) = (self.begin(pool).await?, handler.clone());
+            let handle = |shared: Shared, new: Vec<usize>| async move {
+                if new.is_empty() {
+                    return Ok(Outcome::Duplicate);
                 }
-                lease.commit().await?;
-                metrics::committed(self, &claims, start);
-                Ok((claims, outcome))
+                let result = shared.handle(|transaction| handler(transaction, new)).await;
+                result.map(Outcome::Processed)
             };
-            let error = match work.await {
-                Ok(done) => return Ok(done),
-                Err(error) => lease.abort(error).await.error,
+            let error = match self.transact(lease, messages, handle).await {
+                Ok((_, claims, outcome)) => return Ok((claims, outcome)),
+                Err(aborted) => aborted.error,
             };
             if error.kind() != ErrorKind::Conflict || attempt == MAX_ATTEMPTS {
                 return Err(error);
@@ -180,15 +175,35 @@ impl Inbox {
             attempt += 1;
         }
     }
+
+    /// The one transaction of this library: inserts the messages into the inbox, calls `handle`
+    /// with the indexes of the new ones, and commits. The lease can then be used again.
+    pub(super) async fn transact<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        mut lease: Lease,
+        messages: &[Message],
+        handle: impl FnOnce(Shared, Vec<usize>) -> F,
+    ) -> Result<(Lease, Vec<Claim>, T), Aborted> {
+        let start = Instant::now();
+        let work = async {
+            let claims = self
+                .claim_batch(&mut *lease.share().lend()?, messages)
+                .await?;
+            let new = (0..claims.len()).filter(|index| claims[*index] == Claim::New);
+            let new = new.collect();
+            let value = handle(lease.share(), new).await?;
+            lease.commit().await?;
+            metrics::committed(self, &claims, start);
+            Ok((claims, value))
+        };
+        match work.await {
+            Ok((claims, value)) => Ok((lease, claims, value)),
+            Err(error) => Err(lease.abort(error).await),
+        }
+    }
 }
 
 /// Whether the error may be caused by only some messages, so that a smaller batch could succeed.
-fn is_worth_splitting(error: &Error) -> bool {
-    match error.kind() {
-        ErrorKind::NoPartition => true,
-        // A row-security policy may refuse only some of the messages.
-        ErrorKind::Unusable => cause::is_refused_by_table(error),
-        ErrorKind::InProgress | ErrorKind::CommitUnknown | ErrorKind::Postponed => false,
-        _ => error.disposition() != Disposition::Pause,
-    }
+fn is_worth_splitting(kind: ErrorKind) -> bool {
+    matches!(kind.blame(), Blame::Message | Blame::Unclear) || kind == ErrorKind::Conflict
 }

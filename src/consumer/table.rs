@@ -11,7 +11,7 @@ use crate::name::quote;
 
 const COLUMNS: &str = include_str!("../../sql/consumer/columns.sql");
 const TOPIC: &str = "topic";
-const INTEGERS: [&str; 3] = ["smallint", "integer", "bigint"];
+const INTEGERS: [(&str, u32); 3] = [("smallint", 16), ("integer", 32), ("bigint", 64)];
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -25,6 +25,11 @@ struct Column {
     name: String,
     /// The SQL type without a length, because a cast to `varchar(n)` silently truncates a value.
     type_name: String,
+    /// The most characters that a `varchar(n)` or `char(n)` takes.
+    length: Option<usize>,
+    is_in_key: bool,
+    /// Whether an insert that does not set the column must fail.
+    is_required: bool,
     /// Whether `returning` yields exactly the text that was sent. Batch inserts need that for keys.
     is_returned_as_sent: bool,
     may_insert: bool,
@@ -49,16 +54,24 @@ impl Table {
             .await?
         {
             let name: String = row.try_get("name")?;
-            for key in row.try_get::<Vec<String>, _>("keys")? {
-                table.keys.entry(key).or_default().push(name.clone());
+            let keys: Vec<String> = row.try_get("keys")?;
+            for key in &keys {
+                table
+                    .keys
+                    .entry(key.clone())
+                    .or_default()
+                    .push(name.clone());
             }
             let type_name: String = row.try_get("type")?;
             let has_one_form = ["uuid", "text", "character varying"].contains(&&*type_name)
-                || INTEGERS.contains(&&*type_name)
+                || INTEGERS.iter().any(|(name, _)| *name == type_name)
                 || row.try_get("is_enum")?;
             let column = Column {
                 name: name.clone(),
                 type_name,
+                length: usize::try_from(row.try_get::<i32, _>("length")?).ok(),
+                is_in_key: !keys.is_empty(),
+                is_required: row.try_get("is_required")?,
                 is_returned_as_sent: has_one_form && row.try_get("may_select")?,
                 may_select: row.try_get("may_select")?,
                 may_insert: row.try_get("may_insert")?,
@@ -68,21 +81,10 @@ impl Table {
         Ok(table)
     }
 
-    /// Returns the unique keys that include the id column. Fails if there is none.
-    pub(super) fn keys_with_id(&self, inbox: &Inbox) -> Result<Vec<&Vec<String>>, Error> {
-        let (table, id) = (&inbox.label, &inbox.id_column);
-        let keys: Vec<_> = self.keys.values().filter(|key| key.contains(id)).collect();
-        if keys.is_empty() {
-            return Err(misconfigured(format!(
-                "{table} has no unique key with a column {id:?}; add one, or name the id's column \
-                 with Inbox::with_id_column"
-            )));
-        }
-        if !self.columns[id].may_insert {
-            let reason = format!("the role lacks the privilege insert on {table}");
-            return Err(Error::caused_by(ErrorKind::Unusable, reason));
-        }
-        Ok(keys)
+    pub(super) fn has_in_key(&self, name: &str) -> bool {
+        self.columns
+            .get(name)
+            .is_some_and(|column| column.is_in_key)
     }
 
     /// Plans an insert of the id, the topic and the columns in `names`. They must cover a key.
@@ -91,23 +93,42 @@ impl Table {
         inbox: &'a Inbox,
         mut names: Vec<&'a str>,
     ) -> Result<Insert<'a>, Error> {
-        let table = &inbox.label;
-        names.push(&inbox.id_column);
+        let (table, id) = (&inbox.label, &inbox.id_column);
+        let keys: Vec<_> = self.keys.values().filter(|key| key.contains(id)).collect();
+        if keys.is_empty() {
+            return Err(Error::misconfigured(format!(
+                "{table} has no unique key with a column {id:?}; add one, or name the id's column \
+                 with Inbox::with_id_column"
+            )));
+        }
+        names.push(id);
         names.extend(self.columns.contains_key(TOPIC).then_some(TOPIC));
-        let keys = self.keys_with_id(inbox)?;
         let is_set = |name: &String| names.contains(&&**name);
         let complete = keys.iter().filter(|key| key.iter().all(is_set));
         let Some(key) = complete.min_by_key(|key| key.len()) else {
-            return Err(misconfigured(format!(
-                "the key of {table} is ({}); set all of its columns with Message::with",
+            return Err(Error::misconfigured(format!(
+                "the key of {table} is ({}); set all of its columns with Message::with or \
+                 Consumer::with_column",
                 keys[0].join(", ")
             )));
         };
         names.sort_by_key(|name| (!key.iter().any(|column| column == name), *name));
         names.dedup();
-        let find = |name: &str| {
-            let missing = || misconfigured(format!("{table} has no column {name:?}"));
-            self.columns.get(name).ok_or_else(missing)
+        let is_unset = |column: &&Column| column.is_required && !names.contains(&&*column.name);
+        if let Some(Column { name, .. }) = self.columns.values().find(is_unset) {
+            return Err(Error::misconfigured(format!(
+                "the column {name:?} of {table} needs a value"
+            )));
+        }
+        let find = |name: &str| match self.columns.get(name) {
+            Some(column) if column.may_insert => Ok(column),
+            Some(_) => {
+                let reason = format!("the role lacks the privilege insert on {table} ({name})");
+                Err(Error::new(ErrorKind::Blocked, reason))
+            }
+            None => Err(Error::misconfigured(format!(
+                "{table} has no column {name:?}"
+            ))),
         };
         let columns = names.into_iter().map(find).collect::<Result<_, _>>()?;
         Ok(Insert {
@@ -156,6 +177,33 @@ impl Insert<'_> {
         &self.columns[..self.key_length]
     }
 
+    /// Returns whether the key has this column. Fails if `value` does not fit it, because every
+    /// message with that value would be rejected.
+    pub(super) async fn takes_in_key(
+        &self,
+        connection: &mut PgConnection,
+        name: &str,
+        value: &str,
+    ) -> Result<bool, Error> {
+        let Some(column) = self.key().iter().find(|column| column.name == name) else {
+            return Ok(false);
+        };
+        if column
+            .length
+            .is_some_and(|length| value.chars().count() > length)
+        {
+            return Err(Error::misconfigured(format!(
+                "{value:?} is too long for {name:?}"
+            )));
+        }
+        let cast = sqlx::query(AssertSqlSafe(format!("select $1::{}", column.type_name)));
+        cast.bind(value)
+            .persistent(false)
+            .execute(connection)
+            .await?;
+        Ok(true)
+    }
+
     async fn one(&self, connection: &mut PgConnection, message: &Message) -> Result<Claim, Error> {
         let statement = format!(
             "insert into {} ({}) values ({}) on conflict do nothing",
@@ -195,7 +243,7 @@ impl Insert<'_> {
         let found = query.fetch_optional(connection).await?;
         found
             .map(drop)
-            .ok_or_else(|| Error::caused_by(ErrorKind::Database, reason))
+            .ok_or_else(|| Error::new(ErrorKind::Database, reason))
     }
 
     async fn many(
@@ -220,10 +268,10 @@ impl Insert<'_> {
         for array in arrays {
             query = query.bind(array);
         }
-        let inserted: Vec<Vec<String>> = query.fetch_all(connection).await?;
+        let inserted: Vec<Vec<Option<String>>> = query.fetch_all(connection).await?;
         let mut claims = vec![Claim::Duplicate; messages.len()];
         for key in inserted {
-            let changed = || Error::caused_by(ErrorKind::Database, "the insert altered a key");
+            let changed = || Error::new(ErrorKind::Database, "the insert altered a key");
             claims[*first_with_key.get(&key).ok_or_else(changed)?] = Claim::New;
         }
         Ok(claims)
@@ -249,12 +297,17 @@ impl Insert<'_> {
         )
     }
 
-    fn values(&self, message: &Message) -> Result<Vec<String>, Error> {
+    fn values(&self, message: &Message) -> Result<Vec<Option<String>>, Error> {
         let value = |column: &&Column| match message.columns.get(&column.name) {
-            Some(value) => column.text(value),
-            None if column.name != self.inbox.id_column => column.text(message.topic.as_bytes()),
-            None if column.type_name == "uuid" => Ok(message.id.uuid().to_string()),
-            None => column.text(message.id.as_str().as_bytes()),
+            Some(Some(value)) => column.text(value).map(Some),
+            // Nulls never conflict, so a duplicate would go undetected.
+            Some(None) if self.key().iter().any(|key| key.name == column.name) => {
+                Err(column.rejects("is null"))
+            }
+            Some(None) => Ok(None),
+            None if column.name != self.inbox.id_column => column.topic(&message.topic).map(Some),
+            None if column.type_name == "uuid" => Ok(Some(message.id.uuid().to_string())),
+            None => column.text(message.id.as_str().as_bytes()).map(Some),
         };
         self.columns.iter().map(value).collect()
     }
@@ -268,16 +321,33 @@ impl Column {
             let digits = halves.filter_map(|half| char::from_digit(half.into(), 16));
             return Ok(r"\x".chars().chain(digits).collect());
         }
-        let text = str::from_utf8(value).map_err(|_| {
-            let reason = format!("the value for the column {:?} is not UTF-8", self.name);
-            Error::caused_by(ErrorKind::Rejected, reason)
-        })?;
-        let canonical = match &*self.type_name {
-            "uuid" => Uuid::try_parse(text).ok().map(|id| id.to_string()),
-            name if INTEGERS.contains(&name) => text.parse().ok().map(|n: i64| n.to_string()),
-            _ => None,
-        };
-        Ok(canonical.unwrap_or_else(|| text.to_owned()))
+        let text = str::from_utf8(value).map_err(|_| self.rejects("is not UTF-8"))?;
+        if let Some((_, bits)) = INTEGERS.iter().find(|(name, _)| *name == self.type_name) {
+            let fits = |number: &i64| matches!(number >> (bits - 1), 0 | -1);
+            let number = text.trim().parse().ok().filter(fits);
+            return Ok(number
+                .ok_or_else(|| self.rejects("is no integer of its size"))?
+                .to_string());
+        }
+        match (self.type_name == "uuid").then(|| Uuid::try_parse(text)) {
+            Some(Ok(id)) => Ok(id.to_string()),
+            _ => Ok(text.to_owned()),
+        }
+    }
+
+    /// Outside a key the topic is only a note, so it is made to fit and never rejects a message.
+    fn topic(&self, topic: &str) -> Result<String, Error> {
+        if self.is_in_key {
+            return self.text(topic.as_bytes());
+        }
+        let characters = topic.chars().filter(|character| *character != '\0');
+        let topic: String = characters.take(self.length.unwrap_or(usize::MAX)).collect();
+        self.text(topic.as_bytes())
+    }
+
+    fn rejects(&self, reason: &str) -> Error {
+        let reason = format!("the value for the column {:?} {reason}", self.name);
+        Error::new(ErrorKind::Rejected, reason)
     }
 }
 
@@ -295,8 +365,4 @@ fn casts(prefix: &str, columns: &[&Column]) -> String {
     list(columns, |n, column| {
         format!("{prefix}{n}::{}", column.type_name)
     })
-}
-
-fn misconfigured(reason: String) -> Error {
-    Error::caused_by(ErrorKind::Misconfigured, reason)
 }

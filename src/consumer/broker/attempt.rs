@@ -4,6 +4,7 @@
 use std::{
     any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
+    sync::atomic::Ordering,
     time::{Duration, Instant},
 };
 
@@ -13,10 +14,14 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, field::Empty};
 
-use super::{ANSWER_TIMEOUT, Consumer, Delivery, Receipt, Source, queue::Held, retry::Failed};
+use super::{
+    ANSWER_TIMEOUT, Consumer, Delivery, Receipt, Source, health::Problem, queue::Held,
+    retry::Failed,
+};
 use crate::consumer::{
-    BoxError, Claim, Error, ErrorKind, HandlerTransaction, cause, metrics,
-    transaction::{Aborted, Lease},
+    BoxError, Error, ErrorKind, HandlerTransaction,
+    kind::Blame,
+    transaction::{Lease, Shared},
 };
 
 /// The pause after a database failure, so that waiting messages do not flood it with connections.
@@ -42,11 +47,7 @@ impl Consumer {
             && let Err(error) = held.message.clone()
         {
             drop(lease);
-            return if self.store_dead_letter(held, error).await {
-                Ending::Settled(None)
-            } else {
-                Ending::Again
-            };
+            return self.store_dead_letter(held, error).await;
         }
         let lease = match lease {
             Some(lease) => Ok(lease),
@@ -75,77 +76,72 @@ impl Consumer {
             span.record("error.type", kind.label());
             span.record("otel.status_code", "error");
         }
-        if self.is_fatal(&failed.error) {
+        if kind == ErrorKind::Misconfigured {
             return Ending::Fatal(failed.error);
         }
         spans[failed.culprit.unwrap_or(0)].in_scope(|| self.plan_retry(batch, failed));
-        if matches!(kind, ErrorKind::Unavailable | ErrorKind::Unusable) {
+        if kind.blame() == Blame::Outage {
             sleep(RECONNECT_PAUSE).await;
         }
-        Ending::Again
-    }
-
-    /// Whether the error means that the settings are wrong, so the consumer must stop. A not-null
-    /// violation does not if `with_columns` is used, as only this message may lack the value.
-    fn is_fatal(&self, error: &Error) -> bool {
-        let may_be_alone = self.set_columns.is_some() && cause::is_null_in_required_column(error);
-        error.kind() == ErrorKind::Misconfigured && !may_be_alone
+        match batch {
+            [held] => self.move_to_back(held).await,
+            _ => Ending::Again,
+        }
     }
 
     pub(super) async fn begin(&self) -> Result<Lease, Error> {
-        let limit = self
-            .pool
-            .options()
-            .get_acquire_timeout()
-            .saturating_add(ANSWER_TIMEOUT);
-        let lease = timeout(limit, Lease::begin(&self.inbox, &self.pool)).await;
-        lease.unwrap_or_else(|_| Err(no_answer()))
+        let limit = self.pool.options().get_acquire_timeout();
+        in_time(
+            limit.saturating_add(ANSWER_TIMEOUT),
+            self.inbox.begin(&self.pool),
+        )
+        .await
     }
 
-    /// Inserts the batch into the inbox, runs the handler for each new message, and commits.
+    /// Runs the inbox's transaction with a time limit, and calls the handler for each new message.
     async fn transact<R: Receipt, F: Future<Output = Result<(), BoxError>>>(
         &self,
-        mut lease: Lease,
+        lease: Lease,
         batch: &[Held<R>],
         spans: &[Span],
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<Lease, Failed> {
         let messages: Result<Vec<_>, _> = batch.iter().map(|held| held.message.clone()).collect();
-        let (start, mut is_claimed, mut handling) = (Instant::now(), false, None);
-        let work = async {
-            let (messages, handler) = (messages?, handler);
-            let claims = self.inbox.claim_on(&mut *lease.lend()?, &messages).await?;
-            is_claimed = true;
+        let (messages, start, mut progress) = (messages?, Instant::now(), (false, None));
+        let (is_claimed, culprit) = (&mut progress.0, &mut progress.1);
+        let handle_all = |shared: Shared, new: Vec<usize>| async move {
+            *is_claimed = true;
             for (index, span) in spans.iter().enumerate() {
-                span.record("inboxd.duplicate", claims[index] == Claim::Duplicate);
-                if claims[index] == Claim::New {
-                    handling = Some(index);
-                    let (transaction, delivery) = (lease.lend()?, batch[index].delivery.clone());
-                    let handling = span.in_scope(|| handler.clone()(transaction, delivery));
-                    handling
-                        .instrument(span.clone())
-                        .await
-                        .map_err(Error::from_handler)?;
-                }
+                span.record("inboxd.duplicate", new.binary_search(&index).is_err());
             }
-            handling = None;
-            lease.commit().await?;
-            metrics::committed(&self.inbox, &claims, start);
-            Ok(())
+            for &index in &new {
+                *culprit = Some(index);
+                let (handler, delivery) = (handler.clone(), batch[index].delivery.clone());
+                let limit = self.timeout.saturating_sub(start.elapsed());
+                let handling = shared.clone().handle(move |transaction| {
+                    contained(limit, async move { handler(transaction, delivery).await })
+                });
+                handling.instrument(spans[index].clone()).await?;
+            }
+            *culprit = None;
+            Ok(new.len())
         };
-        let error = match timeout(self.timeout, AssertUnwindSafe(work).catch_unwind()).await {
-            Ok(Ok(Ok(()))) => return Ok(lease),
-            Ok(Ok(Err(error))) => error,
-            Ok(Err(panic)) => Error::from_handler(panic_error(panic)),
-            // Blame the handler for the timeout, unless `abort` below finds the connection dead.
-            Err(_) if handling.is_some() => Error::from_handler("it took too long".into()),
-            Err(_) => return Err(no_answer().into()),
+        let work = self.inbox.transact(lease, &messages, handle_all).map(Ok);
+        let aborted = match in_time(self.timeout.saturating_add(ANSWER_TIMEOUT), work).await? {
+            Ok((lease, _, processed)) => {
+                self.processed.fetch_add(processed, Ordering::Relaxed);
+                self.health.resume(Problem::Processing);
+                self.health.resume(Problem::Database);
+                return Ok(lease);
+            }
+            Err(aborted) => aborted,
         };
-        let Aborted { error, is_lost } = lease.abort(error).await;
-        let is_disconnect = is_lost && is_claimed && self.database_answers().await;
+        let (is_claimed, culprit) = progress;
+        let is_disconnect =
+            aborted.is_connection_lost && is_claimed && self.database_answers().await;
         Err(Failed {
-            error,
-            culprit: handling,
+            error: aborted.error,
+            culprit,
             is_disconnect,
         })
     }
@@ -180,8 +176,24 @@ impl Consumer {
     }
 }
 
-pub(super) fn no_answer() -> Error {
-    Error::caused_by(ErrorKind::Unavailable, "it did not answer in time")
+/// Turns a handler's panic, or the end of its time, into an error.
+async fn contained(
+    limit: Duration,
+    handling: impl Future<Output = Result<(), BoxError>>,
+) -> Result<(), BoxError> {
+    match timeout(limit, AssertUnwindSafe(handling).catch_unwind()).await {
+        Ok(result) => result.map_err(panic_error)?,
+        Err(_) => Err("it took too long".into()),
+    }
+}
+
+/// Bounds the wait for the database, whose connection may have gone silent.
+pub(super) async fn in_time<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let silent = |_| Error::new(ErrorKind::Unavailable, "it did not answer in time");
+    timeout(limit, work).await.map_err(silent)?
 }
 
 pub(super) fn panic_error(panic: Box<dyn Any + Send>) -> BoxError {

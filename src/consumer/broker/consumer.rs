@@ -1,56 +1,89 @@
 //! [`Consumer`] and the builder methods that configure it.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::atomic::AtomicUsize, time::Duration};
 
 use sqlx::PgPool;
 use tracing::Span;
 
-use super::{Delivery, Health, IdSource, queue::LONGEST_WAIT};
-use crate::consumer::{BoxError, Inbox, Message, backoff::Backoff};
+use super::{Delivery, Demand, Health, IdSource, Status, queue::LONGEST_WAIT};
+use crate::consumer::{BoxError, Inbox, backoff::Backoff};
 
 type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
-type SetColumns = dyn Fn(Message, &Delivery) -> Result<Message, BoxError> + Send + Sync;
+type FindValue = dyn Fn(&Delivery) -> Result<Option<Vec<u8>>, BoxError> + Send + Sync;
 type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
 
 /// Processes the messages of a broker. [The module](super) has an example and the rules.
 #[must_use = "a consumer does nothing until it runs"]
 pub struct Consumer {
+    pub(super) name: String,
+    /// The column that stores the name. The check at the start finds the default one.
+    pub(super) name_column: Option<String>,
+    pub(super) has_own_ids: bool,
+    /// True if the inbox's key lacks the name, so that no other consumer may use the inbox.
+    pub(super) is_alone: bool,
     pub(super) inbox: Inbox,
     pub(super) pool: PgPool,
     pub(super) id_source: IdSource,
     pub(super) find_key: Option<Box<FindKey>>,
-    pub(super) set_columns: Option<Box<SetColumns>>,
+    pub(super) columns: Vec<(String, Box<FindValue>)>,
     pub(super) span_hook: Option<Box<SpanHook>>,
     pub(super) concurrency: usize,
-    pub(super) prefetch: usize,
+    pub(super) demand: Demand,
     pub(super) batch_size: usize,
     pub(super) batch_wait: Duration,
     pub(super) attempts: u32,
     pub(super) backoff: Backoff,
     pub(super) timeout: Duration,
+    pub(super) patience: Duration,
+    pub(super) shutdown_timeout: Duration,
     pub(super) health: Health,
+    pub(super) processed: AtomicUsize,
 }
 
 impl Consumer {
-    /// Creates a consumer with default settings. It detects a database outage only after the pool's
-    /// `acquire_timeout`.
-    pub fn new(inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
+    /// Creates a consumer with default settings. Replicas that share their work have the same name.
+    /// Services that must each process a message have different names.
+    ///
+    /// If the inbox's key has a column `consumer`, the name is stored there, and any number of
+    /// services can share the inbox. Do not change the name then, or old messages count as new.
+    /// Otherwise the inbox serves one name: another is refused while the first one's pool is open.
+    pub fn new(name: impl Into<String>, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
+            name: name.into(),
+            name_column: None,
+            has_own_ids: false,
+            is_alone: true,
+            concurrency: (pool.options().get_max_connections() as usize / 2).clamp(1, 10),
             inbox,
             pool,
             id_source,
             find_key: None,
-            set_columns: None,
+            columns: Vec::new(),
             span_hook: None,
-            concurrency: 10,
-            prefetch: 1_000,
+            demand: Demand::default(),
             batch_size: 1,
             batch_wait: Duration::ZERO,
             attempts: 8,
             backoff: Backoff::DEFAULT,
             timeout: Duration::from_secs(300),
-            health: Health::new(),
+            patience: Duration::from_secs(3_600),
+            shutdown_timeout: Duration::from_secs(20),
+            health: Health::default(),
+            processed: AtomicUsize::new(0),
         }
+    }
+
+    /// Stores the consumer's name in this column of the inbox's key, in place of `consumer`.
+    pub fn with_name_column(mut self, column: impl Into<String>) -> Self {
+        self.name_column = Some(column.into());
+        self
+    }
+
+    /// Stores [an id derived from the name](crate::consumer::MessageId::for_consumer), to share an
+    /// inbox whose key is the id alone. Messages that were stored without this count as new.
+    pub fn with_own_ids(mut self) -> Self {
+        self.has_own_ids = true;
+        self
     }
 
     /// Processes messages with the same key in the broker's order, even across retries. Other keys
@@ -70,25 +103,27 @@ impl Consumer {
         key: impl Fn(&Delivery) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
         self.find_key = Some(Box::new(key));
+        self.demand.is_ordered = true;
         self
     }
 
-    /// Sets more columns of the inbox row, such as the rest of a composite key. If `set` fails, the
-    /// message is dead-lettered. If a required column stays null, the message is retried.
+    /// Sets a column of the inbox row, such as a part of a composite key, to text or bytes. `None`
+    /// is null. If `value` fails, the message is dead-lettered. The column is checked at the start.
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
-    /// let consumer = consumer.with_columns(|message, delivery| {
-    ///     let tenant = delivery.header("tenant").ok_or("the header `tenant` is missing")?;
-    ///     Ok(message.with("tenant", tenant).with_bytes("payload", &delivery.payload))
-    /// });
+    /// let consumer = consumer
+    ///     .with_column("tenant", |delivery| Ok(delivery.header("tenant").map(String::from)))
+    ///     .with_column("payload", |delivery| Ok(Some(delivery.payload.clone())));
     /// # }
     /// ```
-    pub fn with_columns(
+    pub fn with_column<V: Into<Vec<u8>>>(
         mut self,
-        set: impl Fn(Message, &Delivery) -> Result<Message, BoxError> + Send + Sync + 'static,
+        column: impl Into<String>,
+        value: impl Fn(&Delivery) -> Result<Option<V>, BoxError> + Send + Sync + 'static,
     ) -> Self {
-        self.set_columns = Some(Box::new(set));
+        let find = move |delivery: &Delivery| Ok(value(delivery)?.map(Into::into));
+        self.columns.push((column.into(), Box::new(find)));
         self
     }
 
@@ -106,10 +141,11 @@ impl Consumer {
         self
     }
 
-    /// Sets how many transactions run at once, up to the size of the pool. The default is 10. If
-    /// handlers take connections from the same pool, the pool must be larger than this.
+    /// Sets how many transactions run at once, up to the size of the pool. The default is half of
+    /// the pool and at most 10, which leaves a second connection for each handler.
     pub fn with_concurrency(mut self, concurrency: usize) -> Self {
-        self.concurrency = concurrency.max(1);
+        let connections = self.pool.options().get_max_connections() as usize;
+        self.concurrency = concurrency.min(connections).max(1);
         self
     }
 
@@ -118,7 +154,14 @@ impl Consumer {
     /// Messages that wait for a retry count too, as do those queued behind them. If they reach the
     /// limit, all keys wait. Lower the limit if several processes share slow work.
     pub fn with_prefetch(mut self, messages: usize) -> Self {
-        self.prefetch = messages.max(1);
+        self.demand.prefetch = messages.max(1);
+        self
+    }
+
+    /// Limits the prefetch by the size of the payloads too. The default is 64 MiB. The broker's
+    /// client can buffer about as much again.
+    pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
+        self.demand.prefetch_bytes = bytes.max(1);
         self
     }
 
@@ -129,6 +172,14 @@ impl Consumer {
     /// while the database answers other connections, further losses count as failures.
     pub fn with_attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts.max(1);
+        self
+    }
+
+    /// Dead-letters a message that has been [blocked](crate::consumer::ErrorKind::Blocked) for this
+    /// long while others were processed, such as one whose statement always times out. The default
+    /// is an hour. Outages that stop all messages, lock waits and deadlocks never count.
+    pub fn with_patience(mut self, patience: Duration) -> Self {
+        self.patience = patience;
         self
     }
 
@@ -145,6 +196,13 @@ impl Consumer {
     /// counts as a [lost connection](Consumer::with_attempts), not as a failure of the handler.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Sets how long transactions may take to finish at shutdown. The default is 20 seconds,
+    /// because Kubernetes kills a pod after 30.
+    pub fn with_shutdown_timeout(mut self, timeout: Duration) -> Self {
+        self.shutdown_timeout = timeout;
         self
     }
 
@@ -178,14 +236,14 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.health.stop();
+        self.health.set_phase(Status::Stopped);
     }
 }
 
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer")
-            .field("inbox", &self.inbox.label)
+            .field("name", &self.name)
             .finish_non_exhaustive()
     }
 }

@@ -3,7 +3,9 @@
 
 use tokio::time::timeout;
 
-use super::{ANSWER_TIMEOUT, Consumer, Delivery, Receipt, health::Activity, queue::Held};
+use super::{
+    ANSWER_TIMEOUT, Consumer, Delivery, Receipt, attempt::Ending, health::Problem, queue::Held,
+};
 use crate::consumer::{Error, backoff::Backoff, metrics};
 
 /// The header that says why a message was dead-lettered.
@@ -17,40 +19,57 @@ const TIMESTAMP: &str = "inboxd-timestamp";
 const MAX_HEADER_BYTES: usize = 1_000;
 
 impl Consumer {
-    /// Publishes a dead letter. Returns `false` if the broker has not confirmed it.
+    /// Publishes a dead letter. The message is settled once the broker has confirmed it.
     pub(super) async fn store_dead_letter<R: Receipt>(
         &self,
         held: &mut Held<R>,
         reason: Error,
-    ) -> bool {
+    ) -> Ending {
         if held.receipt.is_revoked() {
-            return false;
+            return Ending::Again;
         }
         let Delivery { id, topic, .. } = &held.delivery;
-        let headers = headers(&held.delivery, &reason.to_string());
+        let text = reason.to_string().replace(char::is_control, " ");
+        let mut headers = origin(&held.delivery);
+        headers.push((
+            REASON_HEADER,
+            text[..text.floor_char_boundary(MAX_HEADER_BYTES)].into(),
+        ));
         let stored = timeout(
             ANSWER_TIMEOUT,
             held.receipt.dead_letter(&held.delivery, &headers),
         );
         if let Err(error) = stored.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             let problem = format!("the dead letter of message {id:?} was not stored: {error}");
-            self.health.pause(Activity::Processing, problem);
+            self.health.pause(Problem::Processing, problem);
             held.history.retries += 1;
             held.delay(Backoff::DEFAULT.after(held.history.retries));
-            return false;
+            return Ending::Again;
         }
         tracing::error!(id, topic, %reason, "a message was dead-lettered");
         metrics::dead_lettered(&self.inbox, reason.kind());
-        true
+        Ending::Settled(None)
+    }
+
+    /// Lets the source reset the delivery count of a message that has to wait, unless that would
+    /// break its order. Its attempt has ended, so it is not a message that crashes the process.
+    pub(super) async fn move_to_back<R: Receipt>(&self, held: &mut Held<R>) -> Ending {
+        if held.is_ordered() || held.message.is_err() {
+            return Ending::Again;
+        }
+        let headers = origin(&held.delivery);
+        let moved = held.receipt.move_to_back(&held.delivery, &headers);
+        match timeout(ANSWER_TIMEOUT, moved).await {
+            Ok(true) => Ending::Settled(None),
+            _ => Ending::Again,
+        }
     }
 }
 
-fn headers(delivery: &Delivery, reason: &str) -> Vec<(&'static str, String)> {
-    let reason = &reason[..reason.floor_char_boundary(MAX_HEADER_BYTES)];
+fn origin(delivery: &Delivery) -> Vec<(&'static str, String)> {
     let id = &delivery.id;
     let id_fits = (1..=MAX_HEADER_BYTES).contains(&id.len()) && !id.contains(char::is_control);
     let headers = [
-        (REASON_HEADER, Some(reason.replace(char::is_control, " "))),
         (ID, id_fits.then(|| id.clone())),
         (TOPIC, Some(delivery.topic.clone())),
         (POSITION, delivery.position.clone()),

@@ -4,8 +4,10 @@ use chrono::{DateTime, Utc};
 
 /// A message as a broker delivered it. It is the same type for every broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Delivery {
-    /// The message id that the consumer's [`IdSource`](super::IdSource) has extracted.
+    /// The message id that the consumer's [`IdSource`](super::IdSource) has extracted. A test that
+    /// calls a handler directly sets this field itself.
     pub id: String,
     /// The RabbitMQ routing key, the Kafka topic or the NATS subject.
     pub topic: String,

@@ -104,7 +104,7 @@ impl KafkaSource {
         }
     }
 
-    fn join(&self, prefetch: usize) -> Result<Open, BoxError> {
+    fn join(&self) -> Result<Open, BoxError> {
         let topic = self.dead_letter_topic.to_string();
         if self.topics.contains(&topic) {
             return Err(format!("dead letters need another topic than {topic:?}").into());
@@ -126,7 +126,7 @@ impl KafkaSource {
         config.set("message.timeout.ms", "9000");
         config.set("message.max.bytes", "100000000");
         let producer = config.create().map_err(refused)?;
-        let member = Member::join(&self.config, &self.topics, prefetch)?;
+        let member = Member::join(&self.config, &self.topics)?;
         Ok(Open { member, producer })
     }
 }
@@ -167,13 +167,13 @@ impl Source for KafkaSource {
 
     type Receipt = KafkaReceipt;
 
-    async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
+    async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
         // Keep a live group member: it reconnects by itself, and may keep its partitions.
         let is_useful =
             |member: &Member| !member.messages.is_closed() || !member.problems.is_empty();
         let open = match self.open.take() {
             Some(open) if is_useful(&open.member) => open,
-            _ => self.join(demand.prefetch).map_err(SourceError::Permanent)?,
+            _ => self.join().map_err(SourceError::Permanent)?,
         };
         let member = &mut self.open.insert(open).member;
         let (client, mut topics) = (member.client.clone(), self.topics.clone());
@@ -195,7 +195,7 @@ impl Source for KafkaSource {
 
     async fn next(&mut self) -> Result<Option<(Delivery, KafkaReceipt)>, SourceError> {
         let open = self.open.as_mut().ok_or("not connected")?;
-        let (message, offsets) = tokio::select! {
+        let ((message, offsets), _room) = tokio::select! {
             biased;
             Some(problem) = open.member.problems.recv() => return Err(problem),
             next = open.member.messages.recv() => next.ok_or("the Kafka client has failed")?,

@@ -22,7 +22,7 @@ use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
 ///     Delivery::new("orders", "990").with_header("event-id", "1"),
 ///     Delivery::new("orders", "not JSON").with_header("event-id", "2"),
 /// ]);
-/// Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"))
+/// Consumer::new("shop", Inbox::new("inbox")?, pool, IdSource::header("event-id"))
 ///     .run(source.clone(), std::future::pending::<()>(), async |_transaction, delivery| {
 ///         serde_json::from_slice::<i64>(&delivery.payload).map_err(Failure::reject)?;
 ///         anyhow::Ok(())

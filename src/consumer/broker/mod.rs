@@ -23,7 +23,7 @@
 //! }
 //!
 //! async fn consume(shop: Arc<Shop>, pool: PgPool, source: impl Source) -> anyhow::Result<()> {
-//!     Consumer::new(Inbox::new("inbox")?, pool, IdSource::header("event-id"))
+//!     Consumer::new("shop", Inbox::new("inbox")?, pool, IdSource::header("event-id"))
 //!         .run(source, tokio::signal::ctrl_c(), async move |mut transaction, delivery| {
 //!             shop.order(&mut transaction, &delivery).await
 //!         })
@@ -42,6 +42,7 @@
 //! | the handler returns [`Failure::reject`], or there is no valid id | is dead-lettered at once |
 //! | the handler returns [`Failure::retry_after`] | waits that long, as often as necessary |
 //! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
+//! | it is blocked while others pass | waits for [an hour](Consumer::with_patience) |
 //! | there is an outage | waits until the outage is over, and [`Health`] reports it |
 //!
 //! An outage is an unreachable, full or read-only database, a lock or statement timeout, or a
@@ -66,6 +67,7 @@
 //! [`Failure::retry_after`]: super::Failure::retry_after
 
 mod attempt;
+mod check;
 mod consumer;
 mod dead_letter;
 mod delivery;
@@ -85,6 +87,8 @@ mod source;
 
 use std::time::Duration;
 
+#[cfg(feature = "nats")]
+pub use async_nats;
 pub use consumer::Consumer;
 pub use dead_letter::REASON_HEADER;
 pub use delivery::Delivery;
@@ -92,14 +96,20 @@ pub use health::{Health, Status};
 pub use id_source::IdSource;
 #[cfg(feature = "kafka")]
 pub use kafka::KafkaSource;
+#[cfg(feature = "rabbitmq")]
+pub use lapin;
 pub use memory::MemorySource;
 #[cfg(feature = "nats")]
 pub use nats::NatsSource;
 #[cfg(feature = "rabbitmq")]
 pub use rabbitmq::RabbitSource;
+#[cfg(feature = "kafka")]
+pub use rdkafka;
 pub use source::{Demand, Receipt, Source, SourceError};
 
 use super::{BoxError, lock};
 
 /// The timeout for short requests to the broker or the database, such as an ack or a BEGIN.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);

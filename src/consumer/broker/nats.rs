@@ -2,6 +2,7 @@
 
 mod order;
 mod pull;
+mod stored;
 
 use std::{
     sync::Arc,
@@ -22,6 +23,7 @@ use async_nats::{
 use self::{
     order::Order,
     pull::{Outstanding, Puller},
+    stored::Stored,
 };
 use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError};
 
@@ -36,8 +38,11 @@ const DEAD_LETTER_ID: &str = "inboxd-dead-letter:";
 
 /// A pull consumer of a JetStream stream.
 ///
-/// The source marks its unacknowledged messages as in progress three times per `ack_wait`. Do not
-/// set `max_deliver` on the consumer, because the server drops messages that reach that limit.
+/// The source marks its unacknowledged messages as in progress three times per `ack_wait`. It
+/// refuses a consumer with `max_deliver`, because each restart counts towards that limit.
+///
+/// `async-nats` drops its connection at a header that is not UTF-8. The source then searches the
+/// unacknowledged messages, and ends the run with the sequence number of the one to remove.
 ///
 /// # Examples
 /// The stream, a durable consumer with the ack policy `explicit`, and a stream that takes the dead
@@ -64,6 +69,8 @@ pub struct NatsSource {
     stream: String,
     consumer: String,
     dead_letter_subject: String,
+    /// After a lost connection, the sequence number up to which all messages could be parsed.
+    searched: Option<u64>,
     open: Option<Open>,
 }
 
@@ -78,6 +85,7 @@ struct Link {
     outstanding: Arc<Outstanding>,
     consumer: String,
     dead_letter_subject: String,
+    window: usize,
     /// The stream's name and creation time, so that a recreated stream gets a different id.
     stream_id: String,
 }
@@ -110,6 +118,7 @@ impl NatsSource {
             stream: stream.into(),
             consumer: consumer.into(),
             dead_letter_subject: dead_letter_subject.into(),
+            searched: None,
             open: None,
         }
     }
@@ -141,7 +150,8 @@ impl NatsSource {
             return Err(permanent(reason));
         }
         if info.config.max_deliver > 0 {
-            tracing::warn!(name, "restarts can lose messages; remove max_deliver");
+            let reason = format!("restarts would lose messages; remove max_deliver from {name:?}");
+            return Err(permanent(reason));
         }
         Ok(stream.get_consumer(name).await?)
     }
@@ -182,6 +192,7 @@ impl Source for NatsSource {
 
     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
         if let Some(open) = self.open.take() {
+            self.searched.get_or_insert(0);
             open.puller.hand_back().await;
         }
         let stream = self.find_stream().await?;
@@ -189,16 +200,26 @@ impl Source for NatsSource {
         let info = consumer.cached_info();
         self.check_dead_letters(&info.config).await?;
         let created = SystemTime::from(stream.cached_info().created).duration_since(UNIX_EPOCH)?;
-        let order = demand
-            .is_ordered
-            .then(|| Order::new(stream, info))
-            .transpose()?;
-        let puller = Puller::start(self.context.clone(), consumer, demand.prefetch).await?;
+        let stored = Stored {
+            context: self.context.clone(),
+            stream: self.stream.clone(),
+            filters: filters(&info.config),
+        };
+        if let Some(searched) = &mut self.searched {
+            stored.search_unparsable(info, searched).await?;
+        }
+        let order = demand.is_ordered.then(|| Order::new(stream, stored, info));
+        let (order, window) = (order.transpose()?, info.config.max_ack_pending);
+        let puller = Puller::start(self.context.clone(), consumer, demand).await?;
         let link = Arc::new(Link {
             context: self.context.clone(),
             outstanding: Arc::clone(&puller.outstanding),
             consumer: self.consumer.clone(),
             dead_letter_subject: self.dead_letter_subject.clone(),
+            window: usize::try_from(window)
+                .ok()
+                .filter(|n| *n > 0)
+                .unwrap_or(usize::MAX),
             stream_id: format!("{}@{}", self.stream, created.as_nanos()),
         });
         self.open = Some(Open {
@@ -278,6 +299,10 @@ impl Receipt for NatsReceipt {
 
     fn is_revoked(&self) -> bool {
         self.link.outstanding.revoked.is_cancelled()
+    }
+
+    fn window(&self) -> usize {
+        self.link.window
     }
 }
 

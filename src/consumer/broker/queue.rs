@@ -2,14 +2,15 @@
 //! first in, first out, and only one batch at a time may take from it, which keeps keys in order.
 
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    mem::take,
     sync::Arc,
     time::Duration,
 };
 
 use tokio::time::Instant;
 
-use super::{Delivery, Receipt};
+use super::{Delivery, Receipt, retry::History};
 use crate::consumer::{Error, Message};
 
 /// Pauses are capped at one year, so that adding one to the current time cannot overflow.
@@ -34,19 +35,14 @@ pub(super) struct Held<R> {
     /// When the message may be processed: its arrival time, or the end of its pause before a retry.
     due: Instant,
     lane: Lane,
-}
-
-#[derive(Default)]
-pub(super) struct History {
-    /// The number of retries for any reason, including outages. It determines the backoff.
-    pub(super) retries: u32,
-    /// The number of failures that count towards dead-lettering the message. Outages do not.
-    pub(super) failures: u32,
-    /// The number of consecutive attempts at this message that lost their database connection.
-    pub(super) disconnects: u32,
+    number: u64,
 }
 
 impl<R> Held<R> {
+    pub(super) fn is_ordered(&self) -> bool {
+        matches!(self.lane, Lane::Key(_))
+    }
+
     pub(super) fn delay(&mut self, pause: Duration) {
         self.due = Instant::now() + pause.min(LONGEST_WAIT);
     }
@@ -57,8 +53,12 @@ pub(super) struct Queue<R> {
     ready: VecDeque<Lane>,
     asleep: BTreeSet<(Instant, Lane)>,
     batch_size: usize,
+    /// The number of messages in the lanes, without those that are being processed.
     waiting: usize,
-    taken: usize,
+    /// The arrival time of each message by its number, including those that are being processed.
+    arrivals: BTreeMap<u64, Instant>,
+    pub(super) bytes: usize,
+    pub(super) last_arrival: Instant,
     received: u64,
 }
 
@@ -70,13 +70,22 @@ impl<R: Receipt> Queue<R> {
             asleep: BTreeSet::new(),
             batch_size,
             waiting: 0,
-            taken: 0,
+            arrivals: BTreeMap::new(),
+            bytes: 0,
+            last_arrival: Instant::now(),
             received: 0,
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.waiting + self.taken
+        self.arrivals.len()
+    }
+
+    pub(super) fn age_of_oldest(&self) -> Duration {
+        self.arrivals
+            .values()
+            .next()
+            .map_or(Duration::ZERO, Instant::elapsed)
     }
 
     pub(super) fn push(
@@ -88,6 +97,9 @@ impl<R: Receipt> Queue<R> {
     ) {
         self.received += 1;
         self.waiting += 1;
+        self.bytes += delivery.payload.len();
+        self.last_arrival = Instant::now();
+        self.arrivals.insert(self.received, self.last_arrival);
         let lane = key.map_or(Lane::Own(self.received), |key| Lane::Key(key.into()));
         let messages = self.lanes.entry(lane.clone()).or_insert_with(|| {
             self.ready.push_back(lane.clone());
@@ -99,8 +111,9 @@ impl<R: Receipt> Queue<R> {
             receipt,
             message,
             history: History::default(),
-            due: Instant::now(),
+            due: self.last_arrival,
             lane,
+            number: self.received,
         });
     }
 
@@ -146,13 +159,12 @@ impl<R: Receipt> Queue<R> {
             self.ready.pop_front();
         }
         self.waiting -= batch.len();
-        self.taken += batch.len();
         Some(batch)
     }
 
     /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
     pub(super) fn release(&mut self, batch: &[Held<R>]) {
-        self.taken -= batch.len();
+        batch.iter().for_each(|held| self.forget(held));
         lanes_of(batch)
             .into_iter()
             .for_each(|lane| self.schedule(lane));
@@ -160,7 +172,6 @@ impl<R: Receipt> Queue<R> {
 
     /// Returns a failed batch to the queue, ahead of later messages with the same ordering keys.
     pub(super) fn put_back(&mut self, batch: Vec<Held<R>>) {
-        self.taken -= batch.len();
         self.waiting += batch.len();
         let lanes = lanes_of(&batch);
         let has_revoked = batch.iter().any(|held| held.receipt.is_revoked());
@@ -178,19 +189,28 @@ impl<R: Receipt> Queue<R> {
 
     /// Drops the queued messages that the broker has taken back after a disconnect or a rebalance.
     pub(super) fn drop_revoked(&mut self) {
+        let mut revoked = Vec::new();
         for messages in self.lanes.values_mut() {
-            messages.retain(|held| !held.receipt.is_revoked());
+            if messages.iter().any(|held| held.receipt.is_revoked()) {
+                let gone: VecDeque<_>;
+                (gone, *messages) = messages
+                    .drain(..)
+                    .partition(|held| held.receipt.is_revoked());
+                revoked.extend(gone);
+            }
         }
-        let waiting = self.lanes.values().map(VecDeque::len).sum();
-        if std::mem::replace(&mut self.waiting, waiting) != waiting {
-            let mut lanes = std::mem::take(&mut self.ready);
-            lanes.extend(
-                std::mem::take(&mut self.asleep)
-                    .into_iter()
-                    .map(|(_, lane)| lane),
-            );
-            lanes.into_iter().for_each(|lane| self.schedule(lane));
+        if !revoked.is_empty() {
+            self.waiting -= revoked.len();
+            revoked.iter().for_each(|held| self.forget(held));
+            let asleep = take(&mut self.asleep).into_iter().map(|(_, lane)| lane);
+            let lanes = take(&mut self.ready).into_iter().chain(asleep);
+            lanes.for_each(|lane| self.schedule(lane));
         }
+    }
+
+    fn forget(&mut self, held: &Held<R>) {
+        self.arrivals.remove(&held.number);
+        self.bytes -= held.delivery.payload.len();
     }
 
     fn schedule(&mut self, lane: Lane) {

@@ -1,18 +1,24 @@
-//! Consumes from RabbitMQ (AMQP 0-9-1). Closing the connection requeues unacknowledged messages.
+//! Consumes from RabbitMQ (AMQP 0-9-1). Closing the connection requeues unacknowledged messages,
+//! and a quorum queue counts that against each of them.
+
+mod prefetch;
+mod properties;
 
 use std::sync::Arc;
 
-use chrono::DateTime;
 use futures_util::StreamExt;
 use lapin::{
-    BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, ErrorKind,
+    Channel, Confirmation, Connection, ConnectionProperties, ErrorKind,
     message::Delivery as AmqpMessage,
     options::{BasicPublishOptions, QueueDeclareOptions},
-    types::{AMQPValue, FieldTable, ShortString},
+    tcp::OwnedTLSConfig,
+    types::ShortString,
     uri::AMQPUri,
 };
+use tokio::time::timeout;
 
-use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError};
+use self::prefetch::{Prefetch, Standing};
+use super::{BoxError, CONNECT_TIMEOUT, Delivery, Demand, Receipt, Source, SourceError};
 
 const SUCCESS: u16 = 200;
 const ACCESS_REFUSED: u16 = 403;
@@ -25,45 +31,72 @@ const NOT_ALLOWED: u16 = 530;
 /// [order](super::Consumer::ordered_by) with several processes, also during a deployment, declare
 /// the queue with `x-single-active-consumer`.
 ///
-/// RabbitMQ requeues all messages if one is unacknowledged for longer than `consumer_timeout`, 30
-/// minutes by default. Such requeues and restarts count towards a quorum queue's `delivery-limit`,
-/// so give that queue a dead-letter exchange or no limit.
-///
 /// Handlers see numbers in headers as text, and nested headers under names such as
 /// `x-death.0.queue`. The properties `content-type`, `content-encoding`, `correlation-id`,
 /// `reply-to`, `type` and `app-id` appear as headers too.
+///
+/// # The delivery limit
+/// A restart, or a message that is unacknowledged for 30 minutes, returns all prefetched messages.
+/// A quorum queue of RabbitMQ 4 drops a message that has returned 20 times. To prevent that:
+///
+/// 1. After 5 returns, messages are processed one at a time, so a crash can be traced to one.
+/// 2. Without an [order](super::Consumer::ordered_by), they are fetched one at a time too. One that
+///    has to wait is copied to the back of the queue, which resets its count.
+/// 3. With an order, one that has to wait holds up all others, and the consumer does not subscribe
+///    again until it is processed. After 10 returns, a restart dead-letters the first one.
+/// 4. After 15 returns, any message is dead-lettered.
+///
+/// With an order the prefetch is constant, so only `with_prefetch` limits the memory.
 pub struct RabbitSource {
-    uri: String,
-    queue: String,
-    dead_letter_queue: String,
+    settings: Settings,
+    prefetch: Prefetch,
     open: Option<(Arc<Link>, lapin::Consumer)>,
 }
 
+#[derive(Clone)]
+struct Settings {
+    uri: String,
+    tls: OwnedTLSConfig,
+    queue: String,
+    dead_letter_queue: String,
+    delivery_limit: u32,
+}
+
 struct Link {
+    settings: Settings,
     connection: Connection,
     channel: Channel,
-    dead_letter_queue: ShortString,
-    uri: AMQPUri,
     /// A separate connection for dead letters. When RabbitMQ is short of memory it blocks
     /// connections that publish, which would also block our acknowledgements.
     publisher: tokio::sync::Mutex<Option<Connection>>,
 }
 
-impl Link {
-    async fn channel_for_dead_letter(&self) -> lapin::Result<Channel> {
-        let mut slot = self.publisher.lock().await;
-        let connection = match slot.take().filter(|open| open.status().connected()) {
-            Some(open) => open,
-            None => Connection::connect_uri(self.uri.clone(), Default::default()).await?,
-        };
-        slot.insert(connection).create_channel().await
-    }
-}
-
 /// Acknowledges or dead-letters one RabbitMQ message. The ack uses the channel that delivered it.
 pub struct RabbitReceipt {
     message: Box<AmqpMessage>,
+    standing: Standing,
     link: Arc<Link>,
+}
+
+impl Settings {
+    fn check(&self) -> Result<(), BoxError> {
+        if self.queue == self.dead_letter_queue {
+            return Err(format!("dead letters need another queue than {:?}", self.queue).into());
+        }
+        // Discard the URI parser's error, because it may quote the password.
+        let invalid = |_| "the URI is not valid; write amqp://user:password@host:5672/%2f";
+        self.uri.parse::<AMQPUri>().map_err(invalid)?;
+        ShortString::try_new(&self.queue)?;
+        ShortString::try_new(&self.dead_letter_queue)?;
+        Ok(())
+    }
+
+    async fn connect(&self) -> lapin::Result<Connection> {
+        let name = format!("inboxd {}", self.queue);
+        let properties = ConnectionProperties::default().with_connection_name(name.into());
+        let runtime = lapin::runtime::default_runtime()?;
+        Connection::connect_with_config(&self.uri, properties, self.tls.clone(), runtime).await
+    }
 }
 
 impl RabbitSource {
@@ -74,25 +107,65 @@ impl RabbitSource {
         queue: impl Into<String>,
         dead_letter_queue: impl Into<String>,
     ) -> Self {
-        Self {
+        let settings = Settings {
             uri: uri.into(),
+            tls: OwnedTLSConfig::default(),
             queue: queue.into(),
             dead_letter_queue: dead_letter_queue.into(),
+            delivery_limit: 20,
+        };
+        Self {
+            settings,
+            prefetch: Prefetch::default(),
             open: None,
         }
     }
 
-    fn settings(&self) -> Result<(AMQPUri, ShortString, ShortString), BoxError> {
-        if self.queue == self.dead_letter_queue {
-            return Err(format!("dead letters need another queue than {:?}", self.queue).into());
-        }
-        // Discard the URI parser's error, because it may quote the password.
-        let invalid = |_| "the URI is not valid; write amqp://user:password@host:5672/%2f";
-        Ok((
-            self.uri.parse().map_err(invalid)?,
-            ShortString::try_new(&self.queue)?,
-            ShortString::try_new(&self.dead_letter_queue)?,
-        ))
+    /// Sets a client certificate, or further authorities to trust, for an `amqps://` URI.
+    #[must_use]
+    pub fn with_tls(mut self, tls: OwnedTLSConfig) -> Self {
+        self.settings.tls = tls;
+        self
+    }
+
+    /// States the queue's `delivery-limit` if it is not 20, because AMQP has no way to read it.
+    #[must_use]
+    pub fn with_delivery_limit(mut self, limit: u32) -> Self {
+        self.settings.delivery_limit = limit.max(4);
+        self
+    }
+
+    /// Connects again, because a quorum queue cannot change the prefetch of a subscription.
+    async fn subscribe(&mut self) -> Result<(), SourceError> {
+        self.disconnect().await;
+        let (settings, window) = (self.settings.clone(), self.prefetch.window);
+        let open = async {
+            let connection = settings.connect().await?;
+            let channel = connection.create_channel().await?;
+            let only_check = QueueDeclareOptions {
+                passive: true,
+                ..Default::default()
+            };
+            let name = settings.dead_letter_queue.as_str().into();
+            channel
+                .queue_declare(name, only_check, Default::default())
+                .await?;
+            let prefetch = u16::try_from(window).unwrap_or(u16::MAX);
+            channel.basic_qos(prefetch, Default::default()).await?;
+            let name = settings.queue.as_str().into();
+            let consumer =
+                channel.basic_consume(name, "".into(), Default::default(), Default::default());
+            let consumer = consumer.await?;
+            let link = Link {
+                settings,
+                connection,
+                channel,
+                publisher: Default::default(),
+            };
+            Ok((Arc::new(link), consumer))
+        };
+        self.open = Some(open.await.map_err(|error| self.judge(error))?);
+        Ok(())
     }
 
     async fn disconnect(&mut self) {
@@ -100,6 +173,23 @@ impl RabbitSource {
             // Do not cancel first, or the next consumer would overtake our unacked messages.
             let _ = link.channel.close(SUCCESS, "".into()).await;
             let _ = link.connection.close(SUCCESS, "".into()).await;
+        }
+    }
+
+    /// lapin drops the connection at a message that it cannot parse, so that message can be neither
+    /// read nor rejected. The run ends once it is the first of the queue.
+    fn judge(&mut self, error: lapin::Error) -> SourceError {
+        match error.kind() {
+            ErrorKind::ParsingError(_) if self.prefetch.has_found_unparsable() => {
+                let queue = &self.settings.queue;
+                let reason = format!(
+                    "the first message of the queue {queue:?} cannot be parsed, as when a property \
+                     is not UTF-8; inspect and reject it on the management page"
+                );
+                SourceError::Permanent(reason.into())
+            }
+            _ if is_permanent(&error) => SourceError::Permanent(error.into()),
+            _ => error.into(),
         }
     }
 }
@@ -110,46 +200,34 @@ impl Source for RabbitSource {
     type Receipt = RabbitReceipt;
 
     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
-        self.disconnect().await;
-        let (uri, queue, dead_letter_queue) = self.settings().map_err(SourceError::Permanent)?;
-        let open = async {
-            let name = format!("inboxd {queue}");
-            let properties = ConnectionProperties::default().with_connection_name(name.into());
-            let connection = Connection::connect_uri(uri.clone(), properties).await?;
-            let channel = connection.create_channel().await?;
-            let only_check = QueueDeclareOptions {
-                passive: true,
-                ..Default::default()
-            };
-            channel
-                .queue_declare(dead_letter_queue.clone(), only_check, FieldTable::default())
-                .await?;
-            let prefetch = u16::try_from(demand.prefetch).unwrap_or(u16::MAX);
-            channel.basic_qos(prefetch, Default::default()).await?;
-            let consumer = channel
-                .basic_consume(queue, "".into(), Default::default(), FieldTable::default())
-                .await?;
-            let link = Link {
-                connection,
-                channel,
-                dead_letter_queue,
-                uri,
-                publisher: Default::default(),
-            };
-            Ok((Arc::new(link), consumer))
-        };
-        self.open = Some(open.await.map_err(classify)?);
-        Ok(())
+        self.settings.check().map_err(SourceError::Permanent)?;
+        self.prefetch.start(demand);
+        self.subscribe().await
     }
 
     async fn next(&mut self) -> Result<Option<(Delivery, RabbitReceipt)>, SourceError> {
-        let (link, consumer) = self.open.as_mut().ok_or("not connected")?;
-        let mut message = Box::new(consumer.next().await.ok_or("the queue was closed")??);
-        let link = Arc::clone(link);
-        Ok(Some((
-            delivery(&mut message),
-            RabbitReceipt { message, link },
-        )))
+        loop {
+            let (link, consumer) = self.open.as_mut().ok_or("not connected")?;
+            let link = Arc::clone(link);
+            let message = consumer.next().await.ok_or("the queue was closed")?;
+            let mut message = Box::new(message.map_err(|error| self.judge(error))?);
+            if !link.channel.status().connected() {
+                continue; // The broker has taken the message back. The error follows.
+            }
+            let Some(standing) = self.prefetch.admit(&message, link.settings.delivery_limit) else {
+                timeout(CONNECT_TIMEOUT, self.subscribe()).await??;
+                continue;
+            };
+            let delivery = properties::delivery(&mut message);
+            return Ok(Some((
+                delivery,
+                RabbitReceipt {
+                    message,
+                    standing,
+                    link,
+                },
+            )));
+        }
     }
 
     async fn close(mut self) {
@@ -157,8 +235,8 @@ impl Source for RabbitSource {
     }
 }
 
-fn classify(error: lapin::Error) -> SourceError {
-    let is_permanent = match error.kind() {
+fn is_permanent(error: &lapin::Error) -> bool {
+    match error.kind() {
         // RabbitMQ uses these codes for wrong settings and for outages. Only the text differs.
         ErrorKind::ProtocolError(error) => match (error.get_id(), error.get_message().as_str()) {
             (ACCESS_REFUSED, text) => !text.contains("exclusive use"),
@@ -170,10 +248,39 @@ fn classify(error: lapin::Error) -> SourceError {
         ErrorKind::IOError(error) => error.kind() == std::io::ErrorKind::InvalidData,
         ErrorKind::InvalidProtocolVersion(_) | ErrorKind::AuthProviderError(_) => true,
         _ => false,
-    };
-    match is_permanent {
-        true => SourceError::Permanent(error.into()),
-        false => error.into(),
+    }
+}
+
+impl RabbitReceipt {
+    /// Copies the message to a queue, and waits for the broker's confirmation.
+    async fn copy_to(
+        &self,
+        queue: &str,
+        payload: &[u8],
+        headers: &[(&str, String)],
+    ) -> Result<(), BoxError> {
+        let mut slot = self.link.publisher.lock().await;
+        let connection = match slot.take().filter(|open| open.status().connected()) {
+            Some(open) => open,
+            None => self.link.settings.connect().await?,
+        };
+        // Use a new channel each time, because RabbitMQ closes it if it refuses the copy.
+        let channel = slot.insert(connection).create_channel().await?;
+        drop(slot);
+        channel.confirm_select(Default::default()).await?;
+        let options = BasicPublishOptions {
+            mandatory: true,
+            ..Default::default()
+        };
+        let properties = properties::for_copy(&self.message.properties, headers);
+        let publish = channel.basic_publish("".into(), queue.into(), options, payload, properties);
+        let confirmation = publish.await?.await?;
+        channel.close(SUCCESS, "".into()).await?;
+        match confirmation {
+            Confirmation::Ack(None) => Ok(()),
+            Confirmation::Ack(Some(_)) => Err(format!("there is no queue {queue}").into()),
+            _ => Err("the broker did not store the message".into()),
+        }
     }
 }
 
@@ -188,124 +295,26 @@ impl Receipt for RabbitReceipt {
         delivery: &Delivery,
         headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
-        // Use a new channel each time, because RabbitMQ closes it if it refuses the dead letter.
-        let channel = self.link.channel_for_dead_letter().await?;
-        channel.confirm_select(Default::default()).await?;
-        let options = BasicPublishOptions {
-            mandatory: true,
-            ..Default::default()
-        };
-        let properties = dead_letter_properties(&self.message.properties, headers);
-        let (queue, payload) = (&self.link.dead_letter_queue, &delivery.payload);
-        let publish = channel.basic_publish("".into(), queue.clone(), options, payload, properties);
-        let confirmation = publish.await?.await?;
-        channel.close(SUCCESS, "".into()).await?;
-        match confirmation {
-            Confirmation::Ack(None) => Ok(()),
-            Confirmation::Ack(Some(_)) => Err(format!("there is no queue {queue}").into()),
-            _ => Err("the broker did not store the message".into()),
-        }
+        let queue = &self.link.settings.dead_letter_queue;
+        self.copy_to(queue, &delivery.payload, headers).await
     }
 
+    /// A message that is processed alone is kept after a disconnect. The consumer connects again
+    /// only when it is done, so its count stands still in an outage. The redelivery is a duplicate.
     fn is_revoked(&self) -> bool {
-        !self.link.channel.status().connected()
+        self.standing.window > 1 && !self.link.channel.status().connected()
     }
-}
 
-fn delivery(message: &mut AmqpMessage) -> Delivery {
-    let properties = &message.properties;
-    let mut headers = Vec::new();
-    for (name, value) in [
-        ("content-type", properties.content_type()),
-        ("content-encoding", properties.content_encoding()),
-        ("correlation-id", properties.correlation_id()),
-        ("reply-to", properties.reply_to()),
-        ("type", properties.kind()),
-        ("app-id", properties.app_id()),
-    ] {
-        headers.extend(value.iter().map(|text| (name.into(), text.as_str().into())));
+    fn window(&self) -> usize {
+        self.standing.window
     }
-    for (name, value) in properties.headers().iter().flat_map(FieldTable::inner) {
-        flatten(name.to_string(), value, &mut headers);
-    }
-    // Without a routing key, as with a fanout exchange, the exchange's name serves as the topic.
-    let topic = match message.routing_key.as_str() {
-        "" => message.exchange.as_str(),
-        routing_key => routing_key,
-    };
-    let time = |seconds: u64| DateTime::from_timestamp(seconds.try_into().ok()?, 0);
-    Delivery {
-        headers,
-        timestamp: properties.timestamp().and_then(time),
-        id_property: properties.message_id().as_ref().map(ToString::to_string),
-        ..Delivery::new(topic, std::mem::take(&mut message.data))
-    }
-}
 
-fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>) {
-    let text = match value {
-        AMQPValue::LongString(text) => return headers.push((name, text.as_bytes().to_vec())),
-        AMQPValue::ByteArray(bytes) => return headers.push((name, bytes.as_slice().to_vec())),
-        AMQPValue::FieldArray(array) => {
-            let items = array.as_slice().iter().enumerate();
-            return items.for_each(|(n, item)| flatten(format!("{name}.{n}"), item, headers));
-        }
-        AMQPValue::FieldTable(table) => {
-            let items = table.inner().iter();
-            return items.for_each(|(key, item)| flatten(format!("{name}.{key}"), item, headers));
-        }
-        AMQPValue::ShortString(value) => value.to_string(),
-        AMQPValue::Boolean(value) => value.to_string(),
-        AMQPValue::ShortShortInt(value) => value.to_string(),
-        AMQPValue::ShortShortUInt(value) => value.to_string(),
-        AMQPValue::ShortInt(value) => value.to_string(),
-        AMQPValue::ShortUInt(value) => value.to_string(),
-        AMQPValue::LongInt(value) => value.to_string(),
-        AMQPValue::LongUInt(value) => value.to_string(),
-        AMQPValue::LongLongInt(value) => value.to_string(),
-        AMQPValue::Float(value) => value.to_string(),
-        AMQPValue::Double(value) => value.to_string(),
-        AMQPValue::Timestamp(value) => value.to_string(),
-        AMQPValue::DecimalValue(decimal) => format!("{}e-{}", decimal.value, decimal.scale),
-        AMQPValue::Void => String::new(),
-    };
-    headers.push((name, text.into()));
-}
+    fn is_exhausted(&self) -> bool {
+        self.standing.is_exhausted
+    }
 
-/// Copies a message's properties for its dead letter, except `expiration` (the copy would expire),
-/// `user-id` (RabbitMQ would refuse it), and `CC` and `BCC` (they would route it to other queues).
-fn dead_letter_properties(own: &BasicProperties, further: &[(&str, String)]) -> BasicProperties {
-    let mut headers = own.headers().clone().unwrap_or_default().inner().clone();
-    headers.retain(|name, _| !["CC", "BCC"].contains(&name.as_str()));
-    for (name, value) in further {
-        headers.insert((*name).into(), AMQPValue::LongString(value.as_str().into()));
-    }
-    let persistent = 2;
-    let mut properties = BasicProperties::default()
-        .with_headers(headers.into())
-        .with_delivery_mode(persistent);
-    let copies = [
-        (
-            own.content_type(),
-            BasicProperties::with_content_type as fn(_, _) -> _,
-        ),
-        (
-            own.content_encoding(),
-            BasicProperties::with_content_encoding,
-        ),
-        (own.correlation_id(), BasicProperties::with_correlation_id),
-        (own.reply_to(), BasicProperties::with_reply_to),
-        (own.message_id(), BasicProperties::with_message_id),
-        (own.kind(), BasicProperties::with_type),
-        (own.app_id(), BasicProperties::with_app_id),
-    ];
-    for (value, set) in copies {
-        if let Some(value) = value {
-            properties = set(properties, value.clone());
-        }
-    }
-    match own.timestamp() {
-        Some(timestamp) => properties.with_timestamp(*timestamp),
-        None => properties,
+    async fn move_to_back(&self, delivery: &Delivery, headers: &[(&'static str, String)]) -> bool {
+        let copy = self.copy_to(&self.link.settings.queue, &delivery.payload, headers);
+        self.standing.is_suspect && self.link.channel.status().connected() && copy.await.is_ok()
     }
 }

@@ -1,11 +1,37 @@
 //! After a failure, chooses a smaller batch, a pause or a dead letter. Outages never dead-letter.
 
-use super::{Consumer, health::Activity, queue::Held};
-use crate::consumer::{Disposition, Error, ErrorKind, metrics};
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
+
+use super::{Consumer, health::Problem, queue::Held};
+use crate::consumer::{Error, ErrorKind, kind::Blame, metrics};
 
 /// A message may lose its database connection this many times in a row without using up attempts.
 /// More losses suggest that its handler crashes the session, which must not repeat for ever.
 const FREE_DISCONNECTS: u32 = 8;
+
+#[derive(Default)]
+pub(super) struct History {
+    /// The number of retries for any reason, including outages. It determines the backoff.
+    pub(super) retries: u32,
+    /// The number of failures that count towards dead-lettering the message. Outages do not.
+    failures: u32,
+    /// The number of consecutive attempts at this message that lost their database connection.
+    disconnects: u32,
+    /// The sum of the times between two blocked attempts in which other messages were processed.
+    blocked_alone: Duration,
+    last_failure: Option<LastFailure>,
+}
+
+#[derive(Clone, Copy)]
+struct LastFailure {
+    kind: ErrorKind,
+    at: Instant,
+    /// How many messages the consumer had processed by then.
+    processed: usize,
+}
 
 pub(super) struct Failed {
     pub(super) error: Error,
@@ -33,14 +59,24 @@ impl Consumer {
     /// 2. A rejected message is dead-lettered.
     /// 3. A postponed message waits as long as the handler has requested.
     /// 4. A failure caused by the message uses up an attempt. After the last, it is dead-lettered.
-    /// 5. In every other case the message is retried after the backoff.
+    /// 5. A message that has been blocked for too long while others passed is dead-lettered.
+    /// 6. In every other case the message is retried after the backoff.
     pub(super) fn plan_retry<R>(&self, batch: &mut [Held<R>], failed: Failed) {
         let error = &failed.error;
-        // `InProgress` is a lock timeout, and may mean that the whole inbox table is locked.
-        if error.disposition() == Disposition::Pause || error.kind() == ErrorKind::InProgress {
-            self.health.pause(Activity::Processing, error);
-        } else {
-            self.health.resume(Activity::Processing);
+        // A retry that is still blocked is no news, and says nothing about other messages.
+        let is_news = batch[0]
+            .history
+            .last_failure
+            .is_none_or(|last| last.kind != error.kind);
+        match error.kind.blame() {
+            Blame::Outage => self.health.pause(Problem::Processing, error),
+            // A lock timeout may mean that a migration has locked a whole table.
+            blame if blame == Blame::Unclear || error.kind == ErrorKind::Locked => {
+                if is_news {
+                    self.health.pause(Problem::Processing, error);
+                }
+            }
+            _ => self.health.resume(Problem::Processing),
         }
         if let [held] = batch {
             return self.plan_for_one(held, failed);
@@ -68,16 +104,29 @@ impl Consumer {
         history.disconnects = match kind {
             _ if failed.is_disconnect => history.disconnects + 1,
             // Keep the count: the lost connection's session may still hold this message's lock.
-            ErrorKind::InProgress => history.disconnects,
+            ErrorKind::Locked => history.disconnects,
             _ => 0,
         };
-        let counts = failed.is_disconnect && history.disconnects > FREE_DISCONNECTS
-            || matches!(
-                kind,
-                ErrorKind::Handler | ErrorKind::RolledBack | ErrorKind::Database
-            );
+        let (at, processed) = (Instant::now(), self.processed.load(Ordering::Relaxed));
+        let failure = LastFailure {
+            kind,
+            at,
+            processed,
+        };
+        if let Some(last) = history.last_failure.replace(failure)
+            && kind.blame() == Blame::Unclear
+            && last.kind == kind
+            && last.processed != processed
+        {
+            history.blocked_alone += at - last.at;
+        }
+        let counts = kind.blame() == Blame::Message
+            || failed.is_disconnect && history.disconnects > FREE_DISCONNECTS;
         history.failures += u32::from(counts);
-        if error.disposition() == Disposition::Reject || history.failures >= self.attempts {
+        if kind == ErrorKind::Rejected
+            || history.failures >= self.attempts
+            || history.blocked_alone > self.patience
+        {
             held.message = Err(error);
             return;
         }

@@ -4,6 +4,7 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
+    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -16,28 +17,33 @@ use tokio::time::{interval, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ANSWER_TIMEOUT, Consumer, Delivery, Demand, Receipt, Source, SourceError,
-    attempt::{Ending, no_answer, panic_error},
+    ANSWER_TIMEOUT, CONNECT_TIMEOUT, Consumer, Delivery, Receipt, Source, SourceError, Status,
+    attempt::{Ending, panic_error},
     dead_letter,
-    health::Activity,
+    health::{GRACE, Problem},
     queue::{Held, Queue},
 };
-use crate::consumer::{BoxError, Error, ErrorKind, HandlerTransaction, Message, backoff::Backoff};
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long transactions may take to finish at shutdown. Kubernetes kills a pod after 30 seconds.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::consumer::{
+    BoxError, Error, ErrorKind, HandlerTransaction, Message, backoff::Backoff, metrics,
+};
 
 /// A busy consumer returns its connection to the pool after this long, so others are not starved.
 const LEASE_TIME: Duration = Duration::from_millis(100);
 
-/// How often messages that the broker has taken back are dropped from the in-memory queue.
+/// How often the health is updated, and messages that the broker has taken back are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The pauses between connections keep growing until a message is processed again.
+#[derive(Default)]
+struct Reconnects {
+    is_connected: bool,
+    failures: u32,
+    processed: usize,
+}
 
 impl Consumer {
     /// Processes messages until `shutdown` completes or the source ends. Transactions in progress
-    /// then have 20 seconds to finish, and all other messages are handed back to the broker.
+    /// then have time to finish, and all other messages are handed back to the broker.
     ///
     /// The handler is an `async fn` or a closure. It is cloned for each message, so it should
     /// borrow shared state or own an `Arc` of it. Its error is any error type or `anyhow::Error`. A
@@ -47,7 +53,8 @@ impl Consumer {
     ///
     /// # Errors
     /// Fails if retrying cannot help: a password is wrong, the queue or dead-letter queue does not
-    /// exist, the columns do not match the inbox, or the inbox is missing at startup.
+    /// exist, the columns do not match the inbox, the inbox is missing at startup or belongs to
+    /// another consumer, or the broker's client cannot parse a message.
     pub async fn run<S, F, E>(
         mut self,
         mut source: S,
@@ -59,23 +66,20 @@ impl Consumer {
         F: Future<Output = Result<(), E>>,
         E: Into<BoxError>,
     {
-        let connections = self.pool.options().get_max_connections() as usize;
-        self.concurrency = self.concurrency.min(connections);
-        // Lock waits must time out first, or they would count as failures of a slow handler.
-        self.inbox.lock_timeout = self.inbox.lock_timeout.min(self.timeout / 2);
         let handler = move |transaction, delivery| handler(transaction, delivery).err_into();
-        let stopping = CancellationToken::new();
+        let (stopping, limit) = (CancellationToken::new(), self.shutdown_timeout);
         let consuming = async {
-            stopping
-                .run_until_cancelled(self.wait_for_inbox())
-                .await
-                .transpose()?;
-            self.consume(&mut source, &stopping, handler).await
+            let checked = stopping.run_until_cancelled(self.wait_for_inbox()).await;
+            checked.transpose()?;
+            tokio::select! {
+                result = self.consume(&mut source, &stopping, handler) => result,
+                error = self.watch_database() => Err(error),
+            }
         };
         let too_late = async {
             shutdown.await;
             stopping.cancel();
-            sleep(SHUTDOWN_TIMEOUT).await;
+            sleep(limit).await;
             tracing::warn!("the shutdown took too long; transactions in progress are rolled back");
         };
         let result = tokio::select! {
@@ -86,30 +90,6 @@ impl Consumer {
             tracing::warn!("timed out while disconnecting from the broker");
         }
         result
-    }
-
-    /// Waits until the database is reachable, and checks the inbox's key, columns and privileges.
-    async fn wait_for_inbox(&self) -> Result<(), Error> {
-        for failures in 1.. {
-            let check = async {
-                let mut lease = self.begin().await?;
-                let table =
-                    timeout(ANSWER_TIMEOUT, self.inbox.read_table(&mut *lease.lend()?)).await;
-                let table = table.map_err(|_| no_answer())??;
-                match self.set_columns {
-                    Some(_) => table.keys_with_id(&self.inbox).map(drop),
-                    None => table.plan(&self.inbox, Vec::new()).map(drop),
-                }
-            };
-            let Err(error) = check.await else { break };
-            if matches!(error.kind(), ErrorKind::Misconfigured | ErrorKind::Unusable) {
-                return Err(error);
-            }
-            self.health.pause(Activity::Processing, error);
-            sleep(Backoff::DEFAULT.after(failures)).await;
-        }
-        self.health.resume(Activity::Processing);
-        Ok(())
     }
 
     async fn consume<S: Source, F: Future<Output = Result<(), BoxError>>>(
@@ -123,8 +103,10 @@ impl Consumer {
         let (mut attempts, mut acks) = (FuturesUnordered::new(), FuturesUnordered::new());
         let (mut stop, mut sweep) = (pin!(stopping.cancelled()), interval(SWEEP_INTERVAL));
         let (mut is_stopping, mut has_ended, mut spare_lease) = (false, false, None);
+        let mut window = self.demand.prefetch;
         loop {
-            let has_room = !has_ended && queue.len() < self.prefetch;
+            let is_full = queue.len() >= window || queue.bytes >= self.demand.prefetch_bytes;
+            let has_room = !has_ended && !is_full;
             let batch_wait = if has_room {
                 self.batch_wait
             } else {
@@ -158,7 +140,7 @@ impl Consumer {
             tokio::select! {
                 Some((batch, ending)) = attempts.next() => match ending {
                     Ending::Settled(lease) => {
-                        self.health.resume(Activity::Processing);
+                        self.health.resume(Problem::PrefetchFull);
                         spare_lease = lease.filter(|lease| lease.since.elapsed() < LEASE_TIME);
                         queue.release(&batch);
                         acks.push(acknowledge(batch));
@@ -167,12 +149,15 @@ impl Consumer {
                     Ending::Fatal(error) => return Err(error),
                 },
                 next = deliveries.next(), if has_room && !is_stopping => match next.transpose()? {
-                    Some((delivery, receipt)) => self.admit(&mut queue, delivery, receipt),
+                    Some((delivery, receipt)) => {
+                        window = self.demand.prefetch.min(receipt.window());
+                        self.admit(&mut queue, delivery, receipt);
+                    }
                     None => has_ended = true,
                 },
                 Some(()) = acks.next() => {}
                 Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
-                _ = sweep.tick() => self.sweep(&mut queue),
+                _ = sweep.tick() => self.sweep(&mut queue, is_full, attempts.is_empty()),
                 () = &mut stop, if !is_stopping => is_stopping = true,
             }
         }
@@ -183,41 +168,48 @@ impl Consumer {
         &self,
         source: &mut S,
     ) -> impl Stream<Item = Result<(Delivery, S::Receipt), Error>> {
-        stream::unfold((source, false), move |(source, is_connected)| async move {
-            let next = self.receive(source, is_connected).await.transpose()?;
-            Some((next, (source, true)))
-        })
+        stream::unfold(
+            (source, Reconnects::default()),
+            move |mut state| async move {
+                let next = self.receive(state.0, &mut state.1).await;
+                Some((next.transpose()?, state))
+            },
+        )
     }
 
     /// Waits for the next delivery, and reconnects with backoff for as long as the broker is down.
     async fn receive<S: Source>(
         &self,
         source: &mut S,
-        is_connected: bool,
+        state: &mut Reconnects,
     ) -> Result<Option<(Delivery, S::Receipt)>, Error> {
-        let demand = Demand {
-            prefetch: self.prefetch,
-            is_ordered: self.find_key.is_some(),
-        };
-        let mut failures = 0;
         loop {
             let next = async {
-                if failures > 0 || !is_connected {
-                    timeout(CONNECT_TIMEOUT, source.connect(demand)).await??;
-                    self.health.resume(Activity::Receiving);
+                if !state.is_connected {
+                    timeout(CONNECT_TIMEOUT, source.connect(self.demand)).await??;
+                    state.is_connected = true;
+                    self.health.resume(Problem::Broker);
+                    self.health.set_phase(Status::Working);
                 }
                 source.next().await
             };
-            let problem = match next.await {
+            let error = match next.await {
                 Ok(next) => return Ok(next),
                 Err(SourceError::Permanent(error)) => {
-                    return Err(Error::caused_by(ErrorKind::Broker, error));
+                    return Err(Error::new(ErrorKind::Broker, error));
                 }
-                Err(SourceError::Transient(error)) => Error::caused_by(ErrorKind::Broker, error),
+                Err(SourceError::Transient(error)) => Error::new(ErrorKind::Broker, error),
             };
-            self.health.pause(Activity::Receiving, problem);
-            failures += 1;
-            sleep(Backoff::DEFAULT.after(failures)).await;
+            if std::mem::take(&mut state.is_connected) {
+                tracing::warn!(%error, "the consumer connects again");
+            }
+            self.health.pause(Problem::Broker, error);
+            let processed = self.processed.load(Ordering::Relaxed);
+            if std::mem::replace(&mut state.processed, processed) != processed {
+                state.failures = 0;
+            }
+            state.failures += 1;
+            sleep(Backoff::DEFAULT.after(state.failures)).await;
         }
     }
 
@@ -235,22 +227,44 @@ impl Consumer {
                 None => delivery.key.clone(),
             };
             delivery.key = delivery.key.take().or_else(|| key.clone());
-            let message = Message::new(id, &delivery.topic);
-            match &self.set_columns {
-                Some(set) => set(message, &delivery),
-                None => Ok(message),
+            if receipt.is_exhausted() {
+                return Err(
+                    "the broker has delivered it too often; it may crash the process".into(),
+                );
             }
+            let id = if self.has_own_ids {
+                id.for_consumer(&self.name)
+            } else {
+                id
+            };
+            let mut message = Message::new(id, &delivery.topic);
+            if let Some(column) = &self.name_column {
+                message = message.with(column, &self.name);
+            }
+            for (column, value) in &self.columns {
+                message.columns.insert(column.clone(), value(&delivery)?);
+            }
+            Ok(message)
         }));
         let message = message.unwrap_or_else(|panic| Err(panic_error(panic)));
-        let message = message.map_err(|error| Error::caused_by(ErrorKind::Rejected, error));
+        let message = message.map_err(|error| Error::new(ErrorKind::Rejected, error));
         queue.push(key, delivery, receipt, message);
     }
 
-    fn sweep<R: Receipt>(&self, queue: &mut Queue<R>) {
+    fn sweep<R: Receipt>(&self, queue: &mut Queue<R>, is_full: bool, is_idle: bool) {
         queue.drop_revoked();
-        if queue.len() == 0 {
-            // End the pause: the messages that hit the outage have gone back to the broker.
-            self.health.resume(Activity::Processing);
+        let (messages, oldest) = (queue.len(), queue.age_of_oldest());
+        metrics::waiting(&self.inbox, &self.name, messages, oldest);
+        self.health.set_waiting((messages, oldest));
+        if !is_full {
+            self.health.resume(Problem::PrefetchFull);
+        } else if is_idle {
+            let reason = "the prefetch is full of messages that wait for a retry";
+            self.health.pause(Problem::PrefetchFull, reason);
+        }
+        if messages == 0 && queue.last_arrival.elapsed() > GRACE {
+            // The messages that hit the outage are dead letters, or have gone back to the broker.
+            self.health.resume(Problem::Processing);
         }
     }
 }

@@ -25,15 +25,29 @@ pub trait Source: Send {
 
 /// The settings that a consumer passes to its [`Source`] when it connects.
 #[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
 pub struct Demand {
     /// The maximum number of unacknowledged messages that the consumer holds.
     pub prefetch: usize,
+    /// The maximum size of their payloads together.
+    pub prefetch_bytes: usize,
     /// Whether [`Consumer::ordered_by`](super::Consumer::ordered_by) is set.
     pub is_ordered: bool,
 }
 
+impl Default for Demand {
+    fn default() -> Self {
+        Self {
+            prefetch: 1_000,
+            prefetch_bytes: 64 << 20,
+            is_ordered: false,
+        }
+    }
+}
+
 /// An error of a [`Source`]. The `?` operator converts any error to a transient one.
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum SourceError {
     /// A temporary failure. The consumer reconnects after a pause.
     Transient(BoxError),
@@ -65,5 +79,26 @@ pub trait Receipt: Send + Sync {
     /// partition at once, and permanently.
     fn is_revoked(&self) -> bool {
         false
+    }
+
+    /// The broker sends no further message while this many are unacknowledged.
+    fn window(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Whether the message was delivered so often that the broker is about to drop it. The consumer
+    /// then dead-letters it without another attempt.
+    fn is_exhausted(&self) -> bool {
+        false
+    }
+
+    /// Called when a message without an order has to wait. If its deliveries are adding up, copies
+    /// it to the back of its queue with these further headers. After `true` it is acknowledged.
+    fn move_to_back(
+        &self,
+        _delivery: &Delivery,
+        _headers: &[(&'static str, String)],
+    ) -> impl Future<Output = bool> + Send {
+        async { false }
     }
 }

@@ -11,7 +11,10 @@ macro_rules! conformance {
             $start,
             dead_letters_keep_their_origin_and_a_replay_is_processed_once,
             a_missing_queue_or_a_loop_of_dead_letters_ends_the_run,
-            messages_wait_in_an_outage_and_a_stop_hands_them_to_the_successor
+            messages_wait_in_an_outage_and_a_stop_hands_them_to_the_successor,
+            thirty_starts_with_a_wrong_column_of_the_inbox_cost_no_message,
+            a_message_in_latin_1_is_processed_or_named_and_no_other_is_lost,
+            large_messages_are_prefetched_by_their_size
         );
     };
     ($start:expr, $($case:ident),+) => {$(
@@ -57,11 +60,9 @@ pub(super) async fn dead_letters_keep_their_origin_and_a_replay_is_processed_onc
         let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
         let mut letters = Vec::new();
         for _ in 0..3 {
-            let letter = receive(&mut dead, PATIENCE).await.expect("a dead letter");
-            letters.push(Delivery {
-                topic: QUEUE.into(),
-                ..letter
-            });
+            let mut letter = receive(&mut dead, PATIENCE).await.expect("a dead letter");
+            letter.topic = QUEUE.into();
+            letters.push(letter);
         }
         dead.close().await;
         letters.sort_by_key(|letter| letter.payload.clone());
@@ -130,4 +131,68 @@ pub(super) async fn messages_wait_in_an_outage_and_a_stop_hands_them_to_the_succ
         .await
         .unwrap();
     assert_worked_once_in_order(&database, 100).await;
+}
+
+pub(super) async fn thirty_starts_with_a_wrong_column_of_the_inbox_cost_no_message(
+    broker: impl Broker,
+) {
+    let database = prepared().await;
+    broker.publish(&numbered(0..100, 1)).await;
+    for _ in 0..30 {
+        let wrong = consumer(&database.pool).with_column("tpoic", |_| Ok(Some("orders")));
+        let error = refusal(broker.ordered(wrong), broker.source().await).await;
+        assert!(error.contains("tpoic"), "{error}");
+    }
+    let right = broker.ordered(consumer(&database.pool));
+    right
+        .run(broker.source().await, worked(&database, 100), work)
+        .await
+        .unwrap();
+    assert_worked_once_in_order(&database, 100).await;
+}
+
+pub(super) async fn a_message_in_latin_1_is_processed_or_named_and_no_other_is_lost(
+    broker: impl Broker,
+) {
+    let database = prepared().await;
+    broker.publish(&numbered(0..50, 50)).await;
+    let position = broker.publish_latin_1().await;
+    broker.publish(&numbered(50..150, 150)).await;
+    if let Some(position) = position {
+        let error = refusal(consumer(&database.pool), broker.source().await).await;
+        assert!(error.contains(position), "{error}");
+        broker.remove_latin_1().await;
+    }
+    let all = 150 + usize::from(position.is_none());
+    let run = consumer(&database.pool).run(broker.source().await, worked(&database, all), work);
+    run.await.unwrap();
+    let counts = "select array[count(*), count(distinct id)] from work";
+    assert_eq!(database.value::<Vec<i64>>(counts).await, [all as i64; 2]);
+}
+
+pub(super) async fn large_messages_are_prefetched_by_their_size(broker: impl Broker) {
+    let database = prepared().await;
+    for id in 0..30 {
+        broker.publish(&[message(id, &"x".repeat(900_000))]).await;
+    }
+    let consumer = consumer(&database.pool).with_prefetch_bytes(4_000_000);
+    let (health, go_on) = (consumer.health(), CancellationToken::new());
+    let watch = async {
+        paused(&health, "prefetch is full").await;
+        assert!(
+            (4..=5).contains(&health.waiting().0),
+            "{:?}",
+            health.waiting()
+        );
+        go_on.cancel();
+        worked(&database, 30).await;
+    };
+    let handler = async |transaction, delivery| match go_on.is_cancelled() {
+        true => work(transaction, delivery).await,
+        false => Err(Failure::retry_after(Duration::from_millis(900), "not yet").into()),
+    };
+    consumer
+        .run(broker.source().await, watch, handler)
+        .await
+        .unwrap();
 }

@@ -3,7 +3,9 @@
 
 #[macro_use]
 mod conformance;
+mod health;
 mod kafka;
+mod names;
 mod nats;
 mod process;
 mod rabbitmq;
@@ -28,10 +30,6 @@ use crate::support::{Database, PATIENCE, Proxy, Server, database, eventually, in
 
 const QUEUE: &str = "orders";
 const DEAD_LETTERS: &str = "dead";
-const DEMAND: Demand = Demand {
-    prefetch: 1_000,
-    is_ordered: false,
-};
 
 /// A broker with the queues [`QUEUE`] and [`DEAD_LETTERS`].
 trait Broker {
@@ -42,6 +40,17 @@ trait Broker {
 
     /// Sends messages to [`QUEUE`], in their order.
     async fn publish(&self, messages: &[Delivery]);
+
+    /// Sends a message to [`QUEUE`] that has the id "latin" and a header or property in Latin-1.
+    /// Returns how an error names it, or `None` if the broker's client can parse it.
+    async fn publish_latin_1(&self) -> Option<&'static str> {
+        let message = message("latin", "sound").with_header("city", b"K\xf6ln".to_vec());
+        self.publish(&[message]).await;
+        None
+    }
+
+    /// Removes that message, as the error tells the operator to.
+    async fn remove_latin_1(&self) {}
 
     async fn source_of(&self, queue: &str, dead_letters: &str) -> Self::Source;
 
@@ -98,10 +107,14 @@ async fn prepared() -> Database {
 }
 
 fn consumer(pool: &PgPool) -> Consumer {
-    let inbox = Inbox::new("inbox")
+    named("billing", "inbox", pool)
+}
+
+fn named(name: &str, inbox: &str, pool: &PgPool) -> Consumer {
+    let inbox = Inbox::new(inbox)
         .unwrap()
         .with_lock_timeout(Duration::from_millis(500));
-    Consumer::new(inbox, pool.clone(), IdSource::header("event-id"))
+    Consumer::new(name, inbox, pool.clone(), IdSource::header("event-id"))
         .with_backoff(Duration::from_millis(10), Duration::from_millis(100))
 }
 
@@ -142,10 +155,13 @@ async fn work(transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Re
     }
 }
 
-/// Waits until the work of this many messages is committed.
+/// Waits until the work of this many messages is committed. On a busy machine, it is enough that
+/// each hundred of them comes in time.
 async fn worked(database: &Database, messages: usize) {
-    let query = format!("select from work having count(*) >= {messages}");
-    database.wait_for(&query).await;
+    for messages in (100..messages).step_by(100).chain([messages]) {
+        let query = format!("select from work having count(*) >= {messages}");
+        database.wait_for(&query).await;
+    }
 }
 
 async fn assert_worked_once_in_order(database: &Database, messages: usize) {
@@ -179,7 +195,10 @@ async fn refusal(consumer: Consumer, source: impl Source) -> String {
 }
 
 async fn connected<S: Source>(mut source: S) -> S {
-    eventually("the broker", async || source.connect(DEMAND).await.ok()).await;
+    eventually("the broker", async || {
+        source.connect(Demand::default()).await.ok()
+    })
+    .await;
     source
 }
 

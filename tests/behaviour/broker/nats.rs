@@ -1,4 +1,4 @@
-//! NATS JetStream. `tests/setup` installs the server.
+//! NATS JetStream. `tests/setup` installs the server, and `INBOXD_TEST_NATS` can name another.
 
 use std::process::Command;
 
@@ -27,7 +27,8 @@ async fn start() -> Nats {
 async fn start_with(ack_wait: Duration) -> Nats {
     let port = free_port();
     let folder = tempfile::tempdir().unwrap();
-    let mut command = Command::new("/usr/sbin/nats-server");
+    let mut command =
+        Command::new(std::env::var("INBOXD_TEST_NATS").unwrap_or("/usr/sbin/nats-server".into()));
     command
         .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"])
         .arg(folder.path());
@@ -82,6 +83,37 @@ impl Broker for Nats {
         for confirmation in confirmations {
             assert!(!confirmation.await.unwrap().duplicate);
         }
+    }
+
+    async fn publish_latin_1(&self) -> Option<&'static str> {
+        use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+        let header = b"NATS/1.0\r\nevent-id: latin\r\ncity: K\xf6ln\r\n\r\n";
+        let start = format!(
+            "CONNECT {{\"headers\":true}}\r\nSUB done 1\r\nHPUB {QUEUE} done {0} {0}\r\n",
+            header.len()
+        );
+        let port = self.context.client().server_info().port;
+        let mut socket = tokio::net::TcpStream::connect(("127.0.0.1", port))
+            .await
+            .unwrap();
+        socket
+            .write_all(&[start.as_bytes(), header, b"\r\n"].concat())
+            .await
+            .unwrap();
+        let mut lines = BufReader::new(socket).lines();
+        let stored = async { while !lines.next_line().await.unwrap().unwrap().contains("seq") {} };
+        timeout(PATIENCE, stored).await.unwrap();
+        // The messages behind it are lost with the connection, and return only after this time.
+        let stream = self.context.get_stream(QUEUE).await.unwrap();
+        let mut config = stream.consumer_info("worker").await.unwrap().config;
+        config.ack_wait = Duration::from_secs(2);
+        stream.create_consumer(config).await.unwrap();
+        Some("nats stream rmm orders 51")
+    }
+
+    async fn remove_latin_1(&self) {
+        let stream = self.context.get_stream(QUEUE).await.unwrap();
+        assert!(stream.delete_message(51).await.unwrap());
     }
 
     async fn source_of(&self, queue: &str, dead_letters: &str) -> NatsSource {
@@ -145,7 +177,7 @@ async fn dead_letters_that_a_wildcard_would_bring_back_are_refused_at_the_start(
         .unwrap();
     for (subject, is_accepted) in [("orders.dead", true), ("orders.new.dead", false)] {
         let mut source = NatsSource::new(broker.context.clone(), QUEUE, "new", subject);
-        assert_eq!(source.connect(DEMAND).await.is_ok(), is_accepted);
+        assert_eq!(source.connect(Demand::default()).await.is_ok(), is_accepted);
     }
 }
 
@@ -160,7 +192,12 @@ async fn headers_for_the_server_neither_stop_a_dead_letter_nor_change_its_id() {
     let messages: Vec<_> = (0..10).map(poison).collect();
     let consume = async |is_fixed: bool| {
         let inbox = Inbox::new("inbox").unwrap();
-        let consumer = Consumer::new(inbox, database.pool.clone(), IdSource::property());
+        let consumer = Consumer::new(
+            "billing",
+            inbox,
+            database.pool.clone(),
+            IdSource::property(),
+        );
         let handler = async |transaction, delivery| match is_fixed {
             true => record(transaction, delivery).await,
             false => work(transaction, delivery).await,
@@ -185,6 +222,38 @@ async fn headers_for_the_server_neither_stop_a_dead_letter_nor_change_its_id() {
     }
     consume(true).await;
     assert_worked_once_in_order(&database, 10).await;
+}
+
+#[tokio::test]
+async fn a_consumer_with_a_delivery_limit_is_refused() {
+    let (broker, database) = (start().await, prepared().await);
+    let config = pull::Config {
+        durable_name: Some("limited".to_owned()),
+        max_deliver: 5,
+        ..Default::default()
+    };
+    broker
+        .context
+        .create_consumer_on_stream(config, QUEUE)
+        .await
+        .unwrap();
+    let source = NatsSource::new(broker.context.clone(), QUEUE, "limited", DEAD_LETTERS);
+    let error = refusal(consumer(&database.pool), source).await;
+    assert!(error.contains("max_deliver"), "{error}");
+}
+
+#[tokio::test]
+async fn a_backlog_of_large_messages_does_not_make_the_server_drop_the_connection() {
+    let (broker, database) = (without_proxy().await, prepared().await);
+    for id in 0..300 {
+        broker.publish(&[message(id, &"x".repeat(900_000))]).await;
+    }
+    let context = connect(broker.port).await;
+    let source = NatsSource::new(context.clone(), QUEUE, "worker", DEAD_LETTERS);
+    let run = consumer(&database.pool).run(source, worked(&database, 300), work);
+    run.await.unwrap();
+    let connects = &context.client().statistics().connects;
+    assert_eq!(connects.load(std::sync::atomic::Ordering::SeqCst), 1);
 }
 
 async fn without_proxy() -> Nats {

@@ -1,6 +1,7 @@
-//! RabbitMQ. `tests/setup` installs the server.
+//! RabbitMQ 4, with quorum queues of default settings. `tests/setup` installs the server.
 
-use std::{path::PathBuf, process::Command, sync::OnceLock};
+mod delivery_limit;
+mod node;
 
 use inboxd::consumer::broker::RabbitSource;
 use lapin::{
@@ -8,9 +9,10 @@ use lapin::{
     options::{ConfirmSelectOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
 };
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{process::Process, throughput::ByHand, *};
-use crate::support::free_port;
+use self::node::node;
+use super::{throughput::ByHand, *};
 
 struct Rabbit {
     proxy: Proxy,
@@ -19,54 +21,7 @@ struct Rabbit {
     channel: Channel,
     _connection: Connection,
     prefix: String,
-    has_single_active_consumer: bool,
-}
-
-/// Starts a node, which the tests share because that takes seconds.
-fn node() -> u16 {
-    static NODE: OnceLock<(u16, [Process; 2])> = OnceLock::new();
-    let start = || {
-        let [port, distribution, mapper] = [free_port(), free_port(), free_port()];
-        let folder = tempfile::tempdir().unwrap();
-        let mut command = Command::new("epmd");
-        command.args(["-address", "127.0.0.1", "-port", &mapper.to_string()]);
-        let mapping = Process::start(&mut command, tempfile::tempdir().unwrap(), mapper);
-
-        let file = |name: &str| folder.path().join(name);
-        std::fs::write(
-            file("rabbitmq.conf"),
-            format!("listeners.tcp.1 = 127.0.0.1:{port}\n"),
-        )
-        .unwrap();
-        std::fs::write(file("plugins"), "[].\n").unwrap();
-        // The scripts on the PATH would change to another account.
-        let releases = std::fs::read_dir("/usr/lib/rabbitmq/lib").expect("RabbitMQ");
-        let scripts = releases.map(|release| release.unwrap().path().join("sbin/rabbitmq-server"));
-        let script: PathBuf = scripts
-            .filter(|script| script.is_file())
-            .max()
-            .expect("RabbitMQ");
-        let mut command = Command::new(script);
-        command
-            .env("HOME", folder.path())
-            .env("RABBITMQ_NODENAME", format!("inboxd-{port}@localhost"))
-            .env("RABBITMQ_CONFIG_FILE", file("rabbitmq.conf"))
-            .env("RABBITMQ_ENABLED_PLUGINS_FILE", file("plugins"))
-            .env("RABBITMQ_MNESIA_BASE", file("mnesia"))
-            .env("RABBITMQ_LOG_BASE", file("log"))
-            .env("RABBITMQ_PID_FILE", file("pid"))
-            .env("RABBITMQ_DIST_PORT", distribution.to_string())
-            // Its schedulers would otherwise spin on the cores that the other tests need.
-            .env(
-                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
-                "+sbwt none +sbwtdcpu none +sbwtdio none",
-            )
-            .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-            .env("ERL_EPMD_PORT", mapper.to_string())
-            .current_dir("/");
-        (port, [Process::start(&mut command, folder, port), mapping])
-    };
-    NODE.get_or_init(start).0
+    arguments: FieldTable,
 }
 
 fn uri(port: u16) -> String {
@@ -74,11 +29,19 @@ fn uri(port: u16) -> String {
 }
 
 async fn start() -> Rabbit {
-    start_with(true).await
+    start_with(&[]).await
 }
 
-async fn start_with(has_single_active_consumer: bool) -> Rabbit {
-    let port = tokio::task::spawn_blocking(node).await.unwrap();
+async fn start_with(further: &[(&str, AMQPValue)]) -> Rabbit {
+    let mut arguments = FieldTable::default();
+    arguments.insert(
+        "x-queue-type".into(),
+        AMQPValue::LongString("quorum".into()),
+    );
+    for (name, value) in further {
+        arguments.insert((*name).into(), value.clone());
+    }
+    let port = tokio::task::spawn_blocking(node).await.unwrap().port;
     let connection = Connection::connect(&uri(port), ConnectionProperties::default())
         .await
         .unwrap();
@@ -94,7 +57,7 @@ async fn start_with(has_single_active_consumer: bool) -> Rabbit {
         channel,
         _connection: connection,
         prefix: uuid::Uuid::new_v4().to_string(),
-        has_single_active_consumer,
+        arguments,
     };
     for queue in [QUEUE, DEAD_LETTERS] {
         rabbit.declare(queue).await;
@@ -113,18 +76,9 @@ impl Rabbit {
             durable: true,
             ..Default::default()
         };
-        let mut arguments = FieldTable::default();
-        arguments.insert(
-            "x-queue-type".into(),
-            AMQPValue::LongString("quorum".into()),
-        );
-        arguments.insert(
-            "x-single-active-consumer".into(),
-            self.has_single_active_consumer.into(),
-        );
-        let declare = self
-            .channel
-            .queue_declare(self.queue(queue).into(), options, arguments);
+        let declare =
+            self.channel
+                .queue_declare(self.queue(queue).into(), options, self.arguments.clone());
         declare.await.unwrap().message_count()
     }
 }
@@ -158,6 +112,53 @@ impl Broker for Rabbit {
         for confirmation in confirmations {
             assert!(confirmation.await.unwrap().is_ack());
         }
+    }
+
+    /// lapin sends only UTF-8, so a relay changes a byte of the `correlation-id` on its way.
+    async fn publish_latin_1(&self) -> Option<&'static str> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = uri(listener.local_addr().unwrap().port());
+        let relay = tokio::spawn(async move {
+            let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
+            let server = tokio::net::TcpStream::connect(("127.0.0.1", node().port)).await?;
+            let (mut from_server, mut to_server) = server.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+            let mut buffer = vec![0; 65_536];
+            while let length @ 1.. = from_client.read(&mut buffer).await? {
+                if let Some(at) = buffer[..length].windows(4).position(|text| text == b"Koln") {
+                    buffer[at + 1] = 0xf6;
+                }
+                to_server.write_all(&buffer[..length]).await?;
+            }
+            std::io::Result::Ok(())
+        });
+        let connection = Connection::connect(&address, Default::default())
+            .await
+            .unwrap();
+        let channel = connection.create_channel().await.unwrap();
+        channel.confirm_select(Default::default()).await.unwrap();
+        let properties = BasicProperties::default().with_correlation_id("Koln".into());
+        let queue = self.queue(QUEUE).into();
+        let publish = channel.basic_publish("".into(), queue, Default::default(), b"", properties);
+        assert!(publish.await.unwrap().await.unwrap().is_ack());
+        relay.abort();
+        Some("the first message of the queue")
+    }
+
+    /// This client cannot reject the message, but fetching it without an ack removes it too.
+    async fn remove_latin_1(&self) {
+        let is_back = async || (self.unacknowledged().await > 0).then_some(());
+        eventually("the return of the message", is_back).await;
+        let connection = Connection::connect(&uri(self.port), Default::default())
+            .await
+            .unwrap();
+        let channel = connection.create_channel().await.unwrap();
+        let options = lapin::options::BasicGetOptions { no_ack: true };
+        let get = channel.basic_get(self.queue(QUEUE).into(), options);
+        assert!(!matches!(
+            timeout(Duration::from_secs(5), get).await,
+            Ok(Ok(_))
+        ));
     }
 
     async fn source_of(&self, queue: &str, dead_letters: &str) -> RabbitSource {
@@ -208,12 +209,13 @@ conformance!(start());
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_worked_on_once() {
-    storm::one_at_a_time(start_with(false).await).await;
+    storm::one_at_a_time(start().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_keep_each_key_in_order() {
-    storm::in_ordered_batches(start().await).await;
+    let broker = start_with(&[("x-single-active-consumer", true.into())]).await;
+    storm::in_ordered_batches(broker).await;
 }
 
 #[tokio::test]
@@ -234,9 +236,41 @@ async fn a_wrong_password_or_address_ends_the_run_and_is_not_printed() {
     }
 }
 
+#[tokio::test]
+async fn a_client_certificate_is_accepted_by_a_broker_that_requires_one() {
+    use lapin::tcp::{OwnedIdentity, OwnedTLSConfig};
+    let (broker, database) = (start().await, prepared().await);
+    broker
+        .publish(&[message(1, "malformed"), message(2, "sound")])
+        .await;
+    let read = |name| std::fs::read_to_string(node().folder.join(name)).unwrap();
+    let (pem, key) = (read("certificate.pem").into(), read("key.pem").into());
+    let source = |identity| {
+        let uri = format!("amqps://guest:guest@localhost:{}/%2f", node().tls_port);
+        let cert_chain = Some(read("authority.pem"));
+        RabbitSource::new(uri, broker.queue(QUEUE), broker.queue(DEAD_LETTERS)).with_tls(
+            OwnedTLSConfig {
+                identity,
+                cert_chain,
+            },
+        )
+    };
+    let done = async {
+        worked(&database, 1).await;
+        let is_stored = async || (broker.declare(DEAD_LETTERS).await == 1).then_some(());
+        eventually("the dead letter", is_stored).await;
+    };
+    let certified = source(Some(OwnedIdentity::PKCS8 { pem, key }));
+    consumer(&database.pool)
+        .run(certified, done, work)
+        .await
+        .unwrap();
+    assert!(source(None).connect(Demand::default()).await.is_err());
+}
+
 async fn without_proxy() -> Rabbit {
     let mut broker = start().await;
-    broker.port = node();
+    broker.port = node().port;
     broker
 }
 

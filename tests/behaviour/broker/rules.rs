@@ -168,12 +168,15 @@ async fn a_postponed_message_holds_up_only_its_own_key() {
 async fn poison_of_each_kind_is_isolated_and_the_others_commit_together() {
     let database = prepared().await;
     database
-        .execute("alter table work add unique (id) initially deferred")
+        .execute(
+            "alter table work add unique (id) initially deferred;
+            alter table inbox add check (topic <> 'refused')",
+        )
         .await;
     let mut messages = numbered(0..200, 1);
     messages[10].payload = "poison".into();
     messages[20].payload = "malformed".into();
-    messages[60].topic = "too long".repeat(100);
+    messages[60].topic = "refused".into();
     let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
         let statement = match &*delivery.id {
             "110" => "select 1 / 0",
@@ -203,10 +206,10 @@ async fn a_panic_in_a_function_of_the_user_rejects_only_its_message() {
         .await;
     let id = IdSource::custom(|delivery| MessageId::new(delivery.header("event-id").unwrap()).ok());
     let inbox = Inbox::new("own").unwrap().with_id_column("id");
-    let consumer = Consumer::new(inbox, database.pool.clone(), id)
+    let consumer = Consumer::new("billing", inbox, database.pool.clone(), id)
         .ordered_by(|delivery| Some(key(delivery).unwrap()))
-        .with_columns(|message, delivery| {
-            Ok(message.with("tenant", 6 / delivery.id.parse::<i32>()?))
+        .with_column("tenant", |delivery| {
+            Ok(Some((6 / delivery.id.parse::<i32>()?).to_string()))
         });
     let mut messages = vec![Delivery::new(QUEUE, "no id"), message(9, "no key")];
     messages.extend(numbered(0..3, 1));
@@ -222,21 +225,17 @@ async fn a_message_that_leaves_a_required_column_null_waits_and_the_others_go_on
         .await;
     let consumer = consumer(&database.pool)
         .with_attempts(1)
-        .with_columns(|message, delivery| {
-            Ok(match key(delivery) {
-                Some(tenant) => message.with("tenant", tenant),
-                None => message,
-            })
-        });
+        .with_column("tenant", |delivery| Ok(key(delivery)))
+        .with_concurrency(1);
     let health = consumer.health();
     let repair = async {
         worked(&database, 2).await;
         paused(&health, "23502").await;
         database
-            .execute("alter table inbox alter tenant set default ''")
+            .execute("alter table inbox alter tenant drop not null")
             .await;
     };
-    let messages = [vec![message(9, "no key")], numbered(0..2, 1)].concat();
+    let messages = [numbered(0..2, 1), vec![message(9, "no key")]].concat();
     tokio::join!(consume(consumer, messages, work), repair);
     assert_worked_once_in_order(&database, 3).await;
 }

@@ -1,6 +1,10 @@
 //! Spans and metrics of a consumer.
 
+use inboxd::consumer::broker::MemorySource;
+
 use super::{rules::consume, *};
+
+const LABELS: &str = r#"{inbox="public.inbox",consumer="billing"}"#;
 
 #[tokio::test]
 async fn a_handler_runs_in_a_span_with_the_names_of_opentelemetry() {
@@ -45,6 +49,16 @@ async fn duplicates_retries_and_dead_letters_are_counted() {
         .with_attempts(3)
         .with_batches(4, PATIENCE);
     consume(consumer, messages.into(), work).await;
+    let postponed = MemorySource::new([message("late", "sound")]);
+    let is_shown = async || {
+        let text = recorder.handle().render();
+        let has = |series: &str| text.contains(&series.replace("{}", LABELS));
+        (has("waiting_messages{} 1\n") && has("oldest_waiting_seconds{} 1.")).then_some(())
+    };
+    let handler = async |_, _| Err(Failure::retry_after(PATIENCE, "not yet"));
+    let run =
+        super::consumer(&database.pool).run(postponed, eventually("the gauges", is_shown), handler);
+    run.await.unwrap();
     let text = recorder
         .handle()
         .render()

@@ -22,17 +22,15 @@ const BATCH: usize = 100;
 const MARGIN: usize = 1_000;
 
 /// The name, the table of a loop by hand, and the size of a batch.
-const VARIANTS: [(&str, Option<&str>, usize); 6] = [
-    ("by hand, ordinary table", Some("ordinary"), 1),
-    ("by hand, inbox", Some("inbox"), 1),
-    ("library, inbox", None, 1),
-    ("batches by hand, ordinary table", Some("ordinary"), BATCH),
-    ("batches by hand, inbox", Some("inbox"), BATCH),
-    ("batches of the library, inbox", None, BATCH),
+const VARIANTS: [(&str, Option<&str>, usize); 4] = [
+    ("by hand", Some("inbox"), 1),
+    ("library", None, 1),
+    ("batches by hand", Some("inbox"), BATCH),
+    ("batches of the library", None, BATCH),
 ];
 
 /// The variants whose rates are divided, round by round.
-const RATIOS: [(usize, usize); 3] = [(2, 1), (5, 0), (5, 4)];
+const RATIOS: [(usize, usize); 2] = [(1, 0), (3, 2)];
 
 #[derive(Default)]
 struct Round {
@@ -143,9 +141,6 @@ impl ByHand<'_> {
 pub(super) async fn compare<B: Broker>(broker: B) {
     let server = Server::start(&[("fsync", "on")]);
     let database = prepare(server.database().await).await;
-    let ordinary = "create table ordinary (message_id uuid primary key,
-        topic varchar(255) not null, processed_at timestamptz default now())";
-    database.execute(ordinary).await;
     let (pool, mut rates) = (&database.pool, [[0.0; VARIANTS.len()]; ROUNDS]);
     for (number, rates) in rates.iter_mut().enumerate() {
         // Short turns in a changing order, so that noise hits all variants alike.
@@ -189,20 +184,36 @@ fn print(name: &str, digits: usize, mut values: [f64; ROUNDS]) {
     println!("{name:58} {median:.digits$} ({least:.digits$}–{most:.digits$})");
 }
 
-/// Prints the resident memory of this process while it works through a million messages.
-pub(super) async fn memory(broker: impl Broker) {
+/// Prints the resident memory of this process while it works through 1,000 messages of 900 kB
+/// with a slow handler.
+pub(super) async fn memory<B: Broker>(broker: B) {
     let server = Server::start(&[("fsync", "on")]);
     let database = prepare(server.database().await).await;
-    let round = Round::publish(&broker, 1_000_000).await;
-    let watch = async {
-        for mark in (0..=round.messages).step_by(100_000) {
-            while round.done.get() < mark {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            let status = std::fs::read_to_string("/proc/self/status").unwrap();
-            let resident = status.lines().find(|line| line.starts_with("VmRSS"));
-            println!("after {mark} messages: {}", resident.unwrap());
-        }
+    for id in 0..1_000 {
+        broker.publish(&[message(id, &"x".repeat(900_000))]).await;
+    }
+    let resident_mib = || {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        line.unwrap()
+            .trim_end_matches("kB")
+            .trim()
+            .parse::<u64>()
+            .unwrap()
+            / 1_024
     };
-    tokio::join!(watch, round.with_library(&broker, &database.pool, BATCH));
+    let (before, most) = (resident_mib(), Cell::new(0));
+    let handler = async |transaction, delivery| {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        most.set(most.get().max(resident_mib()));
+        work(transaction, delivery).await
+    };
+    let run =
+        consumer(&database.pool).run(broker.source().await, worked(&database, 1_000), handler);
+    run.await.unwrap();
+    println!(
+        "{}: {before} MiB before, {} MiB at most",
+        B::Source::SYSTEM,
+        most.get()
+    );
 }

@@ -34,7 +34,7 @@ async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_sa
     let error = process(&inbox, &database.pool, &message).await.unwrap_err();
     assert_eq!(
         (error.kind(), error.disposition()),
-        (ErrorKind::Unusable, Disposition::Pause),
+        (ErrorKind::Blocked, Disposition::Pause),
         "{error}"
     );
 }
@@ -63,12 +63,12 @@ async fn a_missing_partition_is_distinguished_from_a_message_that_is_too_old() {
         ),
         (
             MessageId::from_event(old, "a"),
-            ErrorKind::OutsideRetention,
+            ErrorKind::Rejected,
             Disposition::Reject,
         ),
         (
             MessageId::new("not a UUIDv7"),
-            ErrorKind::OutsideRetention,
+            ErrorKind::Rejected,
             Disposition::Reject,
         ),
     ] {
@@ -92,13 +92,13 @@ async fn an_error_of_the_server_decides_what_becomes_of_the_message() {
         create trigger zz_fail before insert on inbox for each row execute function fail()";
     database.execute(trigger).await;
     for (code, kind, disposition) in [
-        ("55P03", ErrorKind::InProgress, Disposition::Retry),
+        ("55P03", ErrorKind::Locked, Disposition::Retry),
         ("40P01", ErrorKind::Conflict, Disposition::Retry),
-        ("53200", ErrorKind::TooManyMessages, Disposition::Retry),
+        ("53200", ErrorKind::Blocked, Disposition::Pause),
         ("53100", ErrorKind::Unavailable, Disposition::Pause),
         ("57014", ErrorKind::Unavailable, Disposition::Pause),
-        ("IX002", ErrorKind::Unusable, Disposition::Pause),
-        ("42501", ErrorKind::Unusable, Disposition::Pause),
+        ("IX002", ErrorKind::Blocked, Disposition::Pause),
+        ("42501", ErrorKind::Blocked, Disposition::Pause),
         ("23514", ErrorKind::NoPartition, Disposition::Pause),
         ("P0001", ErrorKind::Database, Disposition::Retry),
     ] {
@@ -175,6 +175,22 @@ async fn a_cause_is_recognised_however_the_handler_wraps_it() {
         }
     }
     for wrap in wrappers() {
+        let too_many = async |mut transaction: HandlerTransaction| {
+            let query = (0..80_000).fold(sqlx::query("select"), |query, n| query.bind(n));
+            query.execute(&mut *transaction).await.map_err(wrap)
+        };
+        let result = inbox.process(&database.pool, &message, too_many).await;
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::Handler);
+        for error in [
+            || sqlx::Error::PoolTimedOut,
+            || std::io::Error::other("reset").into(),
+        ] {
+            let away = async |_| Err::<(), _>(wrap(error()));
+            let result = inbox.process(&database.pool, &message, away).await;
+            assert_eq!(result.unwrap_err().kind(), ErrorKind::Unavailable);
+        }
+    }
+    for wrap in wrappers() {
         let reject = async |_| Err::<(), _>(wrap(Failure::reject("no stock")));
         let error = inbox
             .process(&database.pool, &message, reject)
@@ -183,6 +199,44 @@ async fn a_cause_is_recognised_however_the_handler_wraps_it() {
         assert_eq!(error.kind(), ErrorKind::Rejected);
         assert_eq!(error.to_string().matches("no stock").count(), 1, "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_report_of_the_whole_chain_has_the_error_of_the_database_once() {
+    let database = database().await;
+    let (inbox, message) = (create_tables(&database).await, message("order-1"));
+    let result = inbox.process(&database.pool, &message, async |mut transaction| {
+        let result = sqlx::query("select missing()")
+            .execute(&mut *transaction)
+            .await;
+        result.map_err(|error| anyhow::Error::new(Failure::retry(error)).context("booking"))
+    });
+    let error = result.await.unwrap_err();
+    let report = format!("{:#}", anyhow::Error::new(error.clone()));
+    assert_eq!(report.matches("does not exist").count(), 1, "{report}");
+
+    // The library's own error keeps its kind when a handler passes it on.
+    let nested = async |_| Err::<(), _>(anyhow::Error::new(error.clone()));
+    let result = inbox.process(&database.pool, &message, nested).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Blocked);
+}
+
+#[tokio::test]
+async fn a_constraint_that_fails_at_commit_is_named_and_the_handler_is_not_blamed() {
+    let database = database().await;
+    let (inbox, message) = (create_tables(&database).await, message("order-1"));
+    let table = "create table late (id int unique initially deferred); insert into late values (1)";
+    database.execute(table).await;
+    let result = inbox.process(&database.pool, &message, async |mut transaction| {
+        sqlx::query("insert into late values (1)")
+            .execute(&mut *transaction)
+            .await
+    });
+    let text = result.await.unwrap_err().to_string();
+    assert!(
+        text.contains("late_id_key") && !text.contains("handler"),
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -225,7 +279,7 @@ async fn an_expired_or_poisonous_message_fails_alone_in_its_batch() {
         kinds,
         [
             None,
-            Some(ErrorKind::OutsideRetention),
+            Some(ErrorKind::Rejected),
             None,
             Some(ErrorKind::Handler),
             None
@@ -250,7 +304,7 @@ async fn an_overflow_in_the_inbox_rejects_a_message_only_for_its_own_value() {
         create table inbox (message_id int unique, number int default nextval('numbers'))";
     database.execute(table).await;
     for (id, kind) in [
-        ("1", ErrorKind::Unusable),
+        ("1", ErrorKind::Blocked),
         ("3000000000", ErrorKind::Rejected),
     ] {
         assert_eq!(errors_of_batch(&database, &[id]).await, [Some(kind)]);
@@ -265,7 +319,7 @@ async fn a_message_that_a_policy_of_the_inbox_refuses_waits_alone() {
         create policy some_ids on inbox using (message_id <> 'b')";
     scenario.app.execute(table).await;
     let errors = errors_of_batch(&scenario.app, &["a", "b", "c"]).await;
-    assert_eq!(errors, [None, Some(ErrorKind::Unusable), None]);
+    assert_eq!(errors, [None, Some(ErrorKind::Blocked), None]);
 }
 
 #[tokio::test]
@@ -275,7 +329,7 @@ async fn messages_wait_while_the_inbox_has_a_rule() {
         create rule ignored as on update to inbox do instead nothing";
     database.execute(table).await;
     let errors = errors_of_batch(&database, &["a"]).await;
-    assert_eq!(errors, [Some(ErrorKind::Unusable)]);
+    assert_eq!(errors, [Some(ErrorKind::Blocked)]);
 }
 
 #[tokio::test]
@@ -295,5 +349,5 @@ async fn messages_wait_while_the_server_prevents_a_wraparound() {
     sqlx::raw_sql(rename).execute(&mut lock).await.unwrap();
     admin.execute("vacuum freeze").await;
     let errors = errors_of_batch(admin, &["a"]).await;
-    assert_eq!(errors, [Some(ErrorKind::Unavailable)]);
+    assert_eq!(errors, [Some(ErrorKind::Blocked)]);
 }

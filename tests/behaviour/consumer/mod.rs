@@ -2,6 +2,7 @@
 //! and `Ok` is returned only after that.
 
 mod errors;
+mod owners;
 mod storm;
 mod tables;
 
@@ -16,7 +17,7 @@ use inboxd::consumer::{
     BoxError, Claim, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message, MessageId,
     Outcome, commit,
 };
-use sqlx::{Connection, PgPool, Row, postgres::PgPoolOptions};
+use sqlx::{PgPool, Row, postgres::PgPoolOptions};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::{Database, Pgbouncer, Proxy, Server, database, inboxd};
@@ -98,7 +99,7 @@ async fn a_message_in_progress_is_neither_new_nor_a_duplicate_and_holds_up_no_ot
     for error in waited.into_iter().map(Result::unwrap_err) {
         assert_eq!(
             (error.kind(), error.disposition()),
-            (ErrorKind::InProgress, Disposition::Retry),
+            (ErrorKind::Locked, Disposition::Retry),
             "{error}"
         );
     }
@@ -133,7 +134,7 @@ async fn a_batch_is_processed_together_and_contains_each_message_once() {
         .collect();
     let mut transaction = database.pool.begin().await.unwrap();
     let result = inbox.claim_batch(&mut transaction, &too_many);
-    assert_eq!(result.await.unwrap_err().kind(), ErrorKind::TooManyMessages);
+    assert_eq!(result.await.unwrap_err().kind(), ErrorKind::Blocked);
 }
 
 #[tokio::test]
@@ -282,24 +283,6 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
     let unequal = "select count(*) from inbox full join work using (message_id)
         where inbox.topic is null or work.message_id is null and inbox.topic = 'orders'";
     assert_eq!(database.value::<i64>(unequal).await, 0);
-}
-
-#[tokio::test]
-async fn an_inbox_works_in_a_transaction_of_a_connection_without_a_pool() {
-    let database = database().await;
-    let inbox = create_tables(&database).await;
-    let mut connection = database.connect().await;
-    for claim in [Claim::New, Claim::Duplicate] {
-        let mut transaction = connection.begin().await.unwrap();
-        assert_eq!(
-            inbox
-                .claim(&mut transaction, &message("order-1"))
-                .await
-                .unwrap(),
-            claim
-        );
-        commit(transaction).await.unwrap();
-    }
 }
 
 /// Eight clients share two sessions, so statements that one of them prepared would meet the

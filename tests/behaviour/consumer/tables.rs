@@ -173,3 +173,56 @@ async fn a_clash_with_another_unique_key_is_no_duplicate() {
         assert!(error.to_string().contains("another unique key"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_long_topic_is_cut_unless_it_is_part_of_the_key() {
+    let database = database().await;
+    let inbox = create_tables(&database).await;
+    let long = [Message::new(message("a").id, "é".repeat(256))];
+    assert_eq!(claim(&inbox, &database, &long).await.unwrap(), [true]);
+    assert_eq!(
+        database
+            .value::<i32>("select length(topic) from inbox")
+            .await,
+        255
+    );
+
+    let keyed =
+        "create table keyed (message_id text, topic varchar(255), unique (topic, message_id))";
+    database.execute(keyed).await;
+    let result = claim(&Inbox::new("keyed").unwrap(), &database, &long).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Rejected);
+}
+
+#[tokio::test]
+async fn a_column_can_be_null_unless_it_is_part_of_the_key() {
+    let database = database().await;
+    let table = "create table inbox (
+        tenant text, message_id text, note int default 7, unique (tenant, message_id))";
+    database.execute(table).await;
+    let inbox = Inbox::new("inbox").unwrap();
+    let row = |id, tenant: Option<&str>, note: Option<i32>| {
+        message(id)
+            .with_optional("tenant", tenant)
+            .with_optional("note", note)
+    };
+    let batch = [row("a", Some("t"), None), row("b", Some("t"), Some(1))];
+    assert_eq!(claim(&inbox, &database, &batch).await.unwrap(), [true; 2]);
+    let notes =
+        database.value::<Vec<Option<i32>>>("select array_agg(note order by note) from inbox");
+    assert_eq!(notes.await, [Some(1), None]);
+    let result = claim(&inbox, &database, &[row("c", None, None)]).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Rejected);
+}
+
+#[tokio::test]
+async fn a_required_column_that_a_trigger_fills_needs_no_value() {
+    let database = database().await;
+    let table = "create table inbox (message_id text unique, who text not null);
+        create function fill() returns trigger language plpgsql as
+        $$ begin new.who = user; return new; end $$;
+        create trigger fill before insert on inbox for each row execute function fill()";
+    database.execute(table).await;
+    let new = claim(&Inbox::new("inbox").unwrap(), &database, &[message("a")]).await;
+    assert_eq!(new.unwrap(), [true]);
+}

@@ -14,13 +14,14 @@ use rdkafka::{
     error::{KafkaError, RDKafkaErrorCode as Code},
     message::{Message, OwnedMessage},
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::offsets::{Offsets, Partitions};
 use crate::consumer::{BoxError, broker::SourceError, lock};
 
-/// The most messages buffered between the polling thread and the consumer. librdkafka buffers more.
-const BUFFER: usize = 1_000;
+/// The size of the buffer between the polling thread and the consumer. A message counts as at least
+/// a thousandth of it. librdkafka buffers up to 64 MiB more.
+const BUFFER_BYTES: usize = 16 << 20;
 /// If the buffer stays full for this long, the polling thread pauses its Kafka partitions.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -35,12 +36,13 @@ const BAD_CERTIFICATE: [&str; 4] = [
 ];
 
 type Fetched = (OwnedMessage, Arc<Offsets>);
+type Buffer = mpsc::UnboundedSender<(Fetched, OwnedSemaphorePermit)>;
 
 /// The handle of the polling thread. Dropping it commits the last offsets and leaves the group.
 pub(super) struct Member {
     /// A weak reference, because dropping the Kafka client blocks and must not stall an async task.
     pub(super) client: Weak<BaseConsumer<Group>>,
-    pub(super) messages: mpsc::Receiver<Fetched>,
+    pub(super) messages: mpsc::UnboundedReceiver<(Fetched, OwnedSemaphorePermit)>,
     pub(super) problems: mpsc::Receiver<SourceError>,
     pub(super) ended: oneshot::Receiver<()>,
 }
@@ -53,18 +55,14 @@ pub(super) struct Group {
 }
 
 impl Member {
-    pub(super) fn join(
-        config: &ClientConfig,
-        topics: &[String],
-        prefetch: usize,
-    ) -> Result<Self, BoxError> {
+    pub(super) fn join(config: &ClientConfig, topics: &[String]) -> Result<Self, BoxError> {
         let consumer = config
             .create_with_context(Group::default())
             .map_err(super::refused)?;
         let consumer: Arc<BaseConsumer<_>> = Arc::new(consumer);
         consumer.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
         let client = Arc::downgrade(&consumer);
-        let (send, messages) = mpsc::channel(prefetch.clamp(BUFFER / 10, BUFFER));
+        let (send, messages) = mpsc::unbounded_channel();
         let (report, problems) = mpsc::channel(16);
         let (end, ended) = oneshot::channel();
         let work = move || {
@@ -152,12 +150,13 @@ impl ConsumerContext for Group {
 /// Receives messages until the member is dropped or the client fails.
 fn consume(
     consumer: &BaseConsumer<Group>,
-    messages: &mpsc::Sender<Fetched>,
+    messages: &Buffer,
     problems: &mpsc::Sender<SourceError>,
 ) {
     let group = consumer.context();
     // Messages that do not fit in the buffer. A new partition can deliver even during a pause.
     let mut unsent = VecDeque::new();
+    let room = Arc::new(Semaphore::new(BUFFER_BYTES));
     let (mut is_paused, mut stored_at) = (false, Instant::now());
     while !messages.is_closed() {
         match consumer.poll(POLL_TIMEOUT) {
@@ -183,8 +182,8 @@ fn consume(
         } else {
             PAUSE_AFTER
         };
-        let is_full = !hand_over(&mut unsent, messages, max_wait)
-            || is_paused && messages.capacity() < messages.max_capacity() / 2;
+        let is_full = !hand_over(&mut unsent, messages, &room, max_wait)
+            || is_paused && room.available_permits() < BUFFER_BYTES / 2;
         if is_full || is_paused {
             set_paused(consumer, is_full);
             is_paused = is_full;
@@ -204,15 +203,24 @@ fn receive(consumer: &BaseConsumer<Group>, message: OwnedMessage) -> Fetched {
 
 /// Moves messages into the consumer's buffer, and returns `false` if it is still full after
 /// `max_wait`. The wait is short because a member that stops polling is evicted from its group.
-fn hand_over<T>(unsent: &mut VecDeque<T>, messages: &mpsc::Sender<T>, max_wait: Duration) -> bool {
+fn hand_over(
+    unsent: &mut VecDeque<Fetched>,
+    messages: &Buffer,
+    room: &Arc<Semaphore>,
+    max_wait: Duration,
+) -> bool {
     let start = Instant::now();
-    while let Some(message) = unsent.pop_front() {
-        if let Err(error) = messages.try_send(message) {
-            unsent.push_front(error.into_inner());
-            if start.elapsed() >= max_wait || messages.is_closed() {
-                return false;
+    while let Some((message, _)) = unsent.front() {
+        let size = message.payload().map_or(0, <[u8]>::len);
+        let size = size.clamp(BUFFER_BYTES / 1_000, BUFFER_BYTES) as u32;
+        match Arc::clone(room).try_acquire_many_owned(size) {
+            Ok(permit) => {
+                if let Some(next) = unsent.pop_front() {
+                    let _ = messages.send((next, permit));
+                }
             }
-            thread::sleep(Duration::from_millis(5));
+            Err(_) if start.elapsed() >= max_wait || messages.is_closed() => return false,
+            Err(_) => thread::sleep(Duration::from_millis(5)),
         }
     }
     true

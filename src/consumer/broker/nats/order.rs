@@ -4,16 +4,15 @@
 
 use async_nats::jetstream::{
     consumer::{DeliverPolicy, Info},
-    message::StreamMessage,
-    stream::{RawMessageErrorKind, Stream},
+    stream::Stream,
 };
 
-use super::{Fetched, SourceError, filters, permanent, pull::Puller};
+use super::{Fetched, SourceError, permanent, pull::Puller, stored::Stored};
 
 pub(super) struct Order {
     stream: Stream,
     consumer: String,
-    filters: Vec<String>,
+    stored: Stored,
     /// All messages up to this stream sequence number were passed to the consumer or acknowledged.
     passed: u64,
     /// The consumer sequence number of the latest delivery. A jump in it reveals missed deliveries.
@@ -25,7 +24,11 @@ pub(super) struct Order {
 }
 
 impl Order {
-    pub(super) fn new(stream: Stream, consumer: &Info) -> Result<Self, SourceError> {
+    pub(super) fn new(
+        stream: Stream,
+        stored: Stored,
+        consumer: &Info,
+    ) -> Result<Self, SourceError> {
         let passed = match consumer.config.deliver_policy {
             DeliverPolicy::All => 0,
             DeliverPolicy::ByStartSequence { start_sequence } => start_sequence.saturating_sub(1),
@@ -38,7 +41,7 @@ impl Order {
         Ok(Self {
             stream,
             consumer: consumer.name.clone(),
-            filters: filters(&consumer.config),
+            stored,
             passed,
             number: 0,
             has_gap: false,
@@ -53,7 +56,7 @@ impl Order {
         };
         let sequence = fetched.message.sequence;
         if self.has_gap
-            && let Some(message) = self.first_missed_before(sequence).await?
+            && let Some(message) = self.stored.first_in(self.passed + 1..sequence).await?
         {
             self.passed = message.sequence;
             self.waiting = Some(fetched);
@@ -80,25 +83,5 @@ impl Order {
         }
         self.number = fetched.number.unwrap_or(self.number);
         Ok(fetched)
-    }
-
-    async fn first_missed_before(&self, end: u64) -> Result<Option<StreamMessage>, SourceError> {
-        let (start, mut found) = (self.passed + 1, Vec::new());
-        if start >= end {
-            return Ok(None);
-        }
-        for filter in &self.filters {
-            match self
-                .stream
-                .get_first_raw_message_by_subject(filter, start)
-                .await
-            {
-                Ok(message) => found.push(message),
-                Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let first = found.into_iter().min_by_key(|message| message.sequence);
-        Ok(first.filter(|message| message.sequence < end))
     }
 }

@@ -3,7 +3,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -23,7 +26,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::Fetched;
+use super::{Demand, Fetched};
 use crate::consumer::{BoxError, lock};
 
 /// How long a pull request waits at the NATS server for messages. It also delays a shutdown.
@@ -35,6 +38,10 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for acks to free prefetch space, before pulling a smaller batch than usual.
 const ROOM_TIMEOUT: Duration = Duration::from_millis(20);
 
+/// The most bytes in the answer to one pull request, unless the server allows larger messages. The
+/// server disconnects a client for which 64 MiB are pending.
+const PULL_BYTES: usize = 8 << 20;
+
 pub(super) struct Puller {
     pub(super) outstanding: Arc<Outstanding>,
     messages: mpsc::UnboundedReceiver<Result<Fetched, BoxError>>,
@@ -44,10 +51,11 @@ pub(super) struct Puller {
 /// The JetStream messages that were fetched but are not acknowledged yet.
 pub(super) struct Outstanding {
     client: Client,
-    /// The subject to send each message's ack to, by the message's consumer sequence number.
-    replies: Mutex<BTreeMap<u64, Subject>>,
+    /// The subject for each message's ack, and its size, by its consumer sequence number.
+    replies: Mutex<BTreeMap<u64, (Subject, usize)>>,
+    bytes: AtomicUsize,
     has_room: Notify,
-    prefetch: usize,
+    demand: Demand,
     pub(super) revoked: CancellationToken,
 }
 
@@ -59,22 +67,26 @@ struct Task {
     outstanding: Arc<Outstanding>,
     messages: mpsc::UnboundedSender<Result<Fetched, BoxError>>,
     latest_number: u64,
+    /// How often the client had connected at the start. It reconnects without reporting an error.
+    connects: u64,
 }
 
 impl Puller {
     pub(super) async fn start(
         context: jetstream::Context,
         consumer: PullConsumer,
-        prefetch: usize,
+        demand: Demand,
     ) -> Result<Self, BoxError> {
         let client = context.client();
+        let connects = client.statistics().connects.load(Ordering::Relaxed);
         let reply_subject = Subject::from(client.new_inbox());
         let subscriber = client.subscribe(reply_subject.clone()).await?;
         let outstanding = Arc::new(Outstanding {
             client,
             replies: Mutex::default(),
             has_room: Notify::new(),
-            prefetch,
+            bytes: AtomicUsize::new(0),
+            demand,
             revoked: CancellationToken::new(),
         });
         let (sender, messages) = mpsc::unbounded_channel();
@@ -86,6 +98,7 @@ impl Puller {
             outstanding: Arc::clone(&outstanding),
             messages: sender,
             latest_number: 0,
+            connects,
         };
         let task = AbortOnDropHandle::new(tokio::spawn(task.run()));
         Ok(Self {
@@ -111,9 +124,10 @@ impl Puller {
 
 impl Outstanding {
     pub(super) async fn ack(&self, number: u64) -> Result<(), BoxError> {
-        let reply = lock(&self.replies)
+        let (reply, size) = lock(&self.replies)
             .remove(&number)
             .ok_or("it is acknowledged already")?;
+        self.bytes.fetch_sub(size, Ordering::Relaxed);
         if self.room() >= self.request_size() {
             self.has_room.notify_waiters();
         }
@@ -121,16 +135,21 @@ impl Outstanding {
     }
 
     fn room(&self) -> usize {
-        self.prefetch.saturating_sub(lock(&self.replies).len())
+        if self.bytes.load(Ordering::Relaxed) >= self.demand.prefetch_bytes {
+            return 0;
+        }
+        self.demand
+            .prefetch
+            .saturating_sub(lock(&self.replies).len())
     }
 
     fn request_size(&self) -> usize {
-        self.prefetch.div_ceil(4)
+        self.demand.prefetch.div_ceil(4)
     }
 
     async fn reply_to_all(&self, kind: AckKind) {
         let replies: Vec<_> = lock(&self.replies).values().cloned().collect();
-        for reply in replies {
+        for (reply, _) in replies {
             let _ = self.client.publish(reply, kind.into()).await;
         }
     }
@@ -163,7 +182,9 @@ impl Task {
     /// Sends one pull request, if the prefetch limit allows it, and receives its messages.
     async fn request(&mut self) -> Result<(), BoxError> {
         let outstanding = &self.outstanding;
-        if outstanding.client.connection_state() != State::Connected {
+        let client = &outstanding.client;
+        let connects = client.statistics().connects.load(Ordering::Relaxed);
+        if client.connection_state() != State::Connected || connects != self.connects {
             return Err("the connection is lost".into());
         }
         if outstanding.room() < outstanding.request_size() {
@@ -181,7 +202,12 @@ impl Task {
             Duration::ZERO => PULL_EXPIRES,
             limit => PULL_EXPIRES.min(limit),
         });
+        let mut max_bytes = PULL_BYTES.max(2 * client.server_info().max_payload);
+        if let Ok(limit @ 1..) = usize::try_from(config.max_bytes) {
+            max_bytes = max_bytes.min(limit);
+        }
         let request = BatchConfig {
+            max_bytes,
             batch,
             expires,
             ..BatchConfig::default()
@@ -189,14 +215,21 @@ impl Task {
         self.consumer
             .request_batch(request, self.reply_subject.clone())
             .await?;
-        for _ in 0..batch {
+        let mut received = 0;
+        while received < batch {
             let answer = timeout(PULL_TIMEOUT, self.subscriber.next()).await;
             let message = answer.ok().flatten().ok_or("the server does not answer")?;
-            match message.status {
-                _ if message.reply.is_some() => self.receive(message)?,
-                Some(StatusCode::TIMEOUT | StatusCode::NOT_FOUND) => break,
-                _ => {
-                    let reason = message.description.as_deref().unwrap_or("no responders");
+            match (message.status, message.description.as_deref()) {
+                _ if message.reply.is_some() => {
+                    self.receive(message)?;
+                    received += 1;
+                }
+                (Some(StatusCode::TIMEOUT | StatusCode::NOT_FOUND), _) => break,
+                (_, Some("Message Size Exceeds MaxBytes")) if received > 0 => break,
+                // Since NATS 2.10, this follows the last message of the previous request.
+                (_, Some("Batch Completed")) => {}
+                (_, reason) => {
+                    let reason = reason.unwrap_or("no responders");
                     return Err(format!("the server has ended a request: {reason}").into());
                 }
             }
@@ -214,7 +247,9 @@ impl Task {
         if std::mem::replace(&mut self.latest_number, number) >= number {
             return Err("the consumer was reset or created again".into());
         }
-        lock(&self.outstanding.replies).extend(message.reply.map(|reply| (number, reply)));
+        let size = message.payload.len();
+        self.outstanding.bytes.fetch_add(size, Ordering::Relaxed);
+        lock(&self.outstanding.replies).extend(message.reply.map(|reply| (number, (reply, size))));
         let message = StreamMessage {
             subject: message.subject,
             headers: message.headers.unwrap_or_default(),

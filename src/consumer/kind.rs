@@ -1,0 +1,108 @@
+//! The kinds of errors. [`ErrorKind::rule`] is the one table that says who is to blame for each,
+//! and so what becomes of the message.
+
+/// The cause of an [`Error`](super::Error).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+#[error("error kind `{}`", self.label())]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The handler returned [`Failure::reject`](super::Failure::reject), a value does not fit its
+    /// column of the inbox, or the timestamp of a UUIDv7 is outside the inbox's retention.
+    Rejected,
+    /// The handler returned an error.
+    Handler,
+    /// The server refused the inbox row or the commit, for example for a constraint of your own.
+    Database,
+    /// The handler ignored an SQL error, or ended or kept its transaction.
+    RolledBack,
+    /// A statement timed out, exceeded a limit of the server, or lacks a table, column or
+    /// privilege. That may be a migration or an overload, or may concern only this message.
+    Blocked,
+    /// The inbox has no partition for the message.
+    NoPartition,
+    /// A lock was not granted in time. Another transaction may be processing this message.
+    Locked,
+    /// The transaction hit a deadlock or a serialization failure, and retries did not help.
+    Conflict,
+    /// The handler returned [`Failure::retry_after`](super::Failure::retry_after).
+    Postponed,
+    /// The connection was lost during COMMIT. If it did commit, the redelivery is a duplicate.
+    CommitUnknown,
+    /// The database cannot be reached, does not accept writes, or is overloaded.
+    Unavailable,
+    /// The database or the role does not exist, or a certificate is not accepted.
+    Refused,
+    /// The password is wrong, the pool is closed, the columns do not match the inbox table, or a
+    /// consumer of another name uses the inbox.
+    Misconfigured,
+    /// The broker refuses the consumer, or has a message that its client library cannot parse.
+    Broker,
+}
+
+/// What to do with a delivery that was not processed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Disposition {
+    /// Let the broker redeliver the message after a pause.
+    Retry,
+    /// Dead-letter the message, because no later delivery can succeed.
+    Reject,
+    /// Keep the message and stop consuming for a while. The message is probably not at fault.
+    Pause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blame {
+    /// The message or its handler. The failure uses up an attempt.
+    Message,
+    /// An outage, unless other messages are committed while this one keeps failing.
+    Unclear,
+    /// Nobody. The message only has to wait for its turn.
+    Nobody,
+    /// The database, the broker or the settings. No message can be processed.
+    Outage,
+}
+
+impl ErrorKind {
+    /// Returns the label for metrics, the blame, and the cause with its remedy.
+    fn rule(self) -> (&'static str, Blame, &'static str) {
+        use Blame::{Message, Nobody, Outage, Unclear};
+        match self {
+            Self::Rejected => ("rejected", Message, "the message was rejected"),
+            Self::Handler => ("handler", Message, "the handler failed"),
+            Self::Database => ("database", Message, "the database refused the message"),
+            Self::RolledBack => ("rolled_back", Message, ROLLED_BACK),
+            Self::Blocked => ("blocked", Unclear, "the database cannot run a statement"),
+            Self::NoPartition => ("no_partition", Unclear, NO_PARTITION),
+            Self::Locked => ("locked", Nobody, LOCKED),
+            Self::Conflict => ("conflict", Nobody, "the transaction collided with others"),
+            Self::Postponed => ("postponed", Nobody, "the handler postponed the message"),
+            Self::CommitUnknown => ("commit_unknown", Nobody, COMMIT_UNKNOWN),
+            Self::Unavailable => ("unavailable", Outage, "the database is not available"),
+            Self::Refused => ("refused", Outage, "cannot log in to the database"),
+            Self::Misconfigured => ("misconfigured", Outage, "the consumer's settings are wrong"),
+            Self::Broker => ("broker", Outage, "cannot consume from the broker"),
+        }
+    }
+
+    pub(super) fn label(self) -> &'static str {
+        self.rule().0
+    }
+
+    pub(super) fn blame(self) -> Blame {
+        self.rule().1
+    }
+
+    pub(super) fn description(self) -> &'static str {
+        self.rule().2
+    }
+}
+
+const ROLLED_BACK: &str = "the server rolled back instead of committing; a handler must return \
+    the SQL errors that it meets, and must not end or keep its transaction";
+const NO_PARTITION: &str = "the inbox has no partition for this message; check `inboxd status`, \
+    and see Inbox::partitioned_by_message_id if ids are UUIDv7";
+const LOCKED: &str = "another transaction is processing this message, or holds a lock that it \
+    needs; do not acknowledge the message";
+const COMMIT_UNKNOWN: &str = "the connection was lost during COMMIT; do not acknowledge the \
+    message; the next delivery shows the result";
