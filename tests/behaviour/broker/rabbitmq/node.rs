@@ -64,11 +64,11 @@ pub(super) fn node() -> &'static Node {
             .env("RABBITMQ_LOG_BASE", file("log"))
             .env("RABBITMQ_PID_FILE", file("pid"))
             .env("RABBITMQ_DIST_PORT", distribution.to_string())
-            // Its schedulers would otherwise spin on the cores that the other tests need. The tick
-            // lets a short consumer timeout fire.
+            // Several schedulers would spin on the cores that the other tests need, and take over a
+            // minute to start on a busy machine. The tick lets a short consumer timeout fire.
             .env(
                 "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
-                "+sbwt none +sbwtdcpu none +sbwtdio none -rabbit channel_tick_interval 200",
+                "+S 1:1 +sbwt none +sbwtdcpu none +sbwtdio none -rabbit channel_tick_interval 200",
             )
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_EPMD_PORT", mapper.to_string())
