@@ -27,6 +27,9 @@ use crate::consumer::{
 /// The pause after a database failure, so that waiting messages do not flood it with connections.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
+pub(super) const RETURNED_TOO_OFTEN: &str =
+    "the broker has delivered it too often; it may crash the process";
+
 pub(super) enum Ending {
     /// The batch is done and can be acknowledged. The connection can be reused for the next batch.
     Settled(Option<Lease>),
@@ -116,6 +119,10 @@ impl Consumer {
             }
             for &index in &new {
                 *culprit = Some(index);
+                let is_first = !self.has_met_new_message.swap(true, Ordering::Relaxed);
+                if is_first && batch[index].receipt.may_have_crashed() {
+                    return Err(Error::new(ErrorKind::Rejected, RETURNED_TOO_OFTEN));
+                }
                 let (handler, delivery) = (handler.clone(), batch[index].delivery.clone());
                 let limit = self.timeout.saturating_sub(start.elapsed());
                 let handling = shared.clone().handle(move |transaction| {

@@ -1,6 +1,10 @@
 //! [`Consumer`] and the builder methods that configure it.
 
-use std::{fmt, sync::atomic::AtomicUsize, time::Duration};
+use std::{
+    fmt,
+    sync::atomic::{AtomicBool, AtomicUsize},
+    time::Duration,
+};
 
 use sqlx::PgPool;
 use tracing::Span;
@@ -38,6 +42,7 @@ pub struct Consumer {
     pub(super) shutdown_timeout: Duration,
     pub(super) health: Health,
     pub(super) processed: AtomicUsize,
+    pub(super) has_met_new_message: AtomicBool,
 }
 
 impl Consumer {
@@ -70,6 +75,7 @@ impl Consumer {
             shutdown_timeout: Duration::from_secs(20),
             health: Health::default(),
             processed: AtomicUsize::new(0),
+            has_met_new_message: AtomicBool::new(false),
         }
     }
 

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     ANSWER_TIMEOUT, CONNECT_TIMEOUT, Consumer, Delivery, Receipt, Source, SourceError, Status,
-    attempt::{Ending, panic_error},
+    attempt::{Ending, RETURNED_TOO_OFTEN, panic_error},
     dead_letter,
     health::{GRACE, Problem},
     queue::{Held, Queue},
@@ -228,9 +228,7 @@ impl Consumer {
             };
             delivery.key = delivery.key.take().or_else(|| key.clone());
             if receipt.is_exhausted() {
-                return Err(
-                    "the broker has delivered it too often; it may crash the process".into(),
-                );
+                return Err(RETURNED_TOO_OFTEN.into());
             }
             let id = if self.has_own_ids {
                 id.for_consumer(&self.name)

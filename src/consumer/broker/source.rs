@@ -86,6 +86,12 @@ pub trait Receipt: Send + Sync {
         usize::MAX
     }
 
+    /// Whether the message has returned as often as after a series of crashes. If no new message of
+    /// this run comes before it, it is the one at which the last run ended, and is dead-lettered.
+    fn may_have_crashed(&self) -> bool {
+        false
+    }
+
     /// Whether the message was delivered so often that the broker is about to drop it. The consumer
     /// then dead-letters it without another attempt.
     fn is_exhausted(&self) -> bool {

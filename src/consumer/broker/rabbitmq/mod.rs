@@ -43,7 +43,7 @@ const NOT_ALLOWED: u16 = 530;
 /// 2. Without an [order](super::Consumer::ordered_by), they are fetched one at a time too. One that
 ///    has to wait is copied to the back of the queue, which resets its count.
 /// 3. With an order, one that has to wait holds up all others, and the consumer does not subscribe
-///    again until it is processed. After 10 returns, a restart dead-letters the first one.
+///    again until it is processed. After 10 returns, a restart dead-letters the first new one.
 /// 4. After 15 returns, any message is dead-lettered.
 ///
 /// With an order the prefetch is constant, so only `with_prefetch` limits the memory.
@@ -307,6 +307,10 @@ impl Receipt for RabbitReceipt {
 
     fn window(&self) -> usize {
         self.standing.window
+    }
+
+    fn may_have_crashed(&self) -> bool {
+        self.standing.may_have_crashed
     }
 
     fn is_exhausted(&self) -> bool {

@@ -25,6 +25,7 @@ pub(super) struct Prefetch {
 /// What its number of returns means for a message.
 pub(super) struct Standing {
     pub(super) is_suspect: bool,
+    pub(super) may_have_crashed: bool,
     pub(super) is_exhausted: bool,
     /// How many messages the consumer may hold together with this one.
     pub(super) window: usize,
@@ -50,7 +51,7 @@ impl Prefetch {
         let average = self
             .average_bytes
             .map_or(size, |old| old - old / 64 + size / 64);
-        let is_first_of_run = self.average_bytes.replace(average).is_none();
+        self.average_bytes = Some(average);
         (self.to_search, self.parse_failures) = (self.to_search.saturating_sub(1), 0);
         let fitting = match is_ordered {
             true => prefetch,
@@ -63,12 +64,12 @@ impl Prefetch {
             self.window = fitting;
             return None;
         }
-        // With an order, the messages behind one that crashes have its count, but it comes first.
-        let quarters = if is_ordered && is_first_of_run { 2 } else { 3 };
-        let is_exhausted = returns >= limit / 4 * quarters;
+        let is_exhausted = returns >= limit / 4 * 3;
         let is_alone = is_ordered && is_suspect && !is_exhausted;
         Some(Standing {
             is_suspect,
+            // Without an order the count of the guilty message pulls ahead, and is proof enough.
+            may_have_crashed: is_ordered && returns >= limit / 2,
             is_exhausted,
             window: if is_alone { 1 } else { self.window },
         })

@@ -23,7 +23,10 @@ async fn with_an_order_it_is_the_only_dead_letter_too_and_the_order_holds() {
 }
 
 fn configured(pool: &PgPool, is_ordered: bool) -> Consumer {
-    let consumer = consumer(pool).with_batches(50, Duration::ZERO);
+    // After the crashes, a whole prefetch is processed one at a time. A small one saves time.
+    let consumer = consumer(pool)
+        .with_batches(50, Duration::ZERO)
+        .with_prefetch(100);
     match is_ordered {
         true => consumer.ordered_by(key),
         false => consumer,
@@ -92,7 +95,7 @@ async fn thirty_starts_with_a_wrong_column_in_the_handler_cost_no_message() {
             result.map(drop)
         };
         let stop = timeout(PATIENCE, failed.cancelled());
-        consumer(&database.pool)
+        configured(&database.pool, false)
             .run(broker.source().await, stop, handler)
             .await
             .unwrap();
