@@ -5,8 +5,7 @@ use super::*;
 const OTHERS: usize = 1_500;
 const CONSUMER_TIMEOUT_MS: i32 = 500;
 
-/// Long enough for 25 consumer timeouts, each with a tick of the broker and a reconnect.
-const OUTAGE: Duration = Duration::from_millis(25 * (CONSUMER_TIMEOUT_MS as u64 + 400));
+const OUTAGE: Duration = Duration::from_millis(25 * CONSUMER_TIMEOUT_MS as u64);
 
 async fn start_with_short_timeout() -> Rabbit {
     start_with(&[("x-consumer-timeout", CONSUMER_TIMEOUT_MS.into())]).await
@@ -154,7 +153,13 @@ async fn an_outage_of_25_consumer_timeouts_costs_no_message() {
                 false => proxy.cut(),
             }
             broker.publish(&numbered(0..OTHERS, 10)).await;
-            tokio::time::sleep(OUTAGE).await;
+            // The first timeouts return the prefetch. With an order, one message then stays in
+            // memory. Without one, messages keep moving to the back.
+            let stays = async || (health.waiting().1 > OUTAGE).then_some(());
+            match is_ordered {
+                true => eventually("25 timeouts without a return", stays).await,
+                false => tokio::time::sleep(2 * OUTAGE).await,
+            }
             proxy.restore();
             database
                 .execute("alter table if exists away rename to work")
