@@ -72,15 +72,26 @@ fn of_client(error: &AnyError) -> ErrorKind {
 }
 
 /// Judges a handler's error that did not come from the server. `anyhow` and `#[error(transparent)]`
-/// hide the type `sqlx::Error`, so its two outages are recognised by the text that it prints.
+/// hide the type `sqlx::Error`, so its outages are recognised by the text that it prints.
 fn of_handler(error: &AnyError) -> ErrorKind {
-    let outages = [sqlx::Error::PoolTimedOut, io::Error::other("").into()].map(|e| e.to_string());
-    let is_outage = |text: String| outages.iter().any(|outage| text.starts_with(outage));
-    match chain(error).map(ToString::to_string).any(is_outage) {
-        true => ErrorKind::Unavailable,
-        // An error of this library has its kind as its source.
-        false => find(error).copied().unwrap_or(ErrorKind::Handler),
+    let outages = [
+        (sqlx::Error::PoolTimedOut, ErrorKind::Unavailable),
+        (sqlx::Error::PoolClosed, ErrorKind::Unavailable),
+        (sqlx::Error::WorkerCrashed, ErrorKind::Unavailable),
+        (io::Error::other("").into(), ErrorKind::Unavailable),
+        (sqlx::Error::Tls("".into()), ErrorKind::Blocked),
+        (sqlx::Error::Protocol(String::new()), ErrorKind::Blocked),
+    ];
+    // sqlx reports a statement with more than 65,535 parameters as a protocol error.
+    let texts = chain(error).map(ToString::to_string);
+    for text in texts.filter(|text| !text.contains("too many arguments")) {
+        let is_printed = |(outage, _): &&(sqlx::Error, _)| text.starts_with(&outage.to_string());
+        if let Some((_, kind)) = outages.iter().find(is_printed) {
+            return *kind;
+        }
     }
+    // An error of this library has its kind as its source.
+    find(error).copied().unwrap_or(ErrorKind::Handler)
 }
 
 fn of_server(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
@@ -108,6 +119,10 @@ fn of_server(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
         code => match code.get(..2) {
             // A value is malformed or too long.
             Some("22" | "54") if is_ours => ErrorKind::Rejected,
+            // The user's own PL/pgSQL can refuse a message with any of the codes below.
+            Some("28" | "42" | "55") if !is_ours && error.routine() == Some("exec_stmt_raise") => {
+                ErrorKind::Database
+            }
             // A prepared statement, role, database, schema, table, column or privilege is missing,
             // row security refuses a row, or an object is not ready.
             Some("26" | "28" | "3D" | "3F" | "42" | "55") => ErrorKind::Blocked,

@@ -89,8 +89,9 @@ impl Consumer {
         };
         Err(Error::misconfigured(format!(
             "a consumer with another name than {name:?} uses {inbox} (session {session}), and each \
-             would skip the other's messages as duplicates; give each its own inbox, or a key with \
-             a column `consumer`, or use Consumer::with_own_ids for the new one"
+             would skip the other's messages as duplicates. If they never get the same message, \
+             give both one name. Otherwise give the new one its own inbox, or use \
+             Consumer::with_own_ids for it. Its earlier messages then count as new"
         )))
     }
 }

@@ -71,7 +71,7 @@ impl Consumer {
             attempts: 8,
             backoff: Backoff::DEFAULT,
             timeout: Duration::from_secs(300),
-            patience: Duration::from_secs(3_600),
+            patience: Duration::from_secs(600),
             shutdown_timeout: Duration::from_secs(20),
             health: Health::default(),
             processed: AtomicUsize::new(0),
@@ -183,7 +183,8 @@ impl Consumer {
 
     /// Dead-letters a message that has been [blocked](crate::consumer::ErrorKind::Blocked) for this
     /// long while others were processed, such as one whose statement always times out. The default
-    /// is an hour. Outages that stop all messages, lock waits and deadlocks never count.
+    /// is 10 minutes, because RabbitMQ takes a message back after 30, which starts the count again.
+    /// Outages that stop all messages, lock waits and deadlocks never count.
     pub fn with_patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self

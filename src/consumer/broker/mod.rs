@@ -42,7 +42,7 @@
 //! | the handler returns [`Failure::reject`], or there is no valid id | is dead-lettered at once |
 //! | the handler returns [`Failure::retry_after`] | waits that long, as often as necessary |
 //! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
-//! | it is blocked while others pass | waits for [an hour](Consumer::with_patience) |
+//! | it is blocked while others pass | waits for [10 minutes](Consumer::with_patience) |
 //! | there is an outage | waits until the outage is over, and [`Health`] reports it |
 //!
 //! An outage is an unreachable, full or read-only database, a lock or statement timeout, or a

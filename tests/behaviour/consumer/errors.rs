@@ -157,6 +157,10 @@ async fn a_cause_is_recognised_however_the_handler_wraps_it() {
             ErrorKind::Blocked,
         ),
         ("select missing()", ErrorKind::Blocked),
+        (
+            "do $$ begin raise insufficient_privilege; end $$",
+            ErrorKind::Handler,
+        ),
         ("select to_tsquery('a b')", ErrorKind::Handler),
         (
             "do $$ begin raise check_violation; end $$",
@@ -214,6 +218,11 @@ async fn a_report_of_the_whole_chain_has_the_error_of_the_database_once() {
     let error = result.await.unwrap_err();
     let report = format!("{:#}", anyhow::Error::new(error.clone()));
     assert_eq!(report.matches("does not exist").count(), 1, "{report}");
+
+    // A fault of the handler's second pool is not the message's.
+    let no_tls = async |_| Err::<(), _>(anyhow::Error::new(sqlx::Error::Tls("expired".into())));
+    let result = inbox.process(&database.pool, &message, no_tls).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Blocked);
 
     // The library's own error keeps its kind when a handler passes it on.
     let nested = async |_| Err::<(), _>(anyhow::Error::new(error.clone()));

@@ -129,6 +129,7 @@ impl RabbitSource {
     }
 
     /// States the queue's `delivery-limit` if it is not 20, because AMQP has no way to read it.
+    /// Pass `u32::MAX` for a quorum queue without a limit, which is the default of RabbitMQ 3.
     #[must_use]
     pub fn with_delivery_limit(mut self, limit: u32) -> Self {
         self.settings.delivery_limit = limit.max(4);

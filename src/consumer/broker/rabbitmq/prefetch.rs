@@ -17,6 +17,9 @@ pub(super) struct Prefetch {
     pub(super) window: usize,
     /// A moving average of the payloads' sizes, because RabbitMQ has no prefetch in bytes.
     average_bytes: Option<usize>,
+    /// Whether large messages have lowered the window. Each change returns messages, so raising it
+    /// again for those same messages could go on for ever.
+    has_shrunk: bool,
     /// How many more messages are fetched one at a time, to get past one that cannot be parsed.
     to_search: usize,
     parse_failures: u32,
@@ -36,7 +39,7 @@ impl Prefetch {
     pub(super) fn start(&mut self, demand: Demand) {
         let is_constant = demand.is_ordered && self.to_search == 0;
         self.window = if is_constant { demand.prefetch } else { 1 };
-        self.demand = demand;
+        (self.demand, self.has_shrunk) = (demand, false);
     }
 
     /// Returns `None` if the source must subscribe again with another prefetch. Small differences
@@ -60,7 +63,10 @@ impl Prefetch {
         let is_far_off =
             fitting <= self.window / 2 || fitting / 4 >= self.window || fitting == prefetch;
         let is_suspect = returns >= limit / 4;
-        if is_far_off && fitting != self.window && !is_suspect && self.to_search == 0 {
+        let may_grow = !(self.has_shrunk && message.redelivered);
+        let is_due = fitting < self.window || fitting > self.window && may_grow;
+        if is_far_off && is_due && !is_suspect && self.to_search == 0 {
+            self.has_shrunk |= fitting < self.window;
             self.window = fitting;
             return None;
         }
