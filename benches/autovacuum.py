@@ -17,7 +17,8 @@ DUE = """
     where relnamespace = current_schema::regnamespace and relkind = 'r' and (
         pg_stat_get_dead_tuples(oid) > 51 + 0.2 * reltuples
         or pg_stat_get_ins_since_vacuum(oid) > 1001 + 0.2 * reltuples
-            and ('autovacuum_vacuum_insert_threshold=-1' = any (reloptions)) is not true)"""
+            and ('autovacuum_vacuum_insert_threshold=-1' = any (reloptions)) is not true
+        or age(relfrozenxid) > current_setting('autovacuum_freeze_max_age')::int + 3)"""
 PROCESS = "select pid from pg_stat_activity where backend_type = 'autovacuum {}'"
 
 
@@ -50,8 +51,10 @@ def catch_up(clock, sql, always):
 def work(server, table):
     """All vacuums so far of the table, its partitions and its filters, with their indexes."""
     entry = (rf'vacuum [a-z ]*of table "postgres\.{table.schema}\.'
-             r".*?buffer usage: (\d+) hits, (\d+) \w+, (\d+) dirtied")
+             r".*?buffer usage: (\d+) hits, (\d+) \w+, (\d+) dirtied"
+             r"\s+WAL usage: [^\n]*? (\d+) bytes")
     total = Counter()
-    for hits, misses, dirtied in re.findall(entry, (server.folder / "log").read_text(), re.DOTALL):
-        total.update(vacuums=1, vacuum_read=int(hits) + int(misses), vacuum_dirtied=int(dirtied))
+    for figures in re.findall(entry, (server.folder / "log").read_text(), re.DOTALL):
+        hits, misses, dirtied, wal = map(int, figures)
+        total.update(vacuums=1, vacuum_read=hits + misses, vacuum_dirtied=dirtied, vacuum_wal=wal)
     return total

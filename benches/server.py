@@ -82,6 +82,7 @@ class Clock:
 class Server:
     """A private PostgreSQL. It refuses to run as root, and runs as `postgres` then."""
 
+    programs = BIN  # the folder with PostgreSQL's programs
     program = None  # see `use_program`
     baseline = None  # an earlier version, which keeps the database `baseline`
 
@@ -96,8 +97,8 @@ class Server:
 
     def initdb(self):
         arguments = "-Upostgres", "-Atrust", "-EUTF8", "--locale=C", "--no-sync"
-        subprocess.run([BIN / "initdb", "-D", self.folder / "data", *arguments], check=True,
-                       stdout=self.log, stderr=self.log, env=self.environment,
+        subprocess.run([self.programs / "initdb", "-D", self.folder / "data", *arguments],
+                       check=True, stdout=self.log, stderr=self.log, env=self.environment,
                        cwd=self.folder, **self.user)
 
     def start(self, **settings):
@@ -106,7 +107,7 @@ class Server:
                     "max_wal_size": "16GB"} | settings  # so that only time starts a checkpoint
         options = [f"--{name}={value}" for name, value in settings.items()]
         self.process = subprocess.Popen(
-            [BIN / "postgres", "-D", self.folder / "data", *options],
+            [self.programs / "postgres", "-D", self.folder / "data", *options],
             env=self.environment | self.clock.environment,
             stdout=self.log, stderr=self.log, cwd=self.folder, process_group=0, **self.user)
         while subprocess.run(["pg_isready", "-q"], env=self.environment).returncode:
@@ -140,10 +141,13 @@ class Server:
     def inboxd(self, *arguments, database="postgres"):
         wait(self.start_inboxd(*arguments, database=database))
 
-    def start_inboxd(self, *arguments, database="postgres", **variables):
+    def inboxd_output(self, *arguments):
+        return self.start_inboxd(*arguments, stdout=subprocess.PIPE).communicate()[0]
+
+    def start_inboxd(self, *arguments, database="postgres", stdout=None, **variables):
         url = {"DATABASE_URL": f"postgres://postgres@localhost/{database}?host={self.folder}"}
         program = self.baseline if database == "baseline" else self.program
-        return self.spawn([program, *arguments], stdout=self.log, stderr=self.log,
+        return self.spawn([program, *arguments], stdout=stdout or self.log, stderr=self.log,
                           env=self.clock.environment | url | variables)
 
     @contextlib.contextmanager

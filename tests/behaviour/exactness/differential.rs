@@ -146,7 +146,10 @@ async fn adopt_as_expected(scenario: &Scenario, name: &str, table: &RealTable) {
         _ => "--key",
     };
     let before = scenario.admin.schema(&[]).await;
-    run(&["--dry-run"]).await.fails(1, reason);
+    let report = run(&["--dry-run"]).await;
+    assert_eq!(report.code, Some(1), "{report:?}");
+    let findings = report.json()["findings"].to_string();
+    assert!(findings.contains(reason), "{findings}");
     run(&["--yes"]).await.fails(1, reason);
     assert_eq!(scenario.admin.schema(&[]).await, before);
     if reason == "--key" {

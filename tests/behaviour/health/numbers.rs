@@ -97,7 +97,7 @@ async fn between_runs_the_observer_only_reads() {
 #[tokio::test]
 async fn a_number_that_cannot_be_known_says_why() {
     for (track_counts, field, reason) in [
-        ("on", "duplicates_per_minute", "no guard"),
+        ("on", "duplicates_per_minute", "UUIDv7"),
         ("off", "new_per_minute", "track_counts"),
     ] {
         let scenario = Scenario::on(Server::start(&[("track_counts", track_counts)])).await;
