@@ -8,8 +8,8 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            Inserts fail, or messages can be lost or processed twice.
-            See `inboxd status` or the page.
+            {{ with $labels.database }}{{ . }}: {{ end }}Inserts fail, or messages can be lost or
+            processed twice. See `inboxd status` or the page.
 
       # The partitions last for a week, so this comes five days after the cause.
       - alert: InboxdRunwayShort
@@ -18,8 +18,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            The partitions of {{ $labels.inbox }} end in {{ $value | humanizeDuration }}.
-            Then its last day grows, or inserts of UUIDv7 ids fail.
+            {{ with $labels.database }}{{ . }}: {{ end }}The partitions of {{ $labels.inbox }} end
+            in {{ $value | humanizeDuration }}. Then its last day grows, or inserts of UUIDv7 ids
+            fail.
 
       - alert: InboxdDown
         expr: absent(inboxd_build_info)
@@ -37,7 +38,9 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.inbox }} has had no new message for 30 minutes. Check its consumers."
+          summary: >-
+            {{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.inbox }} has had no new message
+            for 30 minutes. Check its consumers.
 
       # Covers runs that fail, that do not start, and days that cannot be removed.
       - alert: InboxdWarning
@@ -45,4 +48,6 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "Maintenance needs attention. See `inboxd status` or the page."
+          summary: >-
+            {{ with $labels.database }}{{ . }}: {{ end }}Maintenance needs attention. See
+            `inboxd status` or the page.

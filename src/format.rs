@@ -41,6 +41,16 @@ pub(crate) fn count(number: impl ToString, noun: &str) -> String {
     format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
 }
 
+/// Rounds a count: `950`, `12,000`, `1.5 million` or `2 billion`.
+pub(crate) fn round_number(number: i64) -> String {
+    match number {
+        ..10_000 => number.to_string(),
+        10_000..999_500 => format!("{},000", (number + 500) / 1_000),
+        999_950_000.. => format!("{} billion", (number as f64 / 1e8).round() / 10.0),
+        _ => format!("{} million", (number as f64 / 1e5).round() / 10.0),
+    }
+}
+
 pub(crate) fn bytes(bytes: i64) -> String {
     ByteSize(bytes.unsigned_abs()).display().si().to_string()
 }

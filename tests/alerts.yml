@@ -47,6 +47,21 @@ tests:
             exp_annotations:
               summary: "Maintenance needs attention. See `inboxd status` or the page."
 
+  - name: one of two databases is failing
+    interval: 1m
+    input_series:
+      - { series: 'inboxd_status{database="a",status="failing"}', values: 0x5 }
+      - { series: 'inboxd_status{database="b",status="failing"}', values: 1x5 }
+    alert_rule_test:
+      - alertname: InboxdFailing
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, database: b, status: failing }
+            exp_annotations:
+              summary: >-
+                b: Inserts fail, or messages can be lost or processed twice.
+                See `inboxd status` or the page.
+
   - name: no service
     interval: 1m
     input_series: []

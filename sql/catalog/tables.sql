@@ -225,6 +225,7 @@ relations as materialized (
         select 'toast.' || unnest(toast.reloptions) from pg_class as toast
         where toast.oid = pg_class.reltoastrelid
       ) as storage_parameters,
+      pg_stat_get_last_vacuum_time(member.oid) as vacuumed_at,  -- only runs use it, uncached
       (select count(*) from pg_index where indrelid = member.oid) as index_count,
       array(select facts from unique_indexes where oid = member.oid order by indexrelid)
         as unique_indexes,

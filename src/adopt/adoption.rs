@@ -28,7 +28,7 @@ use crate::{
         sql_file,
         store::{self, inboxes},
     },
-    run::Context,
+    run::{Context, measure_wraparound},
 };
 
 pub(crate) struct Adoption {
@@ -183,8 +183,8 @@ impl Adoption {
         let Some(key) = self.decide(&table, &source, &mut plan.report) else {
             return Ok(plan);
         };
-        let inbox = self.describe(&table, &source, key);
-        schemas::require_free_names(session, &inbox).await?;
+        let mut inbox = self.describe(&table, &source, key);
+        schemas::choose(session, &mut inbox, &[]).await?;
         let server = catalog::server_state(session).await?;
         plan.steps = prepare(session, &inbox).await?;
         let switch = Switch {
@@ -202,6 +202,12 @@ impl Adoption {
         plan.report.add(warnings::of_usage(&inbox, &source));
         plan.report.add(warnings::of_structure(&inbox, &source));
         plan.report.notes = warnings::notes(&inbox, &source, &server);
+        if let Some(server) = measure_wraparound(session).await {
+            let advice = server.advise([(inbox.name(), inbox.policy())].into_iter());
+            plan.report
+                .notes
+                .extend(advice.into_iter().map(|one| one.text));
+        }
         plan.worth = worth::assess(session, &table, &source, &self.settings).await?;
         (plan.key, plan.source) = (inbox.key.names(), Some(source));
         Ok(plan)
@@ -241,13 +247,11 @@ impl Adoption {
 
     /// The inbox as it will be, with the old table as its only partition.
     fn describe(&self, table: &Parent, source: &Source, key: Key) -> Inbox {
-        let mut policy = Policy::default();
         let mut settings = self.settings.clone();
         if let Some(function) = source.day_function(table) {
-            policy.partition_schema = Identifier(function.schema);
-            settings.partition_schema = None;
+            settings.partition_schema = Some(function.schema);
         }
-        let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
+        let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
         let parent = Parent {
             objects: None,
             range_column: None,
@@ -300,7 +304,10 @@ impl Adoption {
             partition_by: table.partition_by(),
             ..self.settings.clone()
         };
-        let inbox = Inbox::planned(table, key, stored, settings);
+        let mut inbox = Inbox::planned(table, key, stored, settings);
+        if inbox.parent.objects.is_none() {
+            schemas::choose(session, &mut inbox, &[]).await?;
+        }
         let mut statements = comments::store_policy(&inbox);
         let days = inbox.parent.partitions.iter();
         let days = days.filter(|day| day.range().is_some());

@@ -265,18 +265,26 @@ pub(super) async fn remove_all(session: &mut Session, lock_timeout: Duration) ->
 }
 
 /// Removes the watch of an adoption that was interrupted, but not that of one which is running.
-pub(crate) async fn remove_abandoned_watch(database: &Database) -> Result<()> {
-    let session = &mut database.connect().await?;
-    // The session of an adoption that was interrupted just now needs a moment to end.
-    for _ in 0..5 {
-        if watched_tables(session).await?.is_empty() {
-            break;
-        } else if advisory_locks::try_adoption_lock(session).await? {
-            return remove_all(session, SHORT_LOCK_TIMEOUT).await;
+pub(crate) async fn remove_abandoned_watch(database: &Database) {
+    let remove = async {
+        let session = &mut database.connect().await?;
+        // The session of an adoption that was interrupted just now needs a moment to end.
+        for _ in 0..5 {
+            if watched_tables(session).await?.is_empty() {
+                break;
+            } else if advisory_locks::try_adoption_lock(session).await? {
+                return remove_all(session, SHORT_LOCK_TIMEOUT).await;
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        sleep(POLL_INTERVAL).await;
+        Ok(())
+    };
+    match remove.await {
+        Err(error) if error.kind != crate::error::ErrorKind::Unreachable => {
+            tracing::warn!("{error}")
+        }
+        _ => {}
     }
-    Ok(())
 }
 
 async fn watched_tables(session: &mut Session) -> Result<Vec<QualifiedName>> {

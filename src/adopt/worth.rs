@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::facts::Source;
 use crate::{
     error::Result,
-    format,
+    format::{self, round_number},
     inbox::{Policy, Settings},
     inspect::Parent,
     postgres::{Session, sql_file},
@@ -83,15 +83,6 @@ fn weigh(usage: Usage, retention_days: i64) -> Worth {
         (Answer::Unknown, Vec::new())
     };
     Worth { answer, reasons }
-}
-
-/// `950`, `12,000`, `1.5 million` or `70 million`
-fn round_number(number: i64) -> String {
-    match number {
-        ..10_000 => number.to_string(),
-        10_000..999_500 => format!("{},000", (number + 500) / 1_000),
-        _ => format!("{} million", (number as f64 / 1e5).round() / 10.0),
-    }
 }
 
 #[cfg(test)]

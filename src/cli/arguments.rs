@@ -27,6 +27,9 @@ pub(super) struct Arguments {
     #[arg(long, short, global = true, env = "INBOXD_CONFIG", value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 
+    /// One of the configured databases. Without it, serve, init, run, plan and status cover all.
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(super) database: Option<String>,
     /// Print JSON instead of text, also for errors and the log.
     #[arg(long, global = true)]
     pub(super) json: bool,
@@ -297,6 +300,13 @@ impl Command {
             Self::Init { dry_run, .. } | Self::Adopt(Adopt { dry_run, .. }) => !dry_run,
             other => matches!(other, Self::Run(_) | Self::Repair(_) | Self::Unmanage(_)),
         }
+    }
+
+    pub(super) fn covers_all_databases(&self) -> bool {
+        matches!(
+            self,
+            Self::Init { .. } | Self::Run(_) | Self::Plan { .. } | Self::Status
+        )
     }
 
     /// Returns the inbox that `--inbox` limits the command to. `serve` always covers all inboxes.

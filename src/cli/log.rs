@@ -11,7 +11,7 @@ use tracing_subscriber::{
 };
 
 use super::arguments::{Arguments, Command};
-use crate::config::{Config, LogFormat, Variables};
+use crate::config::{Config, LogFormat};
 
 /// Starts logging. `INBOXD_LOG` sets the filter, such as `debug` or `info,inboxd::server=debug`.
 pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
@@ -49,7 +49,7 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
 
 /// Warns of unknown `INBOXD_` environment variables. They are not errors, because Kubernetes sets
 /// such variables itself for a Service named inboxd.
-pub(super) fn warn_of_unknown(variables: &Variables, config: &Config) {
+pub(super) fn warn_of_unknown(config: &Config) {
     let program = Arguments::command();
     let flags = program
         .get_subcommands()
@@ -58,8 +58,12 @@ pub(super) fn warn_of_unknown(variables: &Variables, config: &Config) {
     let known = flags
         .filter_map(|flag| flag.get_env()?.to_str())
         .chain(["INBOXD_LOG"]);
-    let known = Vec::from_iter(known.chain(config.http.token_variables()));
-    for name in variables.keys().filter(|name| name.starts_with("INBOXD_")) {
+    let known = Vec::from_iter(known.chain(config.secret_variables()));
+    for name in config
+        .variables
+        .keys()
+        .filter(|name| name.starts_with("INBOXD_"))
+    {
         let is_section_or_service = ["__", "_PORT", "_SERVICE_"]
             .iter()
             .any(|part| name.contains(part));

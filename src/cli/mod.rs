@@ -5,7 +5,7 @@ mod arguments;
 mod dispatch;
 mod embedded;
 mod exit_code;
-mod first_start;
+mod first_look;
 mod inbox_commands;
 mod log;
 mod manual;

@@ -1,12 +1,17 @@
 //! Prints results to standard output, and notes and errors to standard error.
 
 use std::{
+    cmp::Reverse,
     fmt::Display,
     io::{ErrorKind, IsTerminal, Write},
 };
 
 use anyhow::{Context as _, Result};
 use serde::Serialize;
+use serde_json::{Map, json};
+
+use super::exit_code;
+use crate::format;
 
 /// The result of a command, as JSON and as text. The flag `--json` chooses which is printed.
 pub(super) struct Output {
@@ -23,11 +28,50 @@ impl Output {
             exit_code: 0,
         })
     }
+
+    /// Combines the results for several databases. The worst comes first, and gives the exit code.
+    pub(super) fn of_databases(all: impl Iterator<Item = (String, Result<Self>)>) -> Result<Self> {
+        let (mut outputs, mut json) = (Vec::new(), Map::new());
+        for (name, result) in all {
+            let output = result.or_else(|error| {
+                let message = format!("{error:#}");
+                let mut output =
+                    Self::new(&json!({ "error": message }), format!("ERROR {message}"))?;
+                output.exit_code = exit_code::ERROR;
+                anyhow::Ok(output)
+            })?;
+            json.insert(name.clone(), serde_json::from_str(&output.json)?);
+            outputs.push((Reverse(output.exit_code), name, output.text));
+        }
+        outputs.sort();
+        let section = |(_, name, text): &(_, String, String)| {
+            format!("== {name} ==\n{}\n\n", text.trim_end())
+        };
+        let mut text = String::from_iter(outputs.iter().map(section));
+        let failed = outputs
+            .iter()
+            .filter(|(code, ..)| code.0 != exit_code::SUCCESS);
+        let failed = Vec::from_iter(failed.map(|(_, name, _)| name));
+        if !failed.is_empty() {
+            text += &format!(
+                "Problems in {} of {} databases: {}",
+                failed.len(),
+                outputs.len(),
+                format::list(&failed)
+            );
+        }
+        Ok(Self {
+            exit_code: outputs
+                .first()
+                .map_or(exit_code::SUCCESS, |(code, ..)| code.0),
+            ..Self::new(&json!({ "databases": json }), text)?
+        })
+    }
 }
 
 /// Prints an error as JSON to standard error, and also to standard output if that is redirected.
 pub(super) fn report_as_json(message: &str) {
-    let error = serde_json::json!({ "error": message });
+    let error = json!({ "error": message });
     print_note(&error);
     if !std::io::stdout().is_terminal() {
         let _ = print_text(&format!("{error:#}"));

@@ -136,9 +136,12 @@ pub(super) fn history(events: &[Event]) -> String {
     }
 }
 
-/// Formats a health report: the problems, then `inboxes`, then notes on skipped tests and a pause.
+/// Formats a health report: the problems, then `inboxes`, then advice and other notes.
 fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
     let mut text = String::from_iter(snapshot.problems.iter().map(problem)) + inboxes;
+    for advice in &snapshot.advice {
+        let _ = writeln!(text, "Advice: {}", advice.text);
+    }
     if !snapshot.untested.is_empty() {
         let names = list(&snapshot.untested);
         let _ = writeln!(

@@ -65,7 +65,7 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
     }
     let scope = &context.scope.clone();
     let (existing, unusable_tables) = find_inboxes(session, context, own_inboxes).await?;
-    let mut setups = Vec::new();
+    let mut setups = Vec::<Setup>::new();
     for inbox in existing
         .iter()
         .filter(|inbox| inbox.parent.owner.is_available)
@@ -90,9 +90,9 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
                 format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(&name)),
             ));
         }
-        let inbox = describe_new(session, name, scope, &existing, today).await?;
-        schemas::require_free_names(session, &inbox).await?;
-        require_distinct_names(&inbox, &setups)?;
+        let planned = setups.iter().map(|other| other.inbox.object_names().prefix);
+        let planned = Vec::from_iter(planned);
+        let inbox = describe_new(session, name, scope, &existing, &planned, today).await?;
         let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
         scripts.push(default_table::create(&inbox, today));
         setups.push(Setup {
@@ -102,19 +102,6 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
         });
     }
     Ok(setups)
-}
-
-/// Fails if two inboxes that this `init` sets up would get the same names for their objects.
-fn require_distinct_names(inbox: &Inbox, planned: &[Setup]) -> Result<()> {
-    for other in planned.iter().map(|setup| &setup.inbox) {
-        if other.object_names().prefix == inbox.object_names().prefix {
-            return Err(Error::refused(
-                format!("{} and {} have the same name", other.name(), inbox.name()),
-                "Give each its own partition_schema",
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// Finds all inboxes, including those outside the scope. Works even without the schema `inboxd`.
@@ -164,6 +151,7 @@ async fn describe_new(
     name: QualifiedName,
     scope: &Scope,
     existing: &[Inbox],
+    planned: &[QualifiedName],
     today: Day,
 ) -> Result<Inbox> {
     let (usual_owner, known): (Option<Identifier>, _) = match Store::open(session).await {
@@ -184,7 +172,8 @@ async fn describe_new(
         _ => session.backend.login.default_role.clone(),
     };
     let mut inbox = Inbox::with_default_table(stored, scope.settings_for(&name), owner);
-    inbox.parent.citus = citus::of_new_table(session);
+    inbox.parent.citus = citus::of_new_table(session, &name).await?;
+    schemas::choose(session, &mut inbox, planned).await?;
     inbox.parent.publications = catalog::tables(session, &[]).await?.publications;
     let lost = Partition::gone(inbox.object_names().partition(today), today.into());
     inbox.partitions.extend(was_dropped.then_some(lost));

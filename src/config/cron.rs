@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use croner::parser::{CronParser, Seconds};
 use serde::Deserialize;
 
@@ -18,6 +18,12 @@ impl Cron {
     /// Returns the pattern with a field for seconds, which tokio-cron-scheduler requires.
     pub(crate) fn pattern(&self) -> String {
         with_seconds(&self.text)
+    }
+
+    /// Whether the pattern has fired in the last ten minutes. With the default, it always has.
+    pub(crate) fn has_just_fired(&self, now: DateTime<Utc>) -> bool {
+        let next = self.next_after(now - TimeDelta::minutes(10));
+        next.is_some_and(|next| next <= now)
     }
 
     pub(crate) fn next_after(&self, instant: DateTime<Utc>) -> Option<DateTime<Utc>> {

@@ -8,8 +8,8 @@ use secrecy::SecretString;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
-use super::{Cron, tokens::Http};
-use crate::{inbox::Settings, postgres::ConnectionString};
+use super::{Cron, databases, tokens::Http};
+use crate::{inbox::Scope, postgres::Database};
 
 /// The environment variables that are not empty.
 pub(crate) type Variables = BTreeMap<String, String>;
@@ -18,18 +18,21 @@ pub(crate) type Variables = BTreeMap<String, String>;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
     pub(super) database: UrlSection,
+    pub(super) databases: BTreeMap<String, databases::Section>,
     pub(super) inbox: Vec<Map<String, Value>>,
     pub(crate) schedule: Schedule,
     pub(crate) observer: Observer,
     pub(crate) log: Log,
     pub(crate) http: Http,
     pub(crate) webhook: UrlSection,
-    /// The database to connect to, from `DATABASE_URL` or else from the setting `database.url`.
+    /// The databases to work on, sorted by name, each with the settings for its inboxes.
     #[serde(skip)]
-    pub(crate) connection: Option<ConnectionString>,
-    /// One entry for each `[[inbox]]` section, and a last one for flags and environment variables.
+    pub(crate) targets: Vec<(Database, Scope)>,
+    /// The settings of each `[[inbox]]` section, and last those of flags and environment variables.
     #[serde(skip)]
-    pub(crate) settings: Vec<Settings>,
+    pub(crate) scope: Scope,
+    #[serde(skip)]
+    pub(crate) variables: Variables,
 }
 
 #[derive(Default, Deserialize)]
@@ -72,6 +75,15 @@ pub(crate) enum LogFormat {
 }
 
 impl Config {
+    /// The environment variables that may hold a token or the URL of a database.
+    pub(crate) fn secret_variables(&self) -> impl Iterator<Item = &str> {
+        let urls = self
+            .databases
+            .values()
+            .flat_map(|one| one.variable.as_deref());
+        self.http.token_variables().chain(urls)
+    }
+
     pub(super) fn read(path: Option<&Path>, variables: &Variables) -> Result<Self> {
         let mut tree = match path {
             Some(path) => read_toml(path).context(redact(&path.to_string_lossy()).to_owned())?,
@@ -82,15 +94,14 @@ impl Config {
                 .strip_prefix("INBOXD_")
                 .unwrap_or_default()
                 .to_lowercase();
-            if let Some((section, key)) = key.split_once("__") {
-                let section = tree
-                    .entry(section)
-                    .or_insert(Map::new().into())
-                    .as_object_mut();
-                let misplaced = || format!("{name} does not name a setting of inboxd");
-                section
-                    .with_context(misplaced)?
-                    .insert(key.into(), value.clone().into());
+            if let Some((path, key)) = key.rsplit_once("__") {
+                let mut section = &mut tree;
+                for part in path.split("__") {
+                    let inner = section.entry(part).or_insert(Map::new().into());
+                    let misplaced = || format!("{name} does not name a setting of inboxd");
+                    section = inner.as_object_mut().with_context(misplaced)?;
+                }
+                section.insert(key.into(), value.clone().into());
             }
         }
         let is_list = tree.get("inbox").is_none_or(Value::is_array);

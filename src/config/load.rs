@@ -7,19 +7,17 @@ use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Map, Value};
 
 use super::{Config, Variables, file};
-use crate::{
-    inbox::{QualifiedName, Settings},
-    postgres::ConnectionString,
-};
+use crate::inbox::{QualifiedName, Settings};
 
 impl Config {
     pub(crate) fn load(
         path: Option<&Path>,
-        variables: &Variables,
+        variables: Variables,
         flags: Settings,
+        database: Option<&str>,
     ) -> Result<Self> {
-        let (mut config, mut errors) = (Self::read(path, variables)?, Vec::new());
-        config.settings = inbox_sections(std::mem::take(&mut config.inbox), &mut errors);
+        let (mut config, mut errors) = (Self::read(path, &variables)?, Vec::new());
+        config.scope.settings = inbox_sections("inbox", &config.inbox, &mut errors);
         for (key, error) in flags.errors() {
             let (flag, variable) = (key.replace("table", "inbox"), key.to_uppercase());
             errors.push(format!(
@@ -27,20 +25,9 @@ impl Config {
                 flag.replace('_', "-")
             ));
         }
-        config.settings.push(flags);
-
-        let (key, url) = match variables.get("DATABASE_URL") {
-            Some(url) => ("DATABASE_URL", Some(url.as_str().into())),
-            None => ("database.url", config.database.url.take()),
-        };
-        let variable = |name: &str| variables.get(name).cloned();
-        match url
-            .map(|url| ConnectionString::parse(url.expose_secret(), variable))
-            .transpose()
-        {
-            Ok(connection) => config.connection = connection,
-            Err(error) => errors.push(format!("{key}: {error}")),
-        }
+        config.scope.settings.push(flags);
+        config.find_databases(database, &variables, &mut errors)?;
+        config.variables = variables;
         if !(100..=60_000).contains(&config.observer.interval().as_millis()) {
             errors.push("observer.interval: use 100ms to 60s".into());
         }
@@ -58,24 +45,28 @@ impl Config {
 
 /// Parses the `[[inbox]]` sections one setting at a time, so that every invalid setting is
 /// reported. A section without `table` applies to `public.inbox`.
-fn inbox_sections(sections: Vec<Map<String, Value>>, errors: &mut Vec<String>) -> Vec<Settings> {
+pub(super) fn inbox_sections(
+    path: &str,
+    sections: &[Map<String, Value>],
+    errors: &mut Vec<String>,
+) -> Vec<Settings> {
     let mut all: Vec<Settings> = Vec::new();
-    for (index, section) in sections.into_iter().enumerate() {
+    for (index, section) in sections.iter().cloned().enumerate() {
         let mut settings = Settings::default();
         for setting in section {
             match file::deserialize(Map::from_iter([setting])) {
                 Ok(one) => settings = settings.or(one),
-                Err(error) => errors.push(format!("inbox[{index}].{error}")),
+                Err(error) => errors.push(format!("{path}[{index}].{error}")),
             }
         }
         for (key, error) in settings.errors() {
-            errors.push(format!("inbox[{index}].{key}: {error}"));
+            errors.push(format!("{path}[{index}].{key}: {error}"));
         }
         let table = settings
             .table
             .get_or_insert_with(QualifiedName::default_inbox);
         if all.iter().any(|other| other.table.as_ref() == Some(table)) {
-            errors.push(format!("inbox[{index}]: {table} is configured twice"));
+            errors.push(format!("{path}[{index}]: {table} is configured twice"));
         }
         all.push(settings);
     }

@@ -3,6 +3,7 @@
 //! An error names the setting but never quotes its value, which may be a misplaced secret.
 
 mod cron;
+mod databases;
 mod file;
 mod load;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Tests which source of a setting wins, and the error messages for invalid settings.
 
 use super::*;
-use crate::inbox::{Policy, QualifiedName, Scope, Settings};
+use crate::inbox::{Policy, QualifiedName, Settings};
 
 fn read(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -9,15 +9,16 @@ fn read(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
     let variables = variables
         .iter()
         .map(|&(name, value)| (name.into(), value.into()));
-    Config::load(Some(file.path()), &variables.collect(), Settings::default())
+    Config::load(
+        Some(file.path()),
+        variables.collect(),
+        Settings::default(),
+        None,
+    )
 }
 
 fn policy(config: Config) -> Policy {
-    let scope = Scope {
-        settings: config.settings,
-        only: None,
-    };
-    Policy::unknown().with(&scope.settings_for(&QualifiedName::default_inbox()))
+    Policy::unknown().with(&config.scope.settings_for(&QualifiedName::default_inbox()))
 }
 
 #[test]
@@ -29,7 +30,7 @@ fn a_variable_outranks_the_file() {
     ];
     let config = read(file, &variables).unwrap();
     assert_eq!(
-        config.connection.unwrap().to_string(),
+        config.targets[0].0.to_string(),
         "database variable at h:5432"
     );
     assert_eq!(config.schedule.cron.to_string(), "5 * * * *");
@@ -61,6 +62,12 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
             "webhook.url = 'ftp://secret'",
             "webhook.url: expected a URL",
         ),
+        (
+            "databases.a.url = 'secret'",
+            "databases.a: write it as a URL",
+        ),
+        ("databases.a.variable = 'secret'", "variable is not set"),
+        ("databases.A.url = 'postgres://secret'", "lowercase letters"),
         ("\nwebhook.url = secret", "line 2"),
     ] {
         let error = format!("{:#}", read(file, &[]).err().unwrap());
@@ -91,6 +98,6 @@ fn the_example_in_deploy_changes_nothing_and_shows_the_defaults() {
         .lines()
         .map(|line| line.strip_prefix("# ").filter(is_setting).unwrap_or(line));
     let config = read(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
-    assert!(config.connection.is_some() && config.webhook.url.is_some());
+    assert!(config.targets.len() == 1 && config.webhook.url.is_some());
     assert_eq!(policy(config), Policy::default());
 }

@@ -3,8 +3,10 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use secrecy::SecretString;
+use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
+
+use super::Variables;
 
 const MIN_TOKEN_CHARACTERS: usize = 16;
 
@@ -51,36 +53,26 @@ impl Default for Http {
 
 impl Http {
     /// Loads the HTTP tokens. Only `inboxd serve` does, so other commands work without the secrets.
-    pub(crate) fn read_tokens(&self) -> Result<Vec<Token>> {
+    pub(crate) fn read_tokens(&self, variables: &Variables) -> Result<Vec<Token>> {
         let mut tokens = Vec::new();
         for (kind, variable, sources, may_change) in [
             ("read", READ_TOKEN, &self.read_tokens, false),
             ("admin", ADMIN_TOKEN, &self.admin_tokens, true),
         ] {
-            let mut add = |name: &str, secret| {
-                tokens.push(Token {
-                    name: name.into(),
-                    secret,
-                    may_change,
-                })
-            };
-            if let Some(text) = std::env::var(variable).ok().filter(|text| !text.is_empty()) {
-                add(kind, secret(&text).context(variable)?);
+            if let Some(text) = variables.get(variable) {
+                tokens.push(Token::new(kind, text.trim().into(), may_change).context(variable)?);
             }
             for (index, source) in sources.iter().enumerate() {
+                let token = read_secret(&source.file, &source.variable, variables)
+                    .and_then(|secret| Token::new(&source.name, secret, may_change));
                 // The error gives the entry's index, not its name, which may be a misplaced token.
-                add(
-                    &source.name,
-                    source
-                        .read()
-                        .context(format!("http.{kind}_tokens[{index}]"))?,
-                );
+                tokens.push(token.context(format!("http.{kind}_tokens[{index}]"))?);
             }
         }
         Ok(tokens)
     }
 
-    pub(crate) fn token_variables(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn token_variables(&self) -> impl Iterator<Item = &str> {
         let sources = self.read_tokens.iter().chain(&self.admin_tokens);
         sources
             .filter_map(|source| source.variable.as_deref())
@@ -88,20 +80,29 @@ impl Http {
     }
 }
 
-impl TokenSource {
-    fn read(&self) -> Result<SecretString> {
-        secret(&match (&self.file, &self.variable) {
-            (Some(file), None) => std::fs::read_to_string(file).context("cannot read the file")?,
-            (None, Some(name)) => std::env::var(name)
-                .ok()
-                .context("the token's environment variable is not set")?,
-            _ => bail!("set either file or variable"),
+impl Token {
+    fn new(name: &str, secret: SecretString, may_change: bool) -> Result<Self> {
+        let is_long = secret.expose_secret().chars().count() >= MIN_TOKEN_CHARACTERS;
+        ensure!(is_long, "use at least {MIN_TOKEN_CHARACTERS} characters");
+        Ok(Self {
+            name: name.into(),
+            secret,
+            may_change,
         })
     }
 }
 
-fn secret(text: &str) -> Result<SecretString> {
-    let is_long = text.trim().chars().count() >= MIN_TOKEN_CHARACTERS;
-    ensure!(is_long, "use at least {MIN_TOKEN_CHARACTERS} characters");
+pub(super) fn read_secret(
+    file: &Option<PathBuf>,
+    variable: &Option<String>,
+    variables: &Variables,
+) -> Result<SecretString> {
+    let text = match (file, variable) {
+        (Some(file), None) => &std::fs::read_to_string(file).context("cannot read the file")?,
+        (None, Some(name)) => variables
+            .get(name)
+            .context("the environment variable is not set")?,
+        _ => bail!("set either file or variable"),
+    };
     Ok(text.trim().into())
 }

@@ -56,10 +56,12 @@ pub(crate) async fn check_once(context: &Context) -> Snapshot {
         let session = context.database.connect().await?;
         Checker::new(session, Duration::MAX).check(context).await
     };
-    match check.await {
+    let mut snapshot = match check.await {
         Ok(checked) => checked.snapshot,
         Err(error) => unreadable(Snapshot::default(), &error),
-    }
+    };
+    snapshot.name_database(&context.database);
+    snapshot
 }
 
 pub(crate) struct Checked {
@@ -117,6 +119,7 @@ impl Checker {
             stale: false,
             inboxes: InboxView::all(&observation, &self.statistics, &problems),
             problems,
+            advice: observation.advice(),
             last_run: evidence.last_run,
             paused: observation.pause.clone(),
             events,
@@ -211,6 +214,7 @@ pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
     let mut problem = if error.kind == ErrorKind::Unreachable {
         Problem::failing(ProblemKind::Database, "The database cannot be reached")
             .detail("Consumers probably cannot reach it either. Their messages stay at the broker.")
+            .remedy("Check that the server runs, and that its address is right.")
     } else {
         Problem::failing(
             ProblemKind::Database,

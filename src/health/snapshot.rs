@@ -12,10 +12,10 @@ use crate::{
     clock,
     format::{self, date},
     history::Findings,
-    inbox::{Day, Partition, PartitionBy, Policy, QualifiedName, Scope, Stage},
+    inbox::{Advice, Day, Partition, PartitionBy, Policy, QualifiedName, Scope, Stage},
     inspect::{Inbox, Relation},
     plan::{Action, Target, plan, removal_at},
-    postgres::{Event, Pause, RunRecord, catalog::statistics::StatisticsByTable},
+    postgres::{Database, Event, Pause, RunRecord, catalog::statistics::StatisticsByTable},
     run::Observation,
 };
 
@@ -43,6 +43,8 @@ pub(crate) struct Snapshot {
     pub(crate) stale: bool,
     /// The current problems, the most severe first. Inboxes with the same cause share one problem.
     pub(crate) problems: Vec<Problem>,
+    /// Changes of the server that would save work. They do not affect the status.
+    pub(crate) advice: Vec<Advice>,
     /// The inboxes, sorted by name.
     pub(crate) inboxes: Vec<InboxView>,
     /// The inboxes that get no test insert, because inboxd is not connected as their owner.
@@ -123,7 +125,7 @@ pub(crate) struct PartitionView {
     pub(crate) vacuums: Option<i64>,
     /// The size of the partition on disk.
     pub(crate) bytes: Option<i64>,
-    /// When maintenance will remove the partition. `None` if no removal is planned.
+    /// From when on a scheduled run removes it. `None` if no removal is planned.
     pub(crate) removal_at: Option<DateTime<Utc>>,
     /// The reason that an operator gave for holding the partition. `None` if it is not on hold.
     pub(crate) hold: Option<String>,
@@ -174,6 +176,16 @@ impl Snapshot {
                 let is_in_scope = open.inbox.iter().all(|inbox| scope.includes(inbox));
                 is_in_scope && !is_stale && !open.is_exposure() && !untested.contains(&open.key)
             }),
+        }
+    }
+
+    /// Adds `--database NAME` to the commands in the texts, so that they can be run as they stand.
+    pub(crate) fn name_database(&mut self, database: &Database) {
+        let Some(name) = &database.name else { return };
+        for problem in &mut self.problems {
+            for text in problem.remedy.iter_mut().chain([&mut problem.detail]) {
+                *text = text.replace("`inboxd ", &format!("`inboxd --database {name} "));
+            }
         }
     }
 

@@ -9,6 +9,7 @@ mod policy;
 mod range;
 mod settings;
 mod stored_policy;
+mod wraparound;
 
 pub(crate) use self::{
     day::Day,
@@ -20,5 +21,6 @@ pub(crate) use self::{
     range::{Bound, Range, first_uuid},
     settings::{Scope, Settings},
     stored_policy::StoredPolicy,
+    wraparound::{Advice, Wraparound},
 };
 pub(crate) use crate::name::{Identifier, QualifiedName};

@@ -51,7 +51,7 @@ pub(crate) struct Settings {
     #[arg(long, env = "INBOXD_PARTITION_BY", value_name = "COLUMN")]
     pub(crate) partition_by: Option<PartitionBy>,
 
-    /// For a new inbox: the schema of its partitions, instead of inboxd_partitions.
+    /// For a new inbox: the schema of its partitions, instead of one that inboxd chooses.
     #[arg(long, env = "INBOXD_PARTITION_SCHEMA", value_name = "SCHEMA")]
     pub(crate) partition_schema: Option<String>,
 

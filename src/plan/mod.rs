@@ -3,6 +3,7 @@
 mod create;
 mod expire;
 mod forecast;
+mod freeze;
 mod guard;
 mod rules;
 mod step;

@@ -1,6 +1,6 @@
 //! The rules by which a run is planned. They are listed on [`plan`].
 
-use super::{Action, Conditions, Phase, Step, create, expire, guard};
+use super::{Action, Conditions, Phase, Step, create, expire, freeze, guard};
 use crate::{
     inbox::{Policy, Stage, StoredPolicy},
     inspect::{Adjustment, Defect, Inbox},
@@ -22,7 +22,8 @@ use crate::{
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
-/// 9. While an undo has pinned the inbox to one day, no day is created, opened, closed or removed.
+/// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
+/// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
     // A pause may protect a replication that DDL would break. So store only real policy changes.
@@ -52,6 +53,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
             steps.extend(guard::close(inbox, conditions.now));
         }
         steps.extend(expire::remove(inbox, conditions));
+        steps.extend(freeze::freeze(inbox, conditions));
     }
     steps.extend(repair);
     steps.extend(repair_days(inbox));

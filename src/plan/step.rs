@@ -8,7 +8,10 @@ use chrono::{DateTime, TimeDelta, Utc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    inbox::{Bound, Day, DetachedBy, Filter, OpenDays, Partition, QualifiedName, Range, Stage},
+    inbox::{
+        Bound, Day, DetachedBy, Filter, OpenDays, Partition, QualifiedName, Range, Stage,
+        Wraparound,
+    },
     inspect::Inbox,
 };
 
@@ -19,6 +22,7 @@ pub(crate) struct Conditions {
     pub(crate) now: DateTime<Utc>,
     pub(crate) clocks_agree: bool,
     pub(crate) is_paused: bool,
+    pub(crate) wraparound: Option<Wraparound>,
 }
 
 impl Conditions {
@@ -27,6 +31,7 @@ impl Conditions {
             now,
             clocks_agree: true,
             is_paused: false,
+            wraparound: None,
         }
     }
 }
@@ -58,6 +63,8 @@ pub(crate) enum Action {
     Drop(Target),
     /// Keep a detached partition as an ordinary table instead of dropping it.
     Keep(Target),
+    /// Vacuum a day while that is cheap, so that a vacuum against wraparound has less to do.
+    Freeze(Target),
     SetPrivileges,
     /// Set a table's row-level security and replica identity to what the inbox needs.
     Adjust {
@@ -99,8 +106,16 @@ pub(crate) enum Phase {
     /// Repairs that need a short lock on a table which is in use.
     Adjust,
     Remove,
-    /// Close the past days, and build their filter. It comes last, because it reads whole days.
+    /// Close the past days, and build their filter. It comes late, because it reads whole days.
     Close,
+    Freeze,
+}
+
+impl Phase {
+    /// Whether the service starts these steps only at the times of its schedule.
+    pub(crate) fn waits_for_schedule(self) -> bool {
+        matches!(self, Self::Remove | Self::Freeze)
+    }
 }
 
 impl Action {
@@ -115,6 +130,7 @@ impl Action {
             Self::Finalize(day) => ("finalize the detach of", Some(day)),
             Self::Drop(day) => ("drop", Some(day)),
             Self::Keep(day) => ("keep", Some(day)),
+            Self::Freeze(day) => ("freeze", Some(day)),
             Self::SetPrivileges => ("set privileges for", None),
             Self::Adjust { .. } => ("adjust", None),
             Self::RepairGuard => ("repair the guard of", None),
@@ -174,6 +190,7 @@ impl Action {
             }
             // After the first run, the forecast assumes that all repairs have succeeded.
             Self::StorePolicy
+            | Self::Freeze(_)
             | Self::SetPrivileges
             | Self::Adjust { .. }
             | Self::RepairGuard

@@ -12,22 +12,46 @@ use std::time::Duration;
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::de::DeserializeOwned;
 
-use super::{Role, Session, sql, sql_file};
+use super::{Role, Session, Sql, sql, sql_file};
 use crate::{
-    error::Result,
-    inbox::first_uuid,
+    error::{Error, Result},
+    inbox::{QualifiedName, first_uuid},
     inspect::{Citus, Parent},
+    name::quote,
 };
 
 /// Without this limit, Citus would wait half a minute for a worker that does not respond.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) fn of_new_table(session: &Session) -> Citus {
-    if session.backend.has_citus {
-        Citus::Installed
-    } else {
-        Citus::Absent
+/// Fails if the table's schema is distributed. The inbox would stay on the coordinator, away from
+/// the consumers' tables, because its partitions are in another schema.
+pub(crate) async fn of_new_table(session: &mut Session, table: &QualifiedName) -> Result<Citus> {
+    if !session.backend.has_citus {
+        return Ok(Citus::Absent);
     }
+    let query = sql!(
+        "select exists (select from pg_dist_schema where schemaid = to_regnamespace({schema}))",
+        schema = quote(&table.schema)
+    );
+    // The query fails in a database without the extension, and before Citus 12.
+    match session.fetch_value(&Role::Login, query).await {
+        Ok(true) => Err(Error::refused(
+            format!(
+                "Citus distributes the schema {}, which cannot hold an inbox",
+                table.schema
+            ),
+            "Create the inbox in another schema, and distribute it by a column: see docs/scaling.md",
+        )),
+        _ => Ok(Citus::Installed),
+    }
+}
+
+/// Wraps a statement in `execute`, so that Citus sees it alone.
+pub(super) fn isolate(statement: &Sql) -> Sql {
+    sql!(
+        "do $body$ begin execute {text}; end $body$",
+        text = statement.to_string()
+    )
 }
 
 /// Fails if a shard is unreachable. Citus must send a query for a range of ids to every shard.

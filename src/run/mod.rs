@@ -9,6 +9,6 @@ pub(crate) mod record;
 
 pub(crate) use self::{
     context::Context,
-    observe::{Metadata, Observation},
-    passes::{Run, run},
+    observe::{Metadata, Observation, measure_wraparound},
+    passes::{Run, Trigger, run},
 };

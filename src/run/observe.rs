@@ -7,7 +7,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::Context;
 use crate::{
     error::{Error, Result},
-    inbox::Scope,
+    inbox::{Advice, Scope, Wraparound},
     inspect::{Candidates, Inbox, Parent, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
@@ -25,6 +25,8 @@ pub(crate) struct Observation {
     /// The time of the observation, by the database's clock.
     pub(crate) now: DateTime<Utc>,
     pub(crate) server: ServerState,
+    /// `None` while the rate of transactions is unknown.
+    pub(crate) wraparound: Option<Wraparound>,
     pub(crate) pause: Option<Pause>,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
@@ -36,6 +38,7 @@ pub(crate) struct Observation {
 pub(crate) struct Metadata {
     candidates: Candidates,
     remembered: Remembered,
+    wraparound: Option<Wraparound>,
 }
 
 impl Context {
@@ -72,6 +75,7 @@ impl Metadata {
         Ok(Self {
             candidates,
             remembered,
+            wraparound: measure_wraparound(session).await,
         })
     }
 
@@ -89,6 +93,7 @@ impl Metadata {
         let mut observation = Observation {
             now,
             server,
+            wraparound: self.wraparound,
             pause: Store::open(session).await?.pause().await?,
             inboxes,
             unusable_tables,
@@ -101,6 +106,14 @@ impl Metadata {
             }
         }
         Ok(observation)
+    }
+}
+
+/// Measures the rate of transactions over whole days if it can, or else since the last checkpoint.
+pub(crate) async fn measure_wraparound(session: &mut Session) -> Option<Wraparound> {
+    match async { Store::open(session).await?.wraparound().await }.await {
+        Ok(Some(rate)) => Some(rate),
+        _ => catalog::recent_wraparound(session).await,
     }
 }
 
@@ -121,8 +134,21 @@ impl Observation {
     pub(crate) fn conditions_without_pause(&self) -> Conditions {
         Conditions {
             clocks_agree: self.clock_difference().is_none(),
+            // Without the server's statistics, a run could not tell which days it has frozen.
+            wraparound: self.wraparound.filter(|_| self.server.counts_rows),
             ..Conditions::at(self.now)
         }
+    }
+
+    pub(crate) fn advice(&self) -> Vec<Advice> {
+        // The days of a distributed inbox age with the transactions of other servers.
+        let local = self
+            .inboxes
+            .iter()
+            .filter(|one| !one.parent.is_distributed());
+        let policies = local.map(|inbox| (inbox.name(), inbox.policy()));
+        self.wraparound
+            .map_or(Vec::new(), |server| server.advise(policies))
     }
 
     /// Fails unless exactly one inbox was observed within the scope.

@@ -20,24 +20,34 @@ use crate::{
 /// repaired guard needs a new filter.
 const MAX_PASSES: u32 = 6;
 
+/// What has started a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Trigger {
+    /// The service has found urgent work outside its schedule. The run freezes and removes nothing.
+    Service,
+    Schedule,
+    /// The run also retries failed steps whose backoff has not ended.
+    Operator,
+}
+
 /// A maintenance run that has its row in `inboxd.runs`. [`Run::finish`] does the work.
 pub(crate) struct Run {
     pub(crate) id: i64,
     context: Context,
     session: Session,
     steps: Vec<StepRecord>,
-    is_automatic: bool,
+    trigger: Trigger,
     done: Vec<(Step, History)>,
     steps_of_last_run: Vec<StepRecord>,
 }
 
 /// Applies the steps that are due, for all inboxes in the scope.
 pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
-    Run::begin(context).await?.finish(false).await
+    Run::begin(context, Trigger::Operator).await?.finish().await
 }
 
 impl Run {
-    pub(crate) async fn begin(context: &Context) -> Result<Self> {
+    pub(crate) async fn begin(context: &Context, trigger: Trigger) -> Result<Self> {
         let mut session = context.database.connect().await?;
         control_schema::restore(&mut session, &context.stop).await?;
         Ok(Self {
@@ -45,16 +55,14 @@ impl Run {
             context: context.clone(),
             session,
             steps: Vec::new(),
-            is_automatic: false,
+            trigger,
             done: Vec::new(),
             steps_of_last_run: Vec::new(),
         })
     }
 
     /// Applies the due steps and records the run. A failed step is recorded, not returned as `Err`.
-    /// An automatic run skips steps that are still in backoff after an expensive failure.
-    pub(crate) async fn finish(mut self, is_automatic: bool) -> Result<RunRecord> {
-        self.is_automatic = is_automatic;
+    pub(crate) async fn finish(mut self) -> Result<RunRecord> {
         let error = self.work().await.err();
         let recorded = async {
             if error.is_some() {
@@ -107,6 +115,15 @@ impl Run {
             if self.context.stop.is_cancelled() || self.steps.iter().any(follows_failure) {
                 continue;
             }
+            if step.phase.waits_for_schedule() && self.trigger == Trigger::Service {
+                // Repeat the last failure, so that its warning lasts until the next attempt.
+                let last = self
+                    .steps_of_last_run
+                    .iter()
+                    .find(|last| follows_failure(last));
+                self.steps.extend(last.cloned());
+                continue;
+            }
             let record = self.take(step, inbox, observation.now).await?;
             self.steps.push(record);
         }
@@ -116,7 +133,7 @@ impl Run {
     /// Applies a step. A step in backoff returns its last failure, so health checks report it.
     async fn take(&mut self, step: Step, inbox: &Inbox, now: DateTime<Utc>) -> Result<StepRecord> {
         let postponed = backoff::postponed(&step, &self.steps_of_last_run, now);
-        if let Some(record) = postponed.filter(|_| self.is_automatic) {
+        if let Some(record) = postponed.filter(|_| self.trigger != Trigger::Operator) {
             return Ok(record.clone());
         }
         let (start, kind) = (Instant::now(), steps::kind(&step.action, inbox));

@@ -2,16 +2,19 @@
 //!
 //! The tasks of a database share state with the HTTP handlers only through [`ManagedDatabase`].
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tokio::{sync::Semaphore, task::JoinSet};
+use futures_util::{FutureExt, future::OptionFuture};
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::{
     observer::{Observer, Snapshots},
     scheduler::{self, Runs},
+    set_up,
     watchdog::Watchdog,
-    webhook,
+    webhook::Webhook,
 };
 use crate::{
     config::Config,
@@ -24,8 +27,10 @@ use crate::{
 
 /// The most HTTP requests that may use the database at once. Each opens its own connection.
 const MAX_REQUESTS: usize = 4;
+/// The health checks begin after this time, even if the first `init` is still waiting.
+const INIT_WAIT: Duration = Duration::from_secs(30);
 
-pub(super) type Tasks = JoinSet<anyhow::Result<()>>;
+pub(super) type Tasks = JoinSet<()>;
 
 #[derive(Clone)]
 pub(super) struct ManagedDatabase {
@@ -36,30 +41,47 @@ pub(super) struct ManagedDatabase {
     requests: Arc<Semaphore>,
 }
 
+/// All databases of the service, sorted by name. There is at least one.
+pub(super) type Databases = Arc<[ManagedDatabase]>;
+
 impl ManagedDatabase {
-    /// Spawns the scheduler, observer and webhook tasks. They end when `context.stop` is cancelled.
-    pub(super) fn start(context: Context, config: &Config, tasks: &mut Tasks) -> Self {
+    /// Spawns the scheduler and the observer. They end when `context.stop` is cancelled.
+    pub(super) fn start(
+        context: Context,
+        config: &Config,
+        webhook: Option<Webhook>,
+        with_init: bool,
+        tasks: &mut Tasks,
+    ) -> Self {
         let watchdog = Watchdog::default();
         let watched = |heartbeat: &Heartbeat| {
             let mut context = context.clone();
             context.database.heartbeat = heartbeat.clone();
             context
         };
-        let (runs, scheduler) = scheduler::new(watched(&watchdog.scheduler), &config.schedule.cron);
-        tasks.spawn(scheduler);
+        let cron = &config.schedule.cron;
+        let (runs, scheduler) = scheduler::new(watched(&watchdog.scheduler), cron.clone());
         let (observer, snapshots) = Observer::new(
             watched(&watchdog.observer),
-            config.schedule.cron.clone(),
+            cron.clone(),
             runs.clone(),
+            webhook,
         );
-        tasks.spawn(until(
-            context.stop.clone(),
-            observer.run(config.observer.interval()),
-        ));
-        if let Some(url) = config.webhook.url.clone() {
-            let webhook = webhook::run(url, context.database.clone(), snapshots.clone());
-            tasks.spawn(until(context.stop.clone(), webhook));
-        }
+        let (own, interval) = (watched(&watchdog.scheduler), config.observer.interval());
+        let work = async move {
+            // Try `init` before the first health check, which would otherwise raise a false alarm.
+            let has_tried = CancellationToken::new();
+            let first_attempt = with_init.then(|| has_tried.clone().drop_guard());
+            let set_up = first_attempt.map(|guard| set_up::init_if_needed(&own, guard));
+            let has_tried = || timeout(INIT_WAIT * u32::from(with_init), has_tried.cancelled());
+            tokio::join!(
+                OptionFuture::from(set_up),
+                has_tried().then(|_| scheduler),
+                own.stop
+                    .run_until_cancelled(has_tried().then(|_| observer.run(interval))),
+            );
+        };
+        tasks.spawn(work.instrument(context.database.span()));
         Self {
             context,
             runs,
@@ -67,6 +89,17 @@ impl ManagedDatabase {
             snapshots,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
         }
+    }
+
+    /// The name of its section `[databases.NAME]`. `None` for the database of `DATABASE_URL`.
+    pub(super) fn name(&self) -> Option<&str> {
+        self.context.database.name.as_deref()
+    }
+
+    /// The path under which the service has this database's page and API, without a last slash.
+    pub(super) fn path(&self) -> String {
+        self.name()
+            .map_or(String::new(), |name| format!("/databases/{name}"))
     }
 
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
@@ -87,7 +120,7 @@ impl ManagedDatabase {
     /// Runs a command, after waiting until fewer than [`MAX_REQUESTS`] others are running.
     pub(super) async fn request<T>(&self, command: impl Future<Output = T>) -> T {
         let _permit = self.requests.acquire().await;
-        command.await
+        command.instrument(self.context.database.span()).await
     }
 
     /// Runs a command and waits for a new health check, so the client's next read sees the change.
@@ -101,10 +134,14 @@ impl ManagedDatabase {
     }
 }
 
-/// Runs a task until `stop` is cancelled. The task must be safe to drop at any await point.
-async fn until(
-    stop: CancellationToken,
-    task: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<()> {
-    stop.run_until_cancelled(task).await.unwrap_or(Ok(()))
+/// The latest snapshot of each database, by its name. The only one of `DATABASE_URL` has none.
+pub(super) async fn snapshots(databases: &Databases) -> Result<BTreeMap<String, Arc<Snapshot>>> {
+    let mut all = BTreeMap::new();
+    for database in databases.iter() {
+        all.insert(
+            database.name().unwrap_or_default().into(),
+            database.snapshot().await?,
+        );
+    }
+    Ok(all)
 }

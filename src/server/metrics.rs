@@ -1,7 +1,9 @@
 //! Renders the latest health check as Prometheus metrics. Each request uses a new recorder, so that
 //! the series of a removed inbox disappear.
 
-use metrics::{counter, describe_gauge, gauge, with_local_recorder};
+use std::{collections::BTreeMap, sync::Arc};
+
+use metrics::{Label, counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use strum::VariantArray;
 
@@ -25,64 +27,93 @@ inboxd_partitions Partitions by state.
 inboxd_messages_total Committed new messages since the start of this process.
 inboxd_duplicates_total Duplicates since the start of this process, without unique violations.";
 
-pub(super) fn render(snapshot: &Snapshot) -> String {
+/// The series of a database have the label `database`, unless its name is empty.
+pub(super) fn render(snapshots: &BTreeMap<String, Arc<Snapshot>>) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     with_local_recorder(&recorder, || {
         for (name, text) in DESCRIPTIONS.lines().filter_map(|line| line.split_once(' ')) {
             // `describe_gauge!` works for counters too: descriptions are stored by name only.
             describe_gauge!(name, text);
         }
-        record(snapshot);
-        snapshot.inboxes.iter().for_each(record_inbox);
+        gauge!("inboxd_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
+        for (name, snapshot) in snapshots {
+            let database = Labels::default().with("database", name);
+            record(&database, snapshot);
+            for inbox in &snapshot.inboxes {
+                record_inbox(&database.with("inbox", &inbox.name), inbox);
+            }
+        }
     });
     recorder.handle().render()
 }
 
-fn record(snapshot: &Snapshot) {
-    gauge!("inboxd_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
-    for status in Status::VARIANTS {
-        let is_current = u8::from(snapshot.status == *status);
-        gauge!("inboxd_status", "status" => status.to_string()).set(is_current);
+#[derive(Default)]
+struct Labels(Vec<Label>);
+
+impl Labels {
+    fn with(&self, key: &'static str, value: impl ToString) -> Self {
+        let label = Some(Label::new(key, value.to_string())).filter(|new| !new.value().is_empty());
+        Self(self.0.iter().cloned().chain(label).collect())
     }
-    for severity in [Status::Warning, Status::Failing] {
-        let severities = snapshot.problems.iter().map(|problem| problem.severity);
-        let count = severities.filter(|one| *one == severity).count();
-        gauge!("inboxd_problems", "severity" => severity.to_string()).set(count as f64);
-    }
-    gauge!("inboxd_database_up").set(u8::from(!snapshot.stale));
-    gauge!("inboxd_paused").set(u8::from(snapshot.paused.is_some()));
-    if let Some(at) = snapshot.observed_at {
-        gauge!("inboxd_observed_timestamp_seconds").set(at.timestamp() as f64);
-    }
-    if let Some(at) = snapshot.last_run.as_ref().and_then(|run| run.finished_at) {
-        gauge!("inboxd_last_run_timestamp_seconds").set(at.timestamp() as f64);
+
+    fn set(&self, metric: &'static str, value: impl Into<Option<i64>>) {
+        value
+            .into()
+            .inspect(|value| gauge!(metric, self.0.clone()).set(*value as f64));
     }
 }
 
-fn record_inbox(inbox: &InboxView) {
-    let name = || inbox.name.to_string();
+fn record(database: &Labels, snapshot: &Snapshot) {
     for status in Status::VARIANTS {
-        gauge!("inboxd_inbox_status", "inbox" => name(), "status" => status.to_string())
-            .set(u8::from(inbox.status == *status));
+        let is_current = i64::from(snapshot.status == *status);
+        database
+            .with("status", status)
+            .set("inboxd_status", is_current);
     }
-    for (metric, value) in [
-        ("inboxd_runway_seconds", inbox.runway_seconds),
-        ("inboxd_size_bytes", inbox.bytes),
-        ("inboxd_dead_rows", inbox.dead_rows),
-        ("inboxd_vacuums", inbox.vacuums),
-    ] {
-        value.inspect(|value| gauge!(metric, "inbox" => name()).set(*value as f64));
+    for severity in [Status::Warning, Status::Failing] {
+        let problems = snapshot
+            .problems
+            .iter()
+            .filter(|one| one.severity == severity);
+        database
+            .with("severity", severity)
+            .set("inboxd_problems", problems.count() as i64);
     }
+    let last_run = snapshot.last_run.as_ref().and_then(|run| run.finished_at);
+    database.set("inboxd_database_up", i64::from(!snapshot.stale));
+    database.set("inboxd_paused", i64::from(snapshot.paused.is_some()));
+    database.set(
+        "inboxd_observed_timestamp_seconds",
+        snapshot.observed_at.map(|at| at.timestamp()),
+    );
+    database.set(
+        "inboxd_last_run_timestamp_seconds",
+        last_run.map(|at| at.timestamp()),
+    );
+}
+
+fn record_inbox(labels: &Labels, inbox: &InboxView) {
+    for status in Status::VARIANTS {
+        let is_current = i64::from(inbox.status == *status);
+        labels
+            .with("status", status)
+            .set("inboxd_inbox_status", is_current);
+    }
+    labels.set("inboxd_runway_seconds", inbox.runway_seconds);
+    labels.set("inboxd_size_bytes", inbox.bytes);
+    labels.set("inboxd_dead_rows", inbox.dead_rows);
+    labels.set("inboxd_vacuums", inbox.vacuums);
     for state in PartitionState::VARIANTS {
         let days = inbox.partitions.iter().filter(|day| day.state == *state);
-        gauge!("inboxd_partitions", "inbox" => name(), "state" => state.to_string())
-            .set(days.count() as f64);
+        labels
+            .with("state", state)
+            .set("inboxd_partitions", days.count() as i64);
     }
-    let count = |metric, value| counter!(metric, "inbox" => name()).absolute(value);
+    let count = |metric, value: &u64| counter!(metric, labels.0.clone()).absolute(*value);
     inbox
         .messages
-        .inspect(|new| count("inboxd_messages_total", *new));
+        .inspect(|new| count("inboxd_messages_total", new));
     inbox
         .duplicates
-        .inspect(|all| count("inboxd_duplicates_total", *all));
+        .inspect(|all| count("inboxd_duplicates_total", all));
 }

@@ -10,6 +10,7 @@ mod recorder;
 mod run_reason;
 mod scheduler;
 mod serve;
+mod set_up;
 mod watchdog;
 mod webhook;
 

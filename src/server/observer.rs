@@ -15,6 +15,7 @@ use super::{
     run_reason::{self, RunReason, Throttle},
     scheduler::Runs,
     watchdog,
+    webhook::Webhook,
 };
 use crate::{
     config::Cron,
@@ -50,11 +51,6 @@ impl Snapshots {
         self.receiver.wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    pub(super) async fn next(&mut self) -> Option<Arc<Snapshot>> {
-        self.receiver.changed().await.ok()?;
-        self.receiver.borrow_and_update().clone()
-    }
-
     /// Requests a new health check, and waits until its result is published.
     pub(super) async fn refresh(&self) {
         let (waiter, dropped) = oneshot::channel();
@@ -73,12 +69,18 @@ pub(super) struct Observer {
     refresh: mpsc::Receiver<oneshot::Sender<()>>,
     checker: Option<Checker>,
     recorder: Recorder,
+    webhook: Option<Webhook>,
     rates: Rates,
     throttle: Throttle,
 }
 
 impl Observer {
-    pub(super) fn new(context: Context, cron: Cron, runs: Runs) -> (Self, Snapshots) {
+    pub(super) fn new(
+        context: Context,
+        cron: Cron,
+        runs: Runs,
+        webhook: Option<Webhook>,
+    ) -> (Self, Snapshots) {
         let (sender, receiver) = watch::channel(None);
         let (refresh, waiters) = mpsc::channel(8);
         let observer = Self {
@@ -90,20 +92,27 @@ impl Observer {
             refresh: waiters,
             checker: None,
             recorder: Recorder::new(),
+            webhook,
             throttle: Throttle::default(),
         };
         (observer, Snapshots { receiver, refresh })
     }
 
     /// Checks health in a loop: after each interval, on request, and after each maintenance run.
-    pub(super) async fn run(mut self, interval: Duration) -> anyhow::Result<()> {
+    pub(super) async fn run(mut self, interval: Duration) {
         let mut waiters = Vec::new();
         loop {
             waiters.extend(std::iter::from_fn(|| self.refresh.try_recv().ok()));
             let run_ended = self.runs.next_end();
-            let snapshot = self.observe().await;
-            self.sender.send_replace(Some(Arc::new(snapshot)));
+            let snapshot = Arc::new(self.observe().await);
+            self.sender.send_replace(Some(Arc::clone(&snapshot)));
             waiters.clear();
+            if let Some(webhook) = &self.webhook {
+                let session = self.checker.as_mut().map(|checker| &mut checker.session);
+                webhook
+                    .update(&self.context.database, session, &snapshot)
+                    .await;
+            }
             tokio::select! {
                 () = sleep(interval) => {}
                 waiter = self.refresh.recv() => waiters.extend(waiter),
@@ -133,6 +142,7 @@ impl Observer {
             ),
         };
         self.record(&mut snapshot, deadline).await;
+        snapshot.name_database(&self.context.database);
         snapshot
     }
 

@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     health::check::Checked,
     history::Findings,
-    plan::{Phase, Step, plan},
+    plan::{Step, plan},
     run::backoff,
 };
 
@@ -27,8 +27,8 @@ pub(super) enum RunReason {
     Exposure(String, bool),
 }
 
-/// Returns the reasons to start a run now. Any planned step is one, unless it removes a partition
-/// or is waiting out its backoff after a failure.
+/// Returns the reasons to start a run now. Any planned step is one, unless it waits for the
+/// schedule or is waiting out its backoff after a failure.
 pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
     let Checked {
         snapshot,
@@ -41,7 +41,7 @@ pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
     for inbox in &observation.inboxes {
         let urgent = plan(inbox, observation.conditions())
             .into_iter()
-            .filter(|step| step.phase != Phase::Remove && !is_postponed(step));
+            .filter(|step| !step.phase.waits_for_schedule() && !is_postponed(step));
         reasons.extend(urgent.map(RunReason::UrgentStep));
     }
     let exposures = Findings::of_exposures(&observation.inboxes, &HashMap::new(), observation.now);

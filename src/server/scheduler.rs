@@ -1,7 +1,7 @@
 //! Starts maintenance runs: at startup, on the cron schedule, and on request from another task.
 //!
-//! One task executes all runs in sequence. The cron job only sends it a request, because
-//! tokio-cron-scheduler lets jobs overlap, and never starts a job again after a panic.
+//! One task executes the runs of a database in sequence. The cron job only sends it a request,
+//! because tokio-cron-scheduler lets jobs overlap, and never starts a job again after a panic.
 
 use std::time::Duration;
 
@@ -10,12 +10,14 @@ use tokio::{
     time::sleep,
 };
 use tokio_cron_scheduler::{Job, JobScheduler};
+use tracing::Instrument;
 
 use crate::{
+    adopt, clock,
     config::Cron,
     error::{Error, Result},
     postgres::RunRecord,
-    run::{Context, Run},
+    run::{Context, Run, Trigger},
 };
 
 /// How often the idle scheduler sends a heartbeat, so that `/livez` does not report it as stuck.
@@ -31,6 +33,7 @@ pub(super) struct Runs {
 /// A request for a maintenance run. All requests that are queued when a run begins share that run.
 #[derive(Default)]
 struct Request {
+    is_from_cron: bool,
     /// Receives the run's id when the run begins. Set only for requests from an operator.
     begun: Option<oneshot::Sender<Result<i64>>>,
     /// Dropped when the run ends, which wakes the task that waits for it.
@@ -43,16 +46,29 @@ struct Progress {
     last_error: Option<Error>,
 }
 
-pub(super) fn new(
-    context: Context,
-    cron: &Cron,
-) -> (Runs, impl Future<Output = anyhow::Result<()>> + use<>) {
+pub(super) fn new(context: Context, cron: Cron) -> (Runs, impl Future<Output = ()>) {
     let (requests, queue) = mpsc::unbounded_channel();
     let runs = Runs {
         requests,
         state: watch::Sender::default(),
     };
-    (runs.clone(), runs.serve(context, cron.pattern(), queue))
+    (runs.clone(), runs.serve(context, cron, queue))
+}
+
+/// Requests a run of each database at the times of the schedule.
+pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Result<JobScheduler> {
+    let job = Job::new(cron.pattern(), move |_, _| {
+        for runs in &databases {
+            let _ = runs.requests.send(Request {
+                is_from_cron: true,
+                ..Request::default()
+            });
+        }
+    })?;
+    let jobs = JobScheduler::new().await?;
+    jobs.add(job).await?;
+    jobs.start().await?;
+    Ok(jobs)
 }
 
 impl Runs {
@@ -66,7 +82,7 @@ impl Runs {
         }
         let _ = self.requests.send(Request {
             begun: Some(sender),
-            _ended: None,
+            ..Request::default()
         });
         let stopped = |_| Err(Error::refused("inboxd is shutting down", "Try again later"));
         begun.await.unwrap_or_else(stopped)
@@ -76,8 +92,8 @@ impl Runs {
     pub(super) async fn run_to_end(&self) {
         let (sender, ended) = oneshot::channel();
         let _ = self.requests.send(Request {
-            begun: None,
             _ended: Some(sender),
+            ..Request::default()
         });
         let _ = ended.await;
     }
@@ -96,17 +112,16 @@ impl Runs {
     async fn serve(
         self,
         context: Context,
-        cron: String,
+        cron: Cron,
         mut queue: mpsc::UnboundedReceiver<Request>,
-    ) -> anyhow::Result<()> {
-        let (mut jobs, requests) = (JobScheduler::new().await?, self.requests.clone());
-        let job = Job::new(cron, move |_, _| drop(requests.send(Request::default())))?;
-        jobs.add(job).await?;
-        jobs.start().await?;
+    ) {
+        let remove_watch = adopt::remove_abandoned_watch(&context.database);
+        context.stop.run_until_cancelled(remove_watch).await;
         let mut waiting = vec![Request::default()];
         while !context.stop.is_cancelled() {
             if !waiting.is_empty() {
-                let last_error = self.run_once(&context, &mut waiting).await.err();
+                let trigger = trigger(&waiting, &cron);
+                let last_error = self.run_once(&context, trigger, &mut waiting).await.err();
                 self.state.send_replace(Progress {
                     running: None,
                     last_error,
@@ -119,18 +134,21 @@ impl Runs {
                 () = context.stop.cancelled() => {}
             }
         }
-        Ok(jobs.shutdown().await?)
     }
 
-    async fn run_once(&self, context: &Context, requests: &mut [Request]) -> Result<RunRecord> {
-        let run = Run::begin(context).await;
+    async fn run_once(
+        &self,
+        context: &Context,
+        trigger: Trigger,
+        requests: &mut [Request],
+    ) -> Result<RunRecord> {
+        let run = Run::begin(context, trigger).await;
         let id = run.as_ref().map(|run| run.id).map_err(Error::clone);
         // Return `false` so as not to wake the callers of `next_end`: the run has only begun.
         self.state.send_if_modified(|state| {
             state.running = id.clone().ok();
             false
         });
-        let is_automatic = requests.iter().all(|request| request.begun.is_none());
         for operator in requests
             .iter_mut()
             .filter_map(|request| request.begun.take())
@@ -138,7 +156,40 @@ impl Runs {
             let _ = operator.send(id.clone());
         }
         // Spawn the run as a separate task, so that a panic in it does not end the scheduler.
-        let result = tokio::spawn(run?.finish(is_automatic)).await;
+        let result = tokio::spawn(run?.finish().in_current_span()).await;
         result.unwrap_or_else(|panic| Err(Error::refused(panic.to_string(), "Report this bug")))
+    }
+}
+
+/// A run counts as scheduled for ten minutes after each time of the schedule. So a restart does not
+/// miss that time, and the run that closes a day can freeze it while its pages are in memory.
+fn trigger(requests: &[Request], cron: &Cron) -> Trigger {
+    if requests.iter().any(|request| request.begun.is_some()) {
+        Trigger::Operator
+    } else if requests.iter().any(|request| request.is_from_cron)
+        || cron.has_just_fired(clock::now())
+    {
+        Trigger::Schedule
+    } else {
+        Trigger::Service
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::postgres::{ConnectionString, Database};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_heartbeat_goes_on_without_a_database_and_ends_with_the_scheduler() {
+        let url = ConnectionString::parse("postgres://?host=/nowhere", |_| None).unwrap();
+        let database = Database::new(None, url);
+        let context = Context::new(database.clone(), Default::default(), Default::default());
+        let task = tokio::spawn(new(context, Cron::default()).1);
+        for is_stuck in [false, true] {
+            sleep(Duration::from_secs(300)).await;
+            assert_eq!(database.heartbeat.age() > IDLE_HEARTBEAT, is_stuck);
+            task.abort();
+        }
     }
 }

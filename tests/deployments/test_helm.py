@@ -23,9 +23,9 @@ class Helm(DeploymentTest):
         run("helm", "package", CHART, "--destination", self.folder)
         [self.chart] = self.folder.glob("*.tgz")
 
-    def render(self, *flags):
+    def render(self, *flags, release="inboxd"):
         """The objects by kind and name."""
-        text = run("helm", "template", "inboxd", self.chart, "--namespace=shop", *flags)
+        text = run("helm", "template", release, self.chart, "--namespace=shop", *flags)
         return {(item["kind"], item["metadata"]["name"]): item
                 for item in yaml.safe_load_all(text) if item}
 
@@ -49,7 +49,7 @@ class Helm(DeploymentTest):
 
     def install(self, objects, secrets):
         """Like `helm install --wait`, this needs a ready service before it runs the Job."""
-        deployment = "Deployment", "inboxd-orders"
+        deployment = "Deployment", "inboxd"
         [container] = pod_of(objects[deployment])["containers"]
         [port] = container["ports"]
         service = self.publish(port["containerPort"], *self.resolve(objects, deployment, secrets))
@@ -57,12 +57,12 @@ class Helm(DeploymentTest):
             self.assertEqual(probe["httpGet"]["port"], port["name"])
             service.wait_for(
                 lambda: service.request(probe["httpGet"]["path"], host=REMOTE_HOST)[0] == 200)
-        output = self.complete(*self.resolve(objects, ("Job", "inboxd-orders-init"), secrets))
+        output = self.complete(*self.resolve(objects, ("Job", "inboxd-init"), secrets))
         return service, output
 
     def test_the_defaults_work_with_a_secret_that_has_only_the_url(self):
         postgres = Postgres(self)
-        secrets = {"inboxd-orders": {"DATABASE_URL": postgres.create_roles()}}
+        secrets = {"inboxd": {"DATABASE_URL": postgres.create_roles()}}
         service, _ = self.install(self.render(), secrets)
         self.assert_page(service)
         self.assert_deduplicates(postgres)
@@ -83,6 +83,17 @@ class Helm(DeploymentTest):
         self.assertEqual(service.request("/v1/runs", TOKEN, method="POST")[0], 403)
         self.assertLess(service.request("/v1/runs", TOKEN.upper(), method="POST")[0], 300)
 
+    def test_one_service_keeps_several_databases_whose_urls_are_in_secrets(self):
+        servers = Postgres(self), Postgres(self)
+        databases = [{"name": "shard_1", "secret": "one"},
+                     {"name": "shard_2", "secret": "two", "secretKey": "uri"}]
+        objects = self.render("--set=secret=", f"--set-json=databases={json.dumps(databases)}")
+        service, _ = self.install(objects, {"one": {"DATABASE_URL": servers[0].create_roles()},
+                                            "two": {"uri": servers[1].create_roles()}})
+        for postgres in servers:
+            self.assert_deduplicates(postgres)
+        service.wait_for(lambda: "No problem in 2 databases" in service.request("/")[1])
+
     def test_the_chart_and_its_objects_are_valid(self):
         objects = []
         for flags in [], [ALL_OPTIONS]:
@@ -99,8 +110,8 @@ class Helm(DeploymentTest):
 
     def test_the_service_and_the_job_both_get_the_options_for_pods(self):
         objects, values = self.render(ALL_OPTIONS), yaml.safe_load(VALUES.read_text())
-        for workload, mesh in [(objects["Deployment", "inboxd-billing"], "on"),
-                               (objects["Job", "inboxd-billing-init"], "off")]:
+        for workload, mesh in [(objects["Deployment", "inboxd"], "on"),
+                               (objects["Job", "inboxd-init"], "off")]:
             pod, metadata = pod_of(workload), workload["spec"]["template"]["metadata"]
             for key in ("nodeSelector", "tolerations", "affinity", "topologySpreadConstraints",
                         "priorityClassName"):
@@ -119,7 +130,7 @@ class Helm(DeploymentTest):
                 expected = values[f"common{key.title()}"] | own.get(key, {})
                 self.assertLessEqual(expected.items(), item["metadata"][key].items())
 
-    def test_each_host_leads_to_the_service_pods_of_its_database_alone(self):
+    def test_the_host_leads_to_the_service_and_not_to_the_job(self):
         objects, reached = self.render(ALL_OPTIONS), []
         for rule in objects["Ingress", "inboxd"]["spec"]["rules"]:
             backend = rule["http"]["paths"][0]["backend"]["service"]
@@ -130,13 +141,13 @@ class Helm(DeploymentTest):
                     labels = item["spec"]["template"]["metadata"]["labels"]
                     if service["selector"].items() <= labels.items():
                         reached.append((rule["host"], name))
-        self.assertEqual(reached, [("orders.example.org", "inboxd-orders"),
-                                   ("billing.example.org", "inboxd-billing")])
+        self.assertEqual(reached, [("inboxd.example.org", "inboxd")])
 
-    def test_the_alerts_keep_the_databases_apart(self):
-        objects, names = self.render(ALL_OPTIONS), ["inboxd-orders", "inboxd-billing"]
+    def test_the_alerts_keep_the_releases_apart(self):
+        names = ["inboxd-orders", "inboxd-billing"]
         for name in names:
-            self.path(name).write_text(yaml.safe_dump(objects["PrometheusRule", name]["spec"]))
+            rules = self.render(ALL_OPTIONS, release=name)["PrometheusRule", name]["spec"]
+            self.path(name).write_text(yaml.safe_dump(rules))
         orders = 'namespace="shop",job="inboxd-orders"'
         series = [f"inboxd_build_info{{{orders}}}", f'inboxd_status{{{orders},status="failing"}}',
                   'inboxd_status{namespace="shop",job="other",status="failing"}']
@@ -153,13 +164,13 @@ class Helm(DeploymentTest):
     def test_the_job_and_the_account_can_be_left_out(self):
         objects = self.render("--set=init.enabled=false,serviceAccount.create=false")
         self.assertEqual({kind for kind, _ in objects}, {"ConfigMap", "Deployment", "Service"})
-        pod = pod_of(objects["Deployment", "inboxd-orders"])
+        pod = pod_of(objects["Deployment", "inboxd"])
         self.assertEqual(pod["serviceAccountName"], "default")
 
     def test_the_notes_name_objects_that_exist(self):
         output = run("helm", "install", "inboxd", self.chart, "--dry-run=client", ALL_OPTIONS)
         named = re.findall(r"kubectl .* (\w+)/(\S+)", output.split("NOTES:")[1])
-        self.assertEqual(len(named), 4)
+        self.assertEqual(len(named), 2)
         self.assertLess({(kind.title(), name) for kind, name in named},
                         set(self.render(ALL_OPTIONS)))
 
@@ -169,10 +180,9 @@ class Helm(DeploymentTest):
             ({"toleration": []}, "'toleration' not allowed"),
             ({"replicas": "two"}, "/replicas"),
             ({"databases": [{"name": "orders"}]}, "missing property 'secret'"),
-            ({"databases": [database | {"name": "my_orders"}]}, "/databases/0/name"),
-            ({"databases": [database | {"name": "o" * 55}]}, "shorten the name"),
+            ({"databases": [database | {"name": "my-orders"}]}, "/databases/0/name"),
             ({"databases": [database, database]}, "two databases are named orders"),
-            ({"ingress": {"enabled": True}}, "needs a host for the database orders"),
+            ({"ingress": {"enabled": True}}, "needs ingress.host"),
         ]:
             self.path("wrong.json").write_text(json.dumps(values))
             with self.subTest(values), self.assertRaisesRegex(CommandFailed, error):

@@ -1,18 +1,12 @@
 # The chart with its options in use.
-databases:
-  - name: orders
-    secret: orders-app
-    secretKey: uri
-    host: orders.example.org
-    config: |
-      [[inbox]]
-      table = "order_events"
+secret: orders-app
+secretKey: uri
+config: |
+  [[inbox]]
+  table = "order_events"
 
-      [http]
-      admin_tokens = [{ name = "ops", file = "/tokens/admin" }]
-    extraArgs: [--ahead=3]
-    extraEnv: [{ name: INBOXD_CONSUMER_ROLES, value: inbox_consumer }]
-  - { name: billing, secret: billing, host: billing.example.org }
+  [http]
+  admin_tokens = [{ name = "ops", file = "/tokens/admin" }]
 image: { repository: example.org/inboxd, tag: "1", pullSecrets: [{ name: registry }] }
 replicas: 2
 init: { podAnnotations: { mesh: "off" } }
@@ -22,13 +16,16 @@ serviceAccount: { name: identity, annotations: { role: inboxd } }
 service: { port: 80, annotations: { internal: "true" } }
 ingress:
   enabled: true
+  host: inboxd.example.org
   className: internal
   annotations: { issuer: internal }
-  tls: [{ hosts: [orders.example.org, billing.example.org], secretName: certificate }]
+  tls: [{ hosts: [inboxd.example.org], secretName: certificate }]
 serviceMonitor: { enabled: true, labels: { release: prometheus } }
 prometheusRule: { enabled: true, labels: { release: prometheus } }
-extraArgs: [--json]
-extraEnv: [{ name: INBOXD_SCHEDULE__CRON, value: "7 * * * *" }]
+extraArgs: [--json, --ahead=3]
+extraEnv:
+  - { name: INBOXD_SCHEDULE__CRON, value: "7 * * * *" }
+  - { name: INBOXD_CONSUMER_ROLES, value: inbox_consumer }
 extraEnvFrom: [{ secretRef: { name: tokens } }]
 extraVolumes: [{ name: tokens, secret: { secretName: token-files } }]
 extraVolumeMounts: [{ name: tokens, mountPath: /tokens }]

@@ -1,26 +1,24 @@
 # For the first use, with a registry that your cluster can pull from:
 #   docker build --file deploy/Dockerfile --tag registry.example.org/inboxd:first --push .
-#   kubectl create secret generic inboxd-orders \
+#   kubectl create secret generic inboxd \
 #     --from-literal=DATABASE_URL=postgres://inboxd:password@host/orders \
 #     --from-literal=INBOXD_ADMIN_TOKEN=$(openssl rand -hex 24)
 #   helm install inboxd deploy/helm/inboxd \
 #     --set image.repository=registry.example.org/inboxd,image.tag=first
 
-# Each database has a service of its own. Only `name` and `secret` are required.
-databases:
-  - name: orders
-    # An existing Secret. Each of its keys becomes an environment variable. Without a token, only
-    # `kubectl port-forward` reaches the page.
-    secret: inboxd-orders
-    # If set, only this key of the Secret is used, as DATABASE_URL. For CloudNativePG it is `uri`.
-    secretKey: ""
-    # Any setting of deploy/inboxd.toml.
-    config: ""
-    # Added to the lists of the same name below.
-    extraArgs: []
-    extraEnv: []
-    # The page's host name, if the Ingress is enabled.
-    host: ""
+# An existing Secret. Each of its keys becomes an environment variable. Without a token, only
+# `kubectl port-forward` reaches the page. It may be empty if `databases` is set.
+secret: inboxd
+# If set, only this key of the Secret is used, as DATABASE_URL. For CloudNativePG it is `uri`.
+secretKey: ""
+
+# Several databases, in place of DATABASE_URL. Each URL is a key of an existing Secret:
+#   - { name: shard_01, secret: shard-01-app, secretKey: uri }
+# To read the URLs from files, mount them with `extraVolumes` and name them in `config`.
+databases: []
+
+# Any setting of deploy/inboxd.toml.
+config: ""
 
 image:
   # The chart of a release names its image. For this folder, name your own as above.
@@ -59,6 +57,7 @@ service:
 # The page needs a token. /metrics and /healthz are open, and show the names of the inboxes.
 ingress:
   enabled: false
+  host: ""
   className: ""
   annotations: {}
   # Such as [{ hosts: [inboxd.example.org], secretName: inboxd-tls }]
@@ -69,7 +68,7 @@ serviceMonitor:
   enabled: false
   labels: {}
 
-# The alerts of deploy/alerts.yml for each database. They select its metrics by the labels
+# The alerts of deploy/alerts.yml. They select the metrics of this service by the labels
 # `namespace` and `job`, as the ServiceMonitor sets them.
 prometheusRule:
   enabled: false
@@ -88,7 +87,7 @@ sidecars: []
 
 resources:
   requests: { cpu: 20m, memory: 32Mi }
-  limits: { memory: 128Mi }
+  limits: { memory: 256Mi }
 
 podLabels: {}
 podAnnotations: {}

@@ -1,5 +1,6 @@
 //! A table or a sequence that belongs to an inbox: a partition, a filter or the guard's sequence.
 
+use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
 use super::Trigger;
@@ -24,6 +25,8 @@ pub(crate) struct Relation {
     pub(crate) is_partitioned: bool,
     pub(crate) replica_identity: ReplicaIdentity,
     pub(crate) storage_parameters: Vec<String>,
+    /// The last vacuum other than autovacuum. The server forgets it in a crash.
+    pub(crate) vacuumed_at: Option<DateTime<Utc>>,
     pub(crate) index_count: u64,
     pub(crate) unique_indexes: Vec<Index>,
     pub(crate) is_unlogged: bool,

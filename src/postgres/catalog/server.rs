@@ -5,8 +5,8 @@ use serde::Deserialize;
 
 use crate::{
     error::{Error, Result},
-    inbox::{Day, Identifier},
-    postgres::{Role, Session, sql},
+    inbox::{Day, Identifier, Wraparound},
+    postgres::{Role, Session, sql, sql_file},
 };
 
 #[derive(Debug, Default, Deserialize)]
@@ -38,6 +38,13 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
            current_setting('max_connections')::int as connections"
     );
     session.fetch_one(&Role::Login, query).await
+}
+
+/// Measures the rate of transactions since the last checkpoint. `None` if that is too recent, or
+/// if a hosted server does not reveal it.
+pub(crate) async fn recent_wraparound(session: &mut Session) -> Option<Wraparound> {
+    let rows = session.read_catalog(sql_file!("catalog/wraparound"), &[]);
+    rows.await.ok()?.pop()
 }
 
 pub(crate) async fn may_create_in(

@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use backon::{ConstantBuilder, Retryable};
 use tokio::{task::JoinSet, time::timeout};
+use tracing::Span;
 
 use super::{ConnectionString, Heartbeat, Session, url::Host};
 use crate::error::{Error, ErrorKind, Result};
@@ -13,16 +14,25 @@ const HEAD_START: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Database {
+    /// The name of its section `[databases.NAME]`. `None` for the database of `DATABASE_URL`.
+    pub(crate) name: Option<String>,
     target: Arc<ConnectionString>,
     pub(crate) heartbeat: Heartbeat,
 }
 
 impl Database {
-    pub(crate) fn new(target: ConnectionString) -> Self {
+    pub(crate) fn new(name: Option<String>, target: ConnectionString) -> Self {
         Self {
+            name,
             target: Arc::new(target),
             heartbeat: Heartbeat::default(),
         }
+    }
+
+    /// A span that adds the database's name to each line of the log.
+    pub(crate) fn span(&self) -> Span {
+        let span = |name| tracing::error_span!("database", name);
+        self.name.as_deref().map_or_else(Span::none, span)
     }
 
     /// Connects to the first host that accepts writes. Falls back to a read-only host, unless
@@ -80,6 +90,9 @@ impl Database {
 
 impl fmt::Display for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.target.fmt(f)
+        match &self.name {
+            Some(name) => write!(f, "{name} ({})", self.target),
+            None => self.target.fmt(f),
+        }
     }
 }

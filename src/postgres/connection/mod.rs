@@ -3,6 +3,7 @@
 mod deadline;
 mod failover;
 mod pooler;
+mod scans;
 mod session;
 mod url;
 

@@ -18,7 +18,7 @@ use crate::{
     inbox::Identifier,
     inspect::{Owner, Parent},
     postgres::{
-        Part, Role, Script, Sql,
+        Part, Role, Script, Sql, citus,
         role::Login,
         script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
         sql, sql_file,
@@ -72,6 +72,10 @@ impl Session {
         let backend = sql!(sql_file!("catalog/session"));
         session.backend = session.fetch_one(&Role::Login, backend).await?;
         Ok(session)
+    }
+
+    pub(super) fn host(&self) -> &str {
+        self.options.get_host()
     }
 
     pub(crate) async fn execute(&mut self, script: &Script) -> Result<()> {
@@ -201,8 +205,7 @@ impl Session {
     ) -> Result<Option<String>> {
         let (mut message, login) = (script.settings("local"), &self.backend.login);
         for statement in statements {
-            let isolated =
-                (self.backend.has_citus && !is_query).then(|| isolate_for_citus(statement));
+            let isolated = (self.backend.has_citus && !is_query).then(|| citus::isolate(statement));
             let statement = isolated.as_ref().unwrap_or(statement);
             message.push(login.confine(&script.role, statement, is_query));
         }
@@ -227,13 +230,4 @@ impl Session {
         self.connection = Some(connection);
         Ok(rows?.last().and_then(|row| row.try_get_unchecked(0).ok()))
     }
-}
-
-/// Wraps a statement in `execute`, so that Citus sees it alone. Citus forwards a whole query string
-/// that contains an `alter table` to its workers, where the other statements would fail.
-fn isolate_for_citus(statement: &Sql) -> Sql {
-    sql!(
-        "do $body$ begin execute {text}; end $body$",
-        text = statement.to_string()
-    )
 }

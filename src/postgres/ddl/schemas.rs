@@ -2,11 +2,12 @@
 
 use serde::Deserialize;
 use serde_json::Value;
+use uuid::Uuid;
 
 use super::grants;
 use crate::{
     error::{Error, Result},
-    inbox::Identifier,
+    inbox::{Identifier, Policy, QualifiedName},
     inspect::Inbox,
     postgres::{Role, Script, Session, sql, sql_file},
 };
@@ -71,8 +72,48 @@ pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<O
     create(session, &schema, &inbox.parent.owner.name).await
 }
 
+/// Chooses the schema for the partitions of a new inbox, and fails if its names are taken there.
+///
+/// Unless a setting names a schema, it is `inboxd_partitions`. If that has the same names already
+/// or is closed to the owner, the inbox `sales.inbox` gets `inboxd_partitions_sales`. `planned` has
+/// the prefixes of other inboxes that do not exist yet.
+pub(crate) async fn choose(
+    session: &mut Session,
+    inbox: &mut Inbox,
+    planned: &[QualifiedName],
+) -> Result<()> {
+    let is_planned = |inbox: &Inbox| planned.contains(&inbox.object_names().prefix);
+    if inbox.settings.partition_schema.is_none()
+        && (is_planned(inbox)
+            || require_free_names(session, inbox).await.is_err()
+            || create_for(session, inbox).await.is_err_and(is_about_schema))
+    {
+        inbox.stored.policy.partition_schema = own_schema(&inbox.name().schema);
+    }
+    if is_planned(inbox) {
+        let message = format!("another inbox has the same name as {}", inbox.name());
+        return Err(Error::refused(message, CHOOSE_ANOTHER));
+    }
+    require_free_names(session, inbox).await
+}
+
+fn is_about_schema(error: Error) -> bool {
+    error.hint.as_deref() == Some(CHOOSE_ANOTHER)
+}
+
+/// Replaces the table's schema by a hash if the name would be too long, or not a valid setting.
+fn own_schema(of_table: &str) -> Identifier {
+    let mut suffix = of_table.to_owned();
+    if suffix.len() > 45 || suffix.contains(['=', '/']) {
+        suffix = Uuid::new_v5(&Uuid::nil(), suffix.as_bytes())
+            .simple()
+            .to_string();
+    }
+    Identifier(format!("{}_{suffix}", Policy::default().partition_schema.0))
+}
+
 /// Fails if another table uses the names that a new inbox needs.
-pub(crate) async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
+async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let (name, schema) = (inbox.name(), inbox.object_names().prefix.schema);
     let inputs = [("table", name.quoted()), ("schema", schema.clone())];
     let rows: Vec<Value> = session

@@ -11,6 +11,7 @@ mod days {
     pub(super) mod create;
     pub(super) mod detach;
     pub(super) mod drop_or_keep;
+    pub(super) mod freeze;
     pub(super) mod open;
 }
 mod repairs {
@@ -25,7 +26,7 @@ mod repairs {
 use std::time::Instant;
 
 use self::{
-    days::{attach, close, create, detach, drop_or_keep, open},
+    days::{attach, close, create, detach, drop_or_keep, freeze, open},
     repairs::{
         match_parent, repair_guard, repair_triggers, reset_guard, restore_key, set_privileges,
     },
@@ -49,6 +50,7 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
         Action::Finalize(_) => detach::FINALIZE,
         Action::Drop(_) => drop_or_keep::DROP,
         Action::Keep(_) => drop_or_keep::KEEP,
+        Action::Freeze(_) => freeze::KIND,
         Action::SetPrivileges => set_privileges::KIND,
         Action::Adjust { .. } => match_parent::KIND,
         Action::RepairGuard => repair_guard::KIND,
@@ -87,6 +89,7 @@ async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Resul
         Action::Finalize(day) => detach::finalize(session, inbox, day).await,
         Action::Drop(day) => drop_or_keep::drop_day(session, inbox, day).await,
         Action::Keep(day) => drop_or_keep::keep_day(session, inbox, day).await,
+        Action::Freeze(day) => freeze::apply(session, inbox, day).await,
         Action::SetPrivileges => set_privileges::apply(session, inbox).await,
         Action::Adjust { table } => match_parent::apply(session, inbox, table).await,
         Action::RepairGuard => repair_guard::apply(session, inbox).await,

@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use crate::{
     error::{Error, Result},
+    inbox::Wraparound,
     plan::Step,
     postgres::{Sql, Store, sql},
 };
@@ -106,6 +107,21 @@ impl Store<'_> {
     pub(crate) async fn runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
         let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
         self.runs_where(had_work, limit).await
+    }
+
+    /// Measures the server's rate of transactions from the ids that earlier runs have used. It takes
+    /// the busiest period that ends now, and lasts from about a day to a week.
+    pub(crate) async fn wraparound(&mut self) -> Result<Option<Wraparound>> {
+        let query = sql!(
+            "select current_setting('autovacuum_freeze_max_age')::bigint as max_age,
+               (age(xmin) * 86400.0 / seconds)::bigint as transactions_per_day,
+               seconds::bigint as measured_seconds
+             from inboxd.runs, extract(epoch from now() - finished_at) as seconds
+             where finished_at between now() - interval '7 days' and now() - interval '20 hours'
+               and xmin::text::bigint > 2  -- lower ids are special, and have no age
+             order by 2 desc limit 1"
+        );
+        Ok(self.read(query).await?.pop())
     }
 
     async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>> {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use axum::{
+    Extension,
     extract::{ConnectInfo, Request, State},
     http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
     middleware::Next,
@@ -19,13 +20,16 @@ use secrecy::{ExposeSecret, SecretString};
 use subtle::ConstantTimeEq;
 
 use super::error::{Answer, ApiError};
-use crate::{config::Token, server::managed_database::ManagedDatabase};
+use crate::{
+    config::Token,
+    server::managed_database::{Databases, ManagedDatabase},
+};
 
 /// This `WWW-Authenticate` header makes a browser prompt for a password. The user enters a token.
 const CHALLENGE: &str = "Basic realm=\"inboxd: the password is a token\", Bearer";
 
 /// The database handle of an authorised request. The history records the token's name as author.
-pub(super) type Authorized = axum::Extension<ManagedDatabase>;
+pub(super) type Authorized = Extension<ManagedDatabase>;
 
 /// Returns the most privileged token with this secret. All tokens are compared, so that the
 /// response time does not reveal which one matched.
@@ -76,15 +80,19 @@ fn decide(tokens: &[Token], peer: IpAddr, method: &Method, headers: &HeaderMap) 
 
 /// Middleware that refuses unauthorised requests, and gives the others an [`Authorized`] handle.
 pub(super) async fn check(
-    State((tokens, mut database)): State<(Arc<Vec<Token>>, ManagedDatabase)>,
+    State(tokens): State<Arc<Vec<Token>>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    Extension(databases): Extension<Databases>,
     mut request: Request,
     next: Next,
 ) -> Response {
     match decide(&tokens, peer.ip(), request.method(), request.headers()) {
         Ok(actor) => {
-            database.context.audit.actor = actor;
-            request.extensions_mut().insert(database);
+            if let [database] = &*databases {
+                let mut database = database.clone();
+                database.context.audit.actor = actor;
+                request.extensions_mut().insert(database);
+            }
             next.run(request).await
         }
         Err(error) if error.status() == StatusCode::UNAUTHORIZED => {

@@ -1,8 +1,8 @@
 //! The HTTP endpoints that show and change inboxes and their partitions.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{Json, http::StatusCode};
+use axum::{Extension, Json, http::StatusCode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,8 +13,9 @@ use super::{
 };
 use crate::{
     commands::{acknowledge, hold, policy, unmanage},
-    health::{InboxView, PartitionView, Snapshot},
+    health::{InboxView, PartitionView, Snapshot, Status},
     inbox::{Day, Identifier, Policy, QualifiedName, Settings},
+    server::managed_database::{Databases, snapshots},
 };
 
 /// A response that contains a list of results.
@@ -33,6 +34,24 @@ pub(super) struct Reason {
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
 pub(super) async fn status(database: Authorized) -> Answer<Json<Arc<Snapshot>>> {
     Ok(Json(database.snapshot().await?))
+}
+
+/// The state of all databases.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StatusOfAll {
+    /// The worst status of any database.
+    status: Status,
+    /// The latest health check of each database, by its name.
+    #[schema(value_type = BTreeMap<String, Snapshot>)]
+    databases: BTreeMap<String, Arc<Snapshot>>,
+}
+
+/// Returns the latest health check of each database.
+#[utoipa::path(get, path = "/v1/status", responses((status = 200, body = StatusOfAll)))]
+pub(super) async fn status_of_all(all: Extension<Databases>) -> Answer<Json<StatusOfAll>> {
+    let databases = snapshots(&all).await?;
+    let status = Status::of(databases.values().flat_map(|snapshot| &snapshot.problems));
+    Ok(Json(StatusOfAll { status, databases }))
 }
 
 /// Lists all inboxes.

@@ -37,11 +37,7 @@ const MIN_LIFETIME: Duration = Duration::from_millis(500);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves HTTP until shutdown. A failure to accept a connection is logged, and serving continues.
-pub(crate) async fn listen(
-    listener: TcpListener,
-    router: Router,
-    shutdown: CancellationToken,
-) -> anyhow::Result<()> {
+pub(crate) async fn listen(listener: TcpListener, router: Router, shutdown: CancellationToken) {
     let limit = connection_limit();
     let mut open: VecDeque<(Instant, JoinHandle<()>)> = VecDeque::new();
     while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
@@ -69,7 +65,6 @@ pub(crate) async fn listen(
     for (_, task) in open {
         let _ended = task.await;
     }
-    Ok(())
 }
 
 fn connection_limit() -> usize {

@@ -73,7 +73,7 @@ pub(super) async fn start_run(database: Authorized) -> Answer<Started> {
     database
         .request(history::record(&context, format!("start run {id}")))
         .await?;
-    Ok(started(id))
+    Ok(started(&database, id))
 }
 
 /// Reinstalls an inbox's guard trigger, and starts a run that rebuilds its duplicate filter.
@@ -88,13 +88,13 @@ pub(super) async fn repair(
 ) -> Answer<Started> {
     let context = database.context(Some(name), query.reason);
     database.request(repair::repair(&context)).await?;
-    Ok(started(database.runs.request().await?))
+    Ok(started(&database, database.runs.request().await?))
 }
 
 type Started = (StatusCode, [(HeaderName, String); 1]);
 
-fn started(run: i64) -> Started {
-    let location = format!("/v1/runs/{run}");
+fn started(database: &Authorized, run: i64) -> Started {
+    let location = format!("{}/v1/runs/{run}", database.path());
     (StatusCode::ACCEPTED, [(header::LOCATION, location)])
 }
 

@@ -2,7 +2,7 @@
 
 use askama::Template;
 use axum::{
-    Json,
+    Extension, Json,
     http::{StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
@@ -17,9 +17,10 @@ use super::{
 use crate::{
     inbox::QualifiedName,
     server::{
-        managed_database::ManagedDatabase,
+        managed_database::{Databases, ManagedDatabase, snapshots},
         page::{
-            self, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage, OverviewPage, RunPage,
+            self, DatabasesPage, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage,
+            OverviewPage, RunPage,
         },
     },
 };
@@ -41,6 +42,10 @@ pub(super) struct ByName {
 #[derive(Deserialize)]
 pub(super) struct ById {
     id: i64,
+}
+
+pub(super) async fn databases(all: Extension<Databases>) -> View {
+    render(StatusCode::OK, &DatabasesPage::new(snapshots(&all).await?))
 }
 
 pub(super) async fn overview(database: Authorized) -> View {
@@ -111,6 +116,7 @@ async fn frame(database: &ManagedDatabase) -> Answer<Frame> {
     Ok(Frame {
         snapshot: database.snapshot().await?,
         database: database.context.database.to_string(),
+        is_one_of_many: database.name().is_some(),
     })
 }
 

@@ -1,6 +1,7 @@
 //! The HTML templates of the web page, and their data. Pages are rendered on the server. `page.js`
 //! only refreshes them, and sends button clicks to the API.
 
+mod databases;
 mod text;
 mod tiles;
 
@@ -10,6 +11,7 @@ use askama::Template;
 use chrono::{DateTime, Utc};
 use strum::VariantArray;
 
+pub(super) use self::databases::DatabasesPage;
 use self::{
     text::{number, polyline, size, unquoted, url_encode},
     tiles::{Tile, tiles},
@@ -30,6 +32,7 @@ const PAST_DAYS: usize = 14;
 pub(super) struct Frame {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) database: String,
+    pub(super) is_one_of_many: bool,
 }
 
 #[derive(Template)]

@@ -77,9 +77,10 @@ async function confirmWithReason(button) {
   return hasHours ? { reason, until } : { reason };
 }
 
-async function outcomeOfRun(path) {
+async function outcomeOfRun(location) {
+  const path = `v1/runs/${location.split('/').pop()}`;
   for (;;) {
-    const { id, state, steps, error } = await (await call('GET', `.${path}`)).json();
+    const { id, state, steps, error } = await (await call('GET', path)).json();
     const done = steps.filter((step) => step.outcome === 'done').length;
     const failed = steps.filter((step) => step.outcome.failed).length;
     if (error) return `Run ${id} has failed: ${error}`;

@@ -55,7 +55,7 @@ pub(super) fn tiles(inboxes: &[InboxView], now: &Option<DateTime<Utc>>) -> [Tile
 }
 
 /// Sums a field over the inboxes for which it is known. Returns `None` if it is known for none.
-fn sum<T: std::ops::Add<Output = T>>(
+pub(super) fn sum<T: std::ops::Add<Output = T>>(
     inboxes: &[InboxView],
     field: fn(&InboxView) -> Option<T>,
 ) -> Option<T> {

@@ -100,7 +100,7 @@ async fn commands(database: &Database) -> String {
 
 /// The options of a command, without those that the page describes once for all.
 fn options(usage: &str) -> String {
-    const COMMON: [&str; 4] = ["config", "help", "json", "reason"];
+    const COMMON: [&str; 5] = ["config", "database", "help", "json", "reason"];
     let own = usage.split("\nPolicy").next().unwrap();
     let lines = own.lines().filter(|line| line.trim().starts_with('-'));
     let mut options: Vec<_> = lines

@@ -29,7 +29,7 @@ const NOT_RUN: [(&str, &str); 4] = [
     ),
     ("tests/all", "runs this test"),
     (
-        "select create_distributed_table('inbox', 'message_id');",
+        "select create_distributed_table('tenant_inbox', 'tenant_id');",
         "needs Citus",
     ),
     (
@@ -210,6 +210,11 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
                 VALUES.into_iter().fold(snippet, replace),
             )
         }
+        "toml" if snippet.contains("[databases.") => (
+            "bash -c 'cat >inboxd.toml
+                SHARD_02_URL=$DATABASE_URL DATABASE_URL= inboxd plan --config inboxd.toml'",
+            snippet,
+        ),
         "toml" if snippet.contains("[[inbox]]") => (
             "bash -c 'cat >inboxd.toml; inboxd plan --config inboxd.toml'",
             snippet,

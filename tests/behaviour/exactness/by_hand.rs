@@ -53,14 +53,17 @@ async fn a_renamed_inbox_searches_its_own_days_and_not_those_of_its_successor() 
         .app
         .execute("alter table inbox rename to orders")
         .await;
+    let taken = [
+        "init",
+        "--inbox=inbox",
+        "--partition-schema=inboxd_partitions",
+    ];
     scenario
-        .inboxd(&["init", "--inbox=inbox"])
+        .inboxd(&taken)
         .run()
         .await
         .fails(1, "--partition-schema");
-    scenario
-        .ok(&["init", "--inbox=inbox", "--partition-schema=other"])
-        .await;
+    scenario.ok(&["init", "--inbox=inbox"]).await;
     scenario.run().await;
     let into_orders =
         async |number| attempt(&scenario.app, &insert(number).replace("inbox", "orders")).await;

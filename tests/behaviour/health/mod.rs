@@ -6,4 +6,4 @@ mod numbers;
 mod sabotage;
 mod stalls;
 mod verdict;
-mod webhook;
+pub(crate) mod webhook;

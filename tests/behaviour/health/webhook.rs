@@ -9,13 +9,13 @@ use crate::support::{PATIENCE, Service, scenario::Scenario};
 const BREAK: &str = "create unique index mine on inbox_2027_03_02 (topic)";
 const CURE: &str = "drop index mine";
 
-struct Receiver {
-    config: String,
+pub(crate) struct Receiver {
+    pub(crate) config: String,
     messages: mpsc::UnboundedReceiver<Value>,
 }
 
 impl Receiver {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let (sender, messages) = mpsc::unbounded_channel();
         let receive =
             async move |axum::Json(message): axum::Json<Value>| sender.send(message).unwrap();
@@ -34,7 +34,7 @@ impl Receiver {
     }
 
     /// The next message is this verdict. All services then have it, and have had time to post it.
-    async fn expect(&mut self, verdict: &str, services: &[Service]) -> Value {
+    pub(crate) async fn expect(&mut self, verdict: &str, services: &[Service]) -> Value {
         let message = tokio::time::timeout(PATIENCE, self.messages.recv()).await;
         let message = message.unwrap().unwrap();
         assert_eq!(message["status"], verdict, "{message}");

@@ -243,12 +243,21 @@ async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_das
 
 #[tokio::test]
 async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
-    const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
-                          response_schema_conformance";
     let (database, service) = start("").await;
     let day: String = database
         .value("select (now() at time zone 'UTC')::date::text")
         .await;
+    run_schemathesis(&service, &day).await;
+    let commands: i64 = database
+        .value("select count(distinct description) from inboxd.events where actor = 'local'")
+        .await;
+    assert!(commands >= 3, "only {commands} commands were accepted");
+}
+
+/// Sends generated requests, and compares the answers with the OpenAPI document.
+pub(crate) async fn run_schemathesis(service: &Service, day: &str) {
+    const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
+                          response_schema_conformance";
     // Names that nobody would guess. Now and then others are tried too.
     let mut config = format!(
         "dictionaries.name.values = ['public.inbox']\ndictionaries.day.values = ['{day}']\n"
@@ -258,7 +267,8 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
             &format!("parameters.'path.{name}' = {{ dictionary = '{name}', probability = 0.8 }}\n");
     }
     // The other operations need the inbox to stay.
-    config += "[[operations]]\ninclude-operation-id = 'unmanage'\nparameters.'path.name' = 'other'";
+    config +=
+        "[[operations]]\ninclude-operation-id = 'unmanage_inbox'\nparameters.'path.name' = 'other'";
     std::fs::write(service.folder().join("schemathesis.toml"), config).unwrap();
     let mut schemathesis = Command::new("python3");
     schemathesis
@@ -284,8 +294,4 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         .expect("it ends")
         .unwrap();
     succeeded(output);
-    let commands: i64 = database
-        .value("select count(distinct description) from inboxd.events where actor = 'local'")
-        .await;
-    assert!(commands >= 3, "only {commands} commands were accepted");
 }

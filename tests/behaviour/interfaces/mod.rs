@@ -1,6 +1,6 @@
 //! The command line, the configuration, the HTTP API and the page.
 
 mod cli;
-mod http;
+pub(crate) mod http;
 mod input;
-mod page;
+pub(crate) mod page;

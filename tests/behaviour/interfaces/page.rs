@@ -8,6 +8,22 @@ use crate::support::{
     succeeded,
 };
 
+/// Runs a script of this folder.
+pub(crate) async fn run_browser(script: &str, arguments: &[&str]) {
+    let mut node = Command::new("node");
+    node.current_dir(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/behaviour/interfaces"
+    ));
+    let output = node.arg(script).args(arguments).kill_on_drop(true).output();
+    succeeded(
+        timeout(PATIENCE * 3, output)
+            .await
+            .expect("the browser ends")
+            .unwrap(),
+    );
+}
+
 #[tokio::test]
 async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
     let scenario = Scenario::inbox().await;
@@ -15,25 +31,8 @@ async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
     assert_eq!(scenario.deliver(2).await, Ok(1));
     let service = scenario.serve().await;
 
-    let script = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/behaviour/interfaces/page.mjs"
-    );
-    let mut browser = Command::new("node");
-    let browser = browser
-        .args([
-            script,
-            &service.url,
-            &scenario.app.url,
-            &message_id(1).to_string(),
-        ])
-        .kill_on_drop(true)
-        .output();
-    let output = timeout(PATIENCE * 3, browser)
-        .await
-        .expect("the browser ends")
-        .unwrap();
-    succeeded(output);
+    let key = message_id(1).to_string();
+    run_browser("page.mjs", &[&service.url, &scenario.app.url, &key]).await;
     assert_eq!(scenario.deliver(1).await, Ok(1), "it was forgotten");
 }
 

@@ -3,8 +3,12 @@
 mod bookkeeping;
 mod connections;
 mod costs;
+mod databases;
+mod expired_days;
 mod first_start;
 mod holds;
 mod policies;
 mod repair;
 mod runs;
+mod schemas;
+mod wraparound;

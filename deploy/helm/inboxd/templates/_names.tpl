@@ -1,13 +1,7 @@
-{{/* Each template takes a dictionary with `root` and, for the objects of one, a `database`. */}}
+{{/* Each template takes a dictionary with `root`. */}}
 
 {{- define "inboxd.name" -}}
-{{- $name := .root.Release.Name }}
-{{- with .database }}{{ $name = printf "%s-%s" $name .name }}{{ end }}
-{{- /* The Job adds "-init", and its name becomes a label of at most 63 characters. */}}
-{{- if gt (len $name) 58 }}
-{{- fail (printf "%s has over 58 characters: shorten the name of the release or database" $name) }}
-{{- end }}
-{{- $name }}
+{{- .root.Release.Name }}
 {{- end }}
 
 {{- define "inboxd.selector" -}}

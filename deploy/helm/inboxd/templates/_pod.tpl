@@ -1,8 +1,7 @@
-{{/* The pod that runs one `command` for one `database`. */}}
+{{/* The pod that runs one `command`. */}}
 {{- define "inboxd.pod" -}}
 {{- $values := .root.Values }}
-{{- $image := $values.image }}
-{{- $database := .database -}}
+{{- $image := $values.image -}}
 serviceAccountName: {{ include "inboxd.serviceAccount" . | quote }}
 automountServiceAccountToken: {{ $values.serviceAccount.automountToken }}
 {{- /* The variables for a Service named inboxd-… would look like settings. */}}
@@ -38,22 +37,29 @@ containers:
     imagePullPolicy: {{ $image.pullPolicy }}
     args:
       - {{ .command }}
-      {{- range concat $values.extraArgs ($database.extraArgs | default list) }}
+      {{- range $values.extraArgs }}
       - {{ quote . }}
       {{- end }}
     env:
       - { name: INBOXD_CONFIG, value: /etc/inboxd/inboxd.toml }
-      {{- with $database.secretKey }}
+      {{- with $values.secretKey }}
       - name: DATABASE_URL
         valueFrom:
-          secretKeyRef: { name: {{ quote $database.secret }}, key: {{ quote . }} }
+          secretKeyRef: { name: {{ quote $values.secret }}, key: {{ quote . }} }
       {{- end }}
-      {{- range concat $values.extraEnv ($database.extraEnv | default list) }}
+      {{- range $values.databases }}
+      - name: INBOXD_DATABASES__{{ upper .name }}__URL
+        valueFrom:
+          secretKeyRef:
+            name: {{ quote .secret }}
+            key: {{ .secretKey | default "DATABASE_URL" | quote }}
+      {{- end }}
+      {{- range $values.extraEnv }}
       - {{ toJson . }}
       {{- end }}
     {{- $sources := $values.extraEnvFrom }}
-    {{- if not $database.secretKey }}
-    {{- $sources = append $sources (dict "secretRef" (dict "name" $database.secret)) }}
+    {{- if and $values.secret (not $values.secretKey) }}
+    {{- $sources = append $sources (dict "secretRef" (dict "name" $values.secret)) }}
     {{- end }}
     envFrom: {{ toJson $sources }}
     volumeMounts:

@@ -4,16 +4,17 @@
 {{- fail (printf "two databases are named %s: rename one" .name) }}
 {{- end }}
 {{- $names = append $names .name }}
-{{- $this := dict "root" $ "database" . "command" "serve" }}
+{{- end }}
+{{- $this := dict "root" $ "command" "serve" }}
 {{- $selector := include "inboxd.selector" $this }}
 {{- /* A changed configuration starts new pods. */}}
-{{- $checksum := dict "checksum/config" (.config | default "" | sha256sum) }}
+{{- $checksum := dict "checksum/config" (.Values.config | sha256sum) }}
 ---
 apiVersion: v1
 kind: ConfigMap
 {{ include "inboxd.metadata" $this }}
 data:
-  inboxd.toml: {{ .config | default "" | quote }}
+  inboxd.toml: {{ .Values.config | quote }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -28,4 +29,3 @@ spec:
       annotations: {{ merge $checksum $.Values.podAnnotations | toJson }}
     spec:
       {{- include "inboxd.pod" $this | nindent 6 }}
-{{- end }}

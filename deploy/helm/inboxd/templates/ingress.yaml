@@ -10,15 +10,13 @@ spec:
   tls: {{ toJson . }}
   {{- end }}
   rules:
-    {{- range .Values.databases }}
-    - host: {{ required (print "the Ingress needs a host for the database " .name) .host | quote }}
+    - host: {{ required "the Ingress needs ingress.host" .Values.ingress.host | quote }}
       http:
         paths:
           - path: /
             pathType: Prefix
             backend:
               service:
-                name: {{ include "inboxd.name" (dict "root" $ "database" .) }}
+                name: {{ include "inboxd.name" (dict "root" $) }}
                 port: { name: http }
-    {{- end }}
 {{- end }}

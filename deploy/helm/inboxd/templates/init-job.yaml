@@ -3,8 +3,7 @@
 {{- $hook := dict
   "helm.sh/hook" "post-install,post-upgrade"
   "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- range .Values.databases }}
-{{- $this := dict "root" $ "database" . "command" "init" "annotations" $hook }}
+{{- $this := dict "root" $ "command" "init" "annotations" $hook }}
 {{- /* The pod has no instance label, so that the Service does not select it. */}}
 {{- $labels := dict "app.kubernetes.io/name" "inboxd" }}
 ---
@@ -20,5 +19,4 @@ spec:
       {{- /* Each attempt keeps its pod, and so its log. */}}
       restartPolicy: Never
       {{- include "inboxd.pod" $this | nindent 6 }}
-{{- end }}
 {{- end }}

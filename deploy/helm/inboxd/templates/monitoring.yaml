@@ -1,5 +1,4 @@
-{{- range .Values.databases }}
-{{- $this := dict "root" $ "database" . }}
+{{- $this := dict "root" $ }}
 {{- if $.Values.serviceMonitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -27,5 +26,4 @@ kind: PrometheusRule
 {{ include "inboxd.metadata" (set $this "labels" $.Values.prometheusRule.labels) }}
 spec:
   {{- toYaml $alerts | nindent 2 }}
-{{- end }}
 {{- end }}

@@ -1,6 +1,4 @@
-{{- range .Values.databases }}
-{{- $this := dict "root" $ "database" . "annotations" $.Values.service.annotations }}
----
+{{- $this := dict "root" $ "annotations" $.Values.service.annotations -}}
 apiVersion: v1
 kind: Service
 {{ include "inboxd.metadata" $this }}
@@ -9,4 +7,3 @@ spec:
   selector: {{ include "inboxd.selector" $this }}
   ports:
     - { name: http, port: {{ $.Values.service.port }}, targetPort: http }
-{{- end }}

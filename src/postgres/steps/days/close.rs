@@ -28,6 +28,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Res
     guard.wait_for_writers(session).await?;
     guard.drop_old_filters(session).await?;
 
+    let _turn = session.wait_for_turn_to_scan().await?;
     // Reload the guard, because somebody may have attached a partition during the waits.
     let guard = Guard::load(session, inbox.name()).await?;
     let oldest = inbox

@@ -42,6 +42,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
         day,
         key
     ));
+    let _turn = session.wait_for_turn_to_scan().await?;
     if let Err(error) = session.execute(&script(vec![drop.clone(), create])).await {
         // Drop the invalid index. If that fails too, the next attempt drops it.
         let _ = session.execute(&script(vec![drop])).await;

@@ -1,0 +1,95 @@
+//! A server that is busy enough for vacuums against wraparound, at 1/2000 of the real numbers.
+
+use chrono::TimeDelta;
+use serde_json::{Value, json};
+
+use crate::support::{
+    Server,
+    scenario::{Scenario, insert},
+};
+
+async fn scenario() -> Scenario {
+    let settings = [
+        ("autovacuum_freeze_max_age", "100000"),
+        ("synchronous_commit", "off"),
+    ];
+    Scenario::on(Server::start(&settings)).await
+}
+
+async fn use_transactions(scenario: &Scenario, count: u32) {
+    let statement = format!(
+        "do 'begin for n in 1..{count} loop perform pg_current_xact_id(); commit; end loop; end'"
+    );
+    scenario.app.execute(&statement).await;
+}
+
+/// Lets a day with this many transactions pass, and returns the days that its run has frozen.
+async fn live_day(scenario: &Scenario, transactions: u32) -> Vec<String> {
+    use_transactions(scenario, transactions).await;
+    scenario.skip_days(1);
+    let run = scenario.run_beside(&insert(1)).await;
+    assert_eq!(run.failures(), [""; 0]);
+    run.done("freeze")
+}
+
+async fn advice(scenario: &Scenario) -> Value {
+    let status = scenario.ok(&["status", "--json"]).await.json();
+    assert_eq!(status["status"], "healthy");
+    status["advice"].clone()
+}
+
+#[tokio::test]
+async fn a_server_that_drops_its_days_in_time_gets_no_advice_and_no_vacuum() {
+    let scenario = scenario().await;
+    scenario.ok(&["init"]).await;
+    for _ in 0..2 {
+        assert_eq!(live_day(&scenario, 5_000).await, [""; 0]);
+    }
+    assert_eq!(advice(&scenario).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_busy_server_gets_a_freeze_of_yesterday_until_it_has_the_advised_value() {
+    let scenario = scenario().await;
+    scenario.ok(&["init"]).await;
+    let frozen = live_day(&scenario, 25_000).await;
+    assert_eq!(frozen, ["inbox_2027_03_03", "inbox_2027_03_01"]);
+    let ages =
+        "select max(age(relfrozenxid)) from pg_class where relname ~ '^inbox_2027_03_0[13]$'";
+    assert!(scenario.app.value::<i32>(ages).await < 5_000);
+    assert_eq!(scenario.run().await.steps(), [""; 0]);
+
+    let value = advice(&scenario).await[0]["value"].as_i64().unwrap();
+    assert!((310_000..=340_000).contains(&value), "{value}");
+    let statement = format!("alter system set autovacuum_freeze_max_age = {value}");
+    assert!(scenario.ok(&["status"]).await.stdout.contains(&statement));
+    let page = scenario.serve().await.send("GET", "/").await.text().await;
+    assert!(page.unwrap().contains(&format!("<code>{statement}</code>")));
+
+    scenario.admin.execute(&statement).await;
+    scenario.server.stop();
+    scenario.server.resume();
+    assert_eq!(advice(&scenario).await, json!([]));
+    // Only an empty day, which would get too old because it was created a week early.
+    assert_eq!(live_day(&scenario, 25_000).await, ["inbox_2027_03_04"]);
+}
+
+#[tokio::test]
+async fn the_dry_run_advises_from_the_transactions_since_the_last_checkpoint() {
+    let scenario = scenario().await;
+    scenario
+        .app
+        .execute("create table inbox (id uuid primary key)")
+        .await;
+    for (transactions, is_advised) in [(0, false), (100, true)] {
+        scenario.admin.execute("checkpoint").await;
+        use_transactions(&scenario, transactions).await;
+        scenario.server.clock.step(TimeDelta::minutes(2));
+        let report = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+        assert_eq!(
+            report.contains("autovacuum_freeze_max_age"),
+            is_advised,
+            "{report}"
+        );
+    }
+}
