@@ -28,7 +28,7 @@ begin
   exception when unique_violation then
   end;
   -- An insert of no rows tests `on conflict do nothing` and the statement-level triggers.
-  insert into {inbox} ({range_column}) select null where false on conflict do nothing;
+  insert into {inbox} ({named}) select {nulls} where false on conflict do nothing;
   raise sqlstate 'IX999';  -- rolls everything back
 exception
   when sqlstate 'IX999' then

@@ -28,6 +28,13 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
             "Name a table that is not a view, a partition or part of an inheritance",
         ));
     }
+    if table.is_distributed() {
+        found.push(Refusal.finding(
+            "Citus distributes it, and allows no guard on such a table",
+            "Create a new table that is partitioned by UUIDv7 ids, distribute it, and adopt that: \
+             see docs/scaling.md",
+        ));
+    }
     found.extend(of_owner(table));
     if table.owner.is_available && !table.owner_may_create {
         let grant = remedy_sql::grant_create(&table.name.schema, &table.owner.name);

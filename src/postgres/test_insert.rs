@@ -6,7 +6,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
-    OpenProblem, Role, Script, Session, Sql,
+    OpenProblem, Role, Script, Session, Sql, citus,
     ddl::partitions,
     guard, sql, sql_file,
     store::problems::{self, UNKNOWN_TIME},
@@ -97,11 +97,14 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     }));
     let today = days.pop_if(|_| inbox.guard.is_some());
     let days = days.into_iter().rev().chain(today);
+    let named =
+        citus::routing_columns(inbox).unwrap_or(Vec::from_iter(inbox.parent.range_column.clone()));
     sql!(
         sql_file!("guard/test_insert"),
         inbox = inbox.name(),
         guard = inbox.object_names().guard().name,
-        range_column = inbox.parent.range_column,
+        nulls = Vec::from_iter(named.iter().map(|_| sql!("null"))),
+        named,
         find_sample = Sql::join(days.map(|day| find_sample(inbox, day)), "\n"),
         values = Vec::from_iter(columns.iter().map(|name| sql!("sample.{name}", name))),
         columns,

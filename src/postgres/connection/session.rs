@@ -71,6 +71,9 @@ impl Session {
         session.send(vec![settings], STATEMENT_TIMEOUT).await?;
         let backend = sql!(sql_file!("catalog/session"));
         session.backend = session.fetch_one(&Role::Login, backend).await?;
+        if session.backend.has_citus {
+            citus::prepare(&mut session).await?;
+        }
         Ok(session)
     }
 

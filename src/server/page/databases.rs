@@ -25,7 +25,9 @@ impl DatabasesPage {
         let mut all = Snapshot::default();
         for one in databases.values() {
             all.problems.extend_from_slice(&one.problems);
-            all.inboxes.extend_from_slice(&one.inboxes);
+            // The figures of a database that is down would be out of date.
+            all.inboxes
+                .extend(one.inboxes.iter().filter(|_| !one.stale).cloned());
             all.observed_at = all.observed_at.max(one.observed_at);
             all.status = all.status.max(one.status);
         }

@@ -10,6 +10,7 @@ use crate::{
     postgres::{
         History, Kind, Part, Session, Sql, WaitsFor,
         advisory_locks::PAUSE_LOCK,
+        citus,
         ddl::{
             keep_while,
             lock_limits::{self, SHORT_LOCK_TIMEOUT},
@@ -42,7 +43,13 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     lock_limits::execute(session, parent, Part::Transaction(checks)).await?;
 
     let part = if lock_limits::needs_plain_detach(parent) {
-        Part::Transaction(vec![detach(inbox, day, "")])
+        Part::Transaction(
+            [
+                citus::lock_before_detach(parent),
+                vec![detach(inbox, day, "")],
+            ]
+            .concat(),
+        )
     } else {
         Part::Standalone(detach(inbox, day, "concurrently"))
     };
