@@ -93,7 +93,7 @@ class Life:
     def advised_limit(self):
         """The value that `inboxd status` advises, or None. The model scales its upper bound."""
         status = json.loads(self.server.inboxd_output("status", "--json"))
-        values = [advice["value"] or HIGHEST_LIMIT for advice in status["advice"]]
+        values = [advice["value"] or HIGHEST_LIMIT for advice in status.get("advice", [])]
         return min(max(values), HIGHEST_LIMIT // SCALE) if values else None
 
 

@@ -103,3 +103,7 @@ mod server;
 #[cfg(feature = "service")]
 #[doc(hidden)]
 pub use cli::main;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

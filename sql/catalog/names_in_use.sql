@@ -3,35 +3,39 @@
 --
 --   set inboxd.table = 'public.inbox';  -- the inbox, which need not exist yet
 --   set inboxd.schema = 'inboxd_partitions';
-with wanted as (
-  select name[1] as inbox_schema, name[2] as inbox, current_setting('inboxd.schema', true) as schema
+with wanted as materialized (
+  select name[2] as inbox,
+    (select oid from pg_class
+     where relname = name[2]::name and relnamespace = to_regnamespace(quote_ident(name[1])))
+      as own,
+    to_regnamespace(quote_ident(current_setting('inboxd.schema', true))) as schema
   from parse_ident(nullif(current_setting('inboxd.table', true), '')) as name
-)
-select format('%s.%I', relnamespace::regnamespace, relname) as name
-from wanted, pg_class
-where not relispartition and (relnamespace::regnamespace::text, relname::text)
-  <> (quote_ident(inbox_schema), inbox) and oid in (
-  select adrelid
-  from pg_proc
-  join pg_namespace on pg_namespace.oid = pronamespace
+),
+-- Materialized, because the planner would otherwise compute this once for each table.
+users as materialized (
+  select adrelid as oid
+  from wanted
+  join pg_proc on pronamespace = schema and proname = (inbox || '_day')::name
   join pg_depend on refclassid = 'pg_proc'::regclass and refobjid = pg_proc.oid
   join pg_attrdef on classid = 'pg_attrdef'::regclass and pg_attrdef.oid = objid
-  where nspname = schema and proname = inbox || '_day'
   union all
   select coalesce(inhparent, pg_class.oid)
-  from pg_class
-  join pg_namespace on pg_namespace.oid = relnamespace
+  from wanted
+  join pg_class on relnamespace = schema
   left join pg_inherits on inhrelid = pg_class.oid
-  where nspname = schema and relkind in ('r', 'p') and starts_with(relname, inbox) and (
+  where relkind in ('r', 'p') and starts_with(relname, inbox) and (
     substr(relname, length(inbox) + 1) = '_adopted'
     or substr(relname, length(inbox) + 1) ~ '^(_[0-9]+){3}$' and relispartition
   )
 )
+select format('%s.%I', relnamespace::regnamespace, relname) as name
+from wanted, users join pg_class using (oid)
+where not relispartition and oid is distinct from own
 union all
 -- Adoption moves a table and its indexes into that schema, so the index names must be free too.
 select taken.oid::regclass::text
 from wanted
-cross join pg_indexes
-join pg_class taken on relname = indexname and relnamespace = to_regnamespace(quote_ident(schema))
-where schemaname = inbox_schema and tablename = inbox and schemaname <> schema
+join pg_index on indrelid = own
+join pg_class as index on index.oid = indexrelid and index.relnamespace <> schema
+join pg_class as taken on taken.relname = index.relname and taken.relnamespace = schema
 limit 1

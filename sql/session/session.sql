@@ -8,6 +8,7 @@ set standard_conforming_strings = on;
 set client_min_messages = warning;
 set default_tablespace = '';
 set jit = off;
+set vacuum_cost_delay = '2ms';  -- a freeze spares the disk as autovacuum does
 set quote_all_identifiers = off;
 set idle_session_timeout = 0;
 -- If row-level security hid rows while the filter is built, their duplicates would be accepted.

@@ -28,7 +28,7 @@ use crate::{
         sql_file,
         store::{self, inboxes},
     },
-    run::{Context, measure_wraparound},
+    run::Context,
 };
 
 pub(crate) struct Adoption {
@@ -202,7 +202,7 @@ impl Adoption {
         plan.report.add(warnings::of_usage(&inbox, &source));
         plan.report.add(warnings::of_structure(&inbox, &source));
         plan.report.notes = warnings::notes(&inbox, &source, &server);
-        if let Some(server) = measure_wraparound(session).await {
+        if let Some(server) = catalog::recent_wraparound(session).await {
             let advice = server.advise([(inbox.name(), inbox.policy())].into_iter());
             plan.report
                 .notes

@@ -20,6 +20,8 @@ pub type BoxError = Box<dyn StdError + Send + Sync>;
 #[derive(Debug, Clone)]
 pub struct Error {
     pub(super) kind: ErrorKind,
+    /// Whether the transaction has lost its connection.
+    pub(super) is_connection_lost: bool,
     cause: Arc<dyn StdError + Send + Sync>,
 }
 
@@ -56,8 +58,11 @@ impl Error {
     }
 
     pub(super) fn new(kind: ErrorKind, cause: impl Into<BoxError>) -> Self {
-        let cause = cause.into().into();
-        Self { kind, cause }
+        Self {
+            kind,
+            is_connection_lost: false,
+            cause: cause.into().into(),
+        }
     }
 
     pub(super) fn judged(stage: Stage, cause: impl Into<BoxError>) -> Self {

@@ -1,6 +1,9 @@
 //! Processes messages in a transaction, so the inbox row and the handler's work commit together.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use sqlx::PgPool;
 
@@ -9,7 +12,7 @@ use super::{
     backoff::Backoff,
     kind::Blame,
     metrics,
-    transaction::{Aborted, Lease, Shared},
+    transaction::{Lease, Shared},
 };
 
 /// How often a transaction is tried if it keeps hitting deadlocks or serialization failures.
@@ -127,8 +130,7 @@ impl Inbox {
                     Claim::Duplicate => Ok(Outcome::Duplicate),
                 })),
                 Err(error) if part.len() > 1 && is_worth_splitting(error.kind) => {
-                    let (first, second) = part.split_at(part.len() / 2);
-                    parts.extend([second, first]);
+                    parts.extend(split(part.len(), None).rev().map(|range| &part[range]));
                 }
                 Err(error) => {
                     for _ in part {
@@ -164,7 +166,7 @@ impl Inbox {
             };
             let error = match self.transact(lease, messages, handle).await {
                 Ok((_, claims, outcome)) => return Ok((claims, outcome)),
-                Err(aborted) => aborted.error,
+                Err(error) => error,
             };
             if error.kind() != ErrorKind::Conflict || attempt == MAX_ATTEMPTS {
                 return Err(error);
@@ -183,7 +185,7 @@ impl Inbox {
         mut lease: Lease,
         messages: &[Message],
         handle: impl FnOnce(Shared, Vec<usize>) -> F,
-    ) -> Result<(Lease, Vec<Claim>, T), Aborted> {
+    ) -> Result<(Lease, Vec<Claim>, T), Error> {
         let start = Instant::now();
         let work = async {
             let claims = self
@@ -201,6 +203,18 @@ impl Inbox {
             Err(error) => Err(lease.abort(error).await),
         }
     }
+}
+
+/// The parts in which a failed batch is tried again. The message whose handler has failed gets a
+/// part of its own. If that message is not known, the batch is halved.
+pub(super) fn split(
+    len: usize,
+    culprit: Option<usize>,
+) -> impl DoubleEndedIterator<Item = Range<usize>> {
+    let (start, end) = culprit.map_or((len / 2, len / 2), |index| (index, index + 1));
+    [0..start, start..end, end..len]
+        .into_iter()
+        .filter(|part| !part.is_empty())
 }
 
 /// Whether the error may be caused by only some messages, so that a smaller batch could succeed.

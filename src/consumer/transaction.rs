@@ -95,12 +95,6 @@ pub(super) struct Lease {
     pub(super) since: Instant,
 }
 
-/// A transaction that was rolled back.
-pub(super) struct Aborted {
-    pub(super) error: Error,
-    pub(super) is_connection_lost: bool,
-}
-
 impl Lease {
     pub(super) async fn begin(pool: &PgPool, settings: String) -> Result<Self, Error> {
         let refused = |error| Error::judged(Stage::Begin, error);
@@ -130,22 +124,18 @@ impl Lease {
 
     /// Rolls back after an error. If the connection turns out to be lost, the error becomes an
     /// outage, so that it does not count against the message.
-    pub(super) async fn abort(mut self, mut error: Error) -> Aborted {
-        let mut is_connection_lost = false;
+    pub(super) async fn abort(mut self, mut error: Error) -> Error {
         if let Ok(HandlerTransaction(mut connection)) = self.share().lend() {
-            is_connection_lost = !roll_back(&mut connection).await;
+            error.is_connection_lost = !roll_back(&mut connection).await;
             self.is_in_use = false;
             match error.kind.blame() {
-                Blame::Message if is_connection_lost => error.kind = ErrorKind::Unavailable,
+                Blame::Message if error.is_connection_lost => error.kind = ErrorKind::Unavailable,
                 // A new connection may reach a new primary, and has no stale prepared statements.
                 _ if judge::needs_new_connection(&error) => connection.close_on_drop(),
                 _ => {}
             }
         }
-        Aborted {
-            error,
-            is_connection_lost,
-        }
+        error
     }
 }
 

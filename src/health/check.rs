@@ -220,6 +220,7 @@ pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
             ProblemKind::Database,
             "The state of the inboxes cannot be read",
         )
+        .remedy("Remove the cause that the error names.")
     };
     problem.since = clock::now();
     for inbox in &mut last.inboxes {
@@ -231,5 +232,17 @@ pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
         status: Status::Failing,
         problems: vec![problem.caused_by(error)],
         ..last
+    }
+}
+
+/// The snapshot of a database whose first health check has not ended.
+pub(crate) fn unchecked() -> Snapshot {
+    let mut problem = Problem::warning(ProblemKind::Database, "The first check has not ended");
+    problem.since = clock::now();
+    Snapshot {
+        stale: true,
+        status: problem.severity,
+        problems: vec![problem],
+        ..Snapshot::default()
     }
 }

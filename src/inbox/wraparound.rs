@@ -3,6 +3,7 @@
 //! The server vacuums each table whose age reaches `autovacuum_freeze_max_age` transactions, even
 //! if the table is dropped a moment later. No setting of a table can raise that limit.
 
+use chrono::TimeDelta;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,7 +15,7 @@ const SETTING: &str = "autovacuum_freeze_max_age";
 const HIGHEST_LIMIT: i64 = 1_000_000_000;
 const DAY_SECONDS: i64 = 86_400;
 
-/// How fast the server uses transaction ids: the result of `sql/catalog/wraparound.sql`.
+/// How fast the server uses transaction ids, and the age at which it vacuums a table.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct Wraparound {
     /// The setting `autovacuum_freeze_max_age`.
@@ -73,11 +74,11 @@ impl Wraparound {
             ),
         };
         let text = format!(
-            "The server runs about {} transactions a day, measured over {}. So the days of {} \
-             reach {SETTING} ({}) before their removal, and are vacuumed against wraparound. \
-             {remedy}",
+            "The server's transactions of the last {} add up to about {} a day. If that rate lasts, \
+             the days of {} reach {SETTING} ({}) before their removal, and are vacuumed against \
+             wraparound. {remedy}",
+            format::rounded(TimeDelta::seconds(self.measured_seconds)),
             round_number(self.transactions_per_day),
-            format::rounded(chrono::TimeDelta::seconds(self.measured_seconds)),
             format::list(&inboxes),
             round_number(self.max_age),
         );

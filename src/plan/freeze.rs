@@ -9,8 +9,8 @@ use crate::{
 
 /// Plans a freeze at the two moments at which it is cheap:
 ///
-/// 1. Tomorrow is still empty. Freezing it resets its age, which has grown since it was created.
-/// 2. The filter's build has just read yesterday and changed the hint bits of its pages. Freezing
+/// 1. Tomorrow's partition is empty. Freezing it resets its age, which has grown since it was created.
+/// 2. The filter's build has just changed the hint bits on all of yesterday's pages. Freezing
 ///    them now shares that write. A UUIDv7 inbox has no filter, and so would gain nothing.
 pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let (policy, today) = (inbox.policy(), Day::containing(conditions.now));

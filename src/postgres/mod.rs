@@ -19,7 +19,7 @@ pub(crate) mod test_insert;
 
 pub(crate) use self::{
     catalog::blockers::WaitsFor,
-    connection::{ConnectionString, Database, Heartbeat, Session},
+    connection::{ConnectionString, Database, Heartbeat, Queue, Session},
     role::Role,
     script::{Part, Script},
     steps::{History, Kind},

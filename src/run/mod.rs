@@ -9,6 +9,6 @@ pub(crate) mod record;
 
 pub(crate) use self::{
     context::Context,
-    observe::{Metadata, Observation, measure_wraparound},
+    observe::{Metadata, Observation},
     passes::{Run, Trigger, run},
 };

@@ -25,7 +25,7 @@ pub(crate) struct Observation {
     /// The time of the observation, by the database's clock.
     pub(crate) now: DateTime<Utc>,
     pub(crate) server: ServerState,
-    /// `None` while the rate of transactions is unknown.
+    /// `None` until the history of runs covers a day.
     pub(crate) wraparound: Option<Wraparound>,
     pub(crate) pause: Option<Pause>,
     pub(crate) inboxes: Vec<Inbox>,
@@ -64,6 +64,7 @@ impl Metadata {
             partitions: store.partitions().await?,
             configured: HashSet::new(),
         };
+        let wraparound = store.wraparound().await?;
         let mut names = scope.named_tables();
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
         let candidates = catalog::tables(session, &names).await?;
@@ -75,7 +76,7 @@ impl Metadata {
         Ok(Self {
             candidates,
             remembered,
-            wraparound: measure_wraparound(session).await,
+            wraparound,
         })
     }
 
@@ -106,14 +107,6 @@ impl Metadata {
             }
         }
         Ok(observation)
-    }
-}
-
-/// Measures the rate of transactions over whole days if it can, or else since the last checkpoint.
-pub(crate) async fn measure_wraparound(session: &mut Session) -> Option<Wraparound> {
-    match async { Store::open(session).await?.wraparound().await }.await {
-        Ok(Some(rate)) => Some(rate),
-        _ => catalog::recent_wraparound(session).await,
     }
 }
 

@@ -5,7 +5,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::OptionFuture};
-use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, timeout, timeout_at},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -19,7 +23,7 @@ use super::{
 use crate::{
     config::Config,
     error::{Error, ErrorKind, Result},
-    health::Snapshot,
+    health::{Snapshot, check},
     inbox::QualifiedName,
     postgres::Heartbeat,
     run::Context,
@@ -29,6 +33,8 @@ use crate::{
 const MAX_REQUESTS: usize = 4;
 /// The health checks begin after this time, even if the first `init` is still waiting.
 const INIT_WAIT: Duration = Duration::from_secs(30);
+/// How long an answer about all databases waits for those that have had no health check yet.
+const FIRST_CHECK_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) type Tasks = JoinSet<()>;
 
@@ -134,14 +140,16 @@ impl ManagedDatabase {
     }
 }
 
-/// The latest snapshot of each database, by its name. The only one of `DATABASE_URL` has none.
+/// The latest snapshot of each database, by its name. The one of `DATABASE_URL` has an empty name.
 pub(super) async fn snapshots(databases: &Databases) -> Result<BTreeMap<String, Arc<Snapshot>>> {
-    let mut all = BTreeMap::new();
+    let (mut all, deadline) = (BTreeMap::new(), Instant::now() + FIRST_CHECK_WAIT);
     for database in databases.iter() {
-        all.insert(
-            database.name().unwrap_or_default().into(),
-            database.snapshot().await?,
-        );
+        let snapshot = match timeout_at(deadline, database.snapshot()).await {
+            Ok(snapshot) => snapshot?,
+            Err(_) if databases.len() == 1 => database.snapshot().await?,
+            Err(_) => Arc::new(check::unchecked()),
+        };
+        all.insert(database.name().unwrap_or_default().into(), snapshot);
     }
     Ok(all)
 }

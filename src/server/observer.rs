@@ -117,6 +117,7 @@ impl Observer {
                 () = sleep(interval) => {}
                 waiter = self.refresh.recv() => waiters.extend(waiter),
                 () = run_ended => {}
+                Some(()) = async { self.webhook.as_ref()?.end_of_post().await } => {}
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Posts each change of health to a webhook as JSON. Chat services such as Slack display `text`.
 //!
 //! Each change is posted once. If several inboxd processes run, only the holder of an advisory lock
-//! posts. The last post is stored in the database, so a restart does not repeat it.
+//! posts. The last post is stored in the database, so a restart repeats it only if that is down.
 
 use std::{sync::Arc, time::Duration};
 
@@ -72,7 +72,7 @@ impl Receiver {
 
 impl Webhook {
     /// Posts the result of a health check in the background, if it is news. A post that fails, or
-    /// that meets another in progress, is made up for after a later check.
+    /// that meets another in progress, is sent after a later check.
     pub(super) async fn update(
         &self,
         database: &Database,
@@ -108,6 +108,13 @@ impl Webhook {
             }
         };
         tokio::spawn(post.in_current_span());
+    }
+
+    /// Waits for the end of the post in progress, after which the next update saves it.
+    pub(super) async fn end_of_post(&self) -> Option<()> {
+        self.0.try_lock().err()?;
+        let _ended = self.0.lock().await;
+        Some(())
     }
 }
 

@@ -57,8 +57,8 @@ class Helm(DeploymentTest):
             self.assertEqual(probe["httpGet"]["port"], port["name"])
             service.wait_for(
                 lambda: service.request(probe["httpGet"]["path"], host=REMOTE_HOST)[0] == 200)
-        output = self.complete(*self.resolve(objects, ("Job", "inboxd-init"), secrets))
-        return service, output
+        job = "Job", "inboxd-init"
+        return service, job in objects and self.complete(*self.resolve(objects, job, secrets))
 
     def test_the_defaults_work_with_a_secret_that_has_only_the_url(self):
         postgres = Postgres(self)
@@ -90,9 +90,9 @@ class Helm(DeploymentTest):
         objects = self.render("--set=secret=", f"--set-json=databases={json.dumps(databases)}")
         service, _ = self.install(objects, {"one": {"DATABASE_URL": servers[0].create_roles()},
                                             "two": {"uri": servers[1].create_roles()}})
+        service.wait_for(lambda: "No problem in 2 databases" in service.request("/")[1])
         for postgres in servers:
             self.assert_deduplicates(postgres)
-        service.wait_for(lambda: "No problem in 2 databases" in service.request("/")[1])
 
     def test_the_chart_and_its_objects_are_valid(self):
         objects = []

@@ -7,7 +7,7 @@
 #     --set image.repository=registry.example.org/inboxd,image.tag=first
 
 # An existing Secret. Each of its keys becomes an environment variable. Without a token, only
-# `kubectl port-forward` reaches the page. It may be empty if `databases` is set.
+# `kubectl port-forward` reaches the page. With `databases` it is optional, and has only tokens.
 secret: inboxd
 # If set, only this key of the Secret is used, as DATABASE_URL. For CloudNativePG it is `uri`.
 secretKey: ""
@@ -32,6 +32,7 @@ image:
 replicas: 1
 
 # The Job that runs `inboxd init` after each installation and upgrade. Disable it if a DBA does so.
+# With `databases`, the service runs as `inboxd serve --init` instead.
 init:
   enabled: true
   # These outrank podAnnotations, for example to keep the proxy of a service mesh out of the Job.

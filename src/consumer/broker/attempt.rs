@@ -14,10 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, field::Empty};
 
-use super::{
-    ANSWER_TIMEOUT, Consumer, Delivery, Receipt, Source, health::Problem, queue::Held,
-    retry::Failed,
-};
+use super::{ANSWER_TIMEOUT, Consumer, Delivery, Receipt, Source, health::Problem, queue::Held};
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction,
     kind::Blame,
@@ -66,23 +63,24 @@ impl Consumer {
             .iter()
             .map(|held| self.span(S::SYSTEM, &held.delivery))
             .collect();
-        let result = match lease {
-            Ok(lease) => self.transact(lease, batch, &spans, handler).await,
-            Err(error) => Err(error.into()),
+        let mut culprit = None;
+        let work = async {
+            self.transact(lease?, batch, &spans, &mut culprit, handler)
+                .await
         };
-        let failed = match result {
+        let error = match work.await {
             Ok(lease) => return Ending::Settled(Some(lease)),
-            Err(failed) => failed,
+            Err(error) => error,
         };
-        let kind = failed.error.kind();
+        let kind = error.kind();
         for span in &spans {
             span.record("error.type", kind.label());
             span.record("otel.status_code", "error");
         }
         if kind == ErrorKind::Misconfigured {
-            return Ending::Fatal(failed.error);
+            return Ending::Fatal(error);
         }
-        spans[failed.culprit.unwrap_or(0)].in_scope(|| self.plan_retry(batch, failed));
+        spans[culprit.unwrap_or(0)].in_scope(|| self.plan_retry(batch, error, culprit));
         if kind.blame() == Blame::Outage {
             sleep(RECONNECT_PAUSE).await;
         }
@@ -102,16 +100,18 @@ impl Consumer {
     }
 
     /// Runs the inbox's transaction with a time limit, and calls the handler for each new message.
+    /// `culprit` gets the index of the message whose handler is running.
     async fn transact<R: Receipt, F: Future<Output = Result<(), BoxError>>>(
         &self,
         lease: Lease,
         batch: &[Held<R>],
         spans: &[Span],
+        culprit: &mut Option<usize>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
-    ) -> Result<Lease, Failed> {
+    ) -> Result<Lease, Error> {
         let messages: Result<Vec<_>, _> = batch.iter().map(|held| held.message.clone()).collect();
-        let (messages, start, mut progress) = (messages?, Instant::now(), (false, None));
-        let (is_claimed, culprit) = (&mut progress.0, &mut progress.1);
+        let (messages, start, mut has_claimed) = (messages?, Instant::now(), false);
+        let is_claimed = &mut has_claimed;
         let handle_all = |shared: Shared, new: Vec<usize>| async move {
             *is_claimed = true;
             for (index, span) in spans.iter().enumerate() {
@@ -134,23 +134,19 @@ impl Consumer {
             Ok(new.len())
         };
         let work = self.inbox.transact(lease, &messages, handle_all).map(Ok);
-        let aborted = match in_time(self.timeout.saturating_add(ANSWER_TIMEOUT), work).await? {
+        let mut error = match in_time(self.timeout.saturating_add(ANSWER_TIMEOUT), work).await? {
             Ok((lease, _, processed)) => {
                 self.processed.fetch_add(processed, Ordering::Relaxed);
                 self.health.resume(Problem::Processing);
                 self.health.resume(Problem::Database);
                 return Ok(lease);
             }
-            Err(aborted) => aborted,
+            Err(error) => error,
         };
-        let (is_claimed, culprit) = progress;
-        let is_disconnect =
-            aborted.is_connection_lost && is_claimed && self.database_answers().await;
-        Err(Failed {
-            error: aborted.error,
-            culprit,
-            is_disconnect,
-        })
+        // A lost connection says something about the message only if the database is still up.
+        error.is_connection_lost =
+            error.is_connection_lost && has_claimed && self.database_answers().await;
+        Err(error)
     }
 
     async fn database_answers(&self) -> bool {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{Consumer, health::Problem, queue::Held};
-use crate::consumer::{Error, ErrorKind, kind::Blame, metrics};
+use crate::consumer::{Error, ErrorKind, kind::Blame, metrics, process::split};
 
 /// A message may lose its database connection this many times in a row without using up attempts.
 /// More losses suggest that its handler crashes the session, which must not repeat for ever.
@@ -33,76 +33,59 @@ struct LastFailure {
     processed: usize,
 }
 
-pub(super) struct Failed {
-    pub(super) error: Error,
-    /// The index in the batch of the message whose handler was running when the transaction failed.
-    pub(super) culprit: Option<usize>,
-    /// True if this transaction lost its connection although the database answers new queries.
-    pub(super) is_disconnect: bool,
-}
-
-impl From<Error> for Failed {
-    fn from(error: Error) -> Self {
-        Self {
-            error,
-            culprit: None,
-            is_disconnect: false,
-        }
-    }
-}
-
 impl Consumer {
     /// Decides how the messages of a failed transaction are retried:
     ///
-    /// 1. A failed batch uses up no attempts. The message whose handler failed is retried alone,
-    ///    and those before it together. If no handler was running, the batch is halved.
+    /// 1. A failed batch is [`split`], and uses up no attempts.
     /// 2. A rejected message is dead-lettered.
     /// 3. A postponed message waits as long as the handler has requested.
     /// 4. A failure caused by the message uses up an attempt. After the last, it is dead-lettered.
     /// 5. A message that has been blocked for too long while others passed is dead-lettered.
     /// 6. In every other case the message is retried after the backoff.
-    pub(super) fn plan_retry<R>(&self, batch: &mut [Held<R>], failed: Failed) {
-        let error = &failed.error;
+    pub(super) fn plan_retry<R>(
+        &self,
+        batch: &mut [Held<R>],
+        error: Error,
+        culprit: Option<usize>,
+    ) {
         // A retry that is still blocked is no news, and says nothing about other messages.
         let is_news = batch[0]
             .history
             .last_failure
             .is_none_or(|last| last.kind != error.kind);
         match error.kind.blame() {
-            Blame::Outage => self.health.pause(Problem::Processing, error),
+            Blame::Outage => self.health.pause(Problem::Processing, &error),
             // A lock timeout may mean that a migration has locked a whole table.
             blame if blame == Blame::Unclear || error.kind == ErrorKind::Locked => {
                 if is_news {
-                    self.health.pause(Problem::Processing, error);
+                    self.health.pause(Problem::Processing, &error);
                 }
             }
             _ => self.health.resume(Problem::Processing),
         }
         if let [held] = batch {
-            return self.plan_for_one(held, failed);
+            return self.plan_for_one(held, error);
         }
         tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
-        let Some(culprit) = failed.culprit else {
-            let half = batch.len().div_ceil(2);
-            return batch.iter_mut().for_each(|held| held.max_batch = half);
-        };
-        batch[..culprit]
-            .iter_mut()
-            .for_each(|held| held.max_batch = culprit);
-        batch[culprit].max_batch = 1;
-        if error.kind() == ErrorKind::Postponed {
-            self.plan_for_one(&mut batch[culprit], failed);
+        for part in split(batch.len(), culprit) {
+            let size = part.len();
+            batch[part]
+                .iter_mut()
+                .for_each(|held| held.max_batch = size);
+        }
+        if let Some(culprit) = culprit.filter(|_| error.kind == ErrorKind::Postponed) {
+            self.plan_for_one(&mut batch[culprit], error);
         }
     }
 
-    fn plan_for_one<R>(&self, held: &mut Held<R>, failed: Failed) {
-        let (error, history) = (failed.error, &mut held.history);
+    fn plan_for_one<R>(&self, held: &mut Held<R>, error: Error) {
+        let history = &mut held.history;
         let kind = error.kind();
         metrics::failed(&self.inbox, kind);
         held.max_batch = 1;
         history.retries += 1;
         history.disconnects = match kind {
-            _ if failed.is_disconnect => history.disconnects + 1,
+            _ if error.is_connection_lost => history.disconnects + 1,
             // Keep the count: the lost connection's session may still hold this message's lock.
             ErrorKind::Locked => history.disconnects,
             _ => 0,
@@ -121,7 +104,7 @@ impl Consumer {
             history.blocked_alone += at - last.at;
         }
         let counts = kind.blame() == Blame::Message
-            || failed.is_disconnect && history.disconnects > FREE_DISCONNECTS;
+            || error.is_connection_lost && history.disconnects > FREE_DISCONNECTS;
         history.failures += u32::from(counts);
         if kind == ErrorKind::Rejected
             || history.failures >= self.attempts

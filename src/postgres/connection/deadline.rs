@@ -51,6 +51,9 @@ pub(crate) struct Deadline<'a> {
     pub(crate) pid: i32,
     pub(crate) connected_at: DateTime<Utc>,
     pub(crate) heartbeat: &'a Heartbeat,
+    /// Whether to cancel the statement if a migration waits for it, as autovacuum does. Inserts
+    /// would queue behind that migration.
+    pub(crate) yields: bool,
 }
 
 impl Deadline<'_> {
@@ -79,10 +82,19 @@ impl Deadline<'_> {
     /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
     async fn silence(&self) {
         let (mut idle, mut failed) = (0, 0);
+        let is_working = sql!(
+            "case when {yields} and exists (
+               select from pg_locks as waiting
+               where not granted and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock',
+                 'AccessExclusiveLock') and locktype = 'relation'
+                 and pg_stat_activity.pid = any (pg_blocking_pids(waiting.pid))
+             ) then pg_cancel_backend(pid) else state not like 'idle%' end",
+            yields = self.yields
+        );
         while idle < MAX_IDLE_CHECKS && failed < MAX_FAILED_CHECKS {
             sleep(CHECK_INTERVAL).await;
             self.heartbeat.beat();
-            match self.query_backend(sql!("state not like 'idle%'")).await {
+            match self.query_backend(is_working.clone()).await {
                 Ok(false) => idle += 1,
                 Err(error) if error.kind == ErrorKind::Unreachable => failed += 1,
                 // Any other error, such as "too many connections", shows that the server is up.

@@ -8,5 +8,5 @@ mod session;
 mod url;
 
 pub(crate) use self::{
-    deadline::Heartbeat, failover::Database, session::Session, url::ConnectionString,
+    deadline::Heartbeat, failover::Database, scans::Queue, session::Session, url::ConnectionString,
 };

@@ -3,7 +3,7 @@
 //! A whole transaction is sent as one query string, so a lost response or a cancelled task never
 //! leaves a transaction open. Every wait has a timeout.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -31,6 +31,8 @@ pub(crate) struct Session {
     options: PgConnectOptions,
     heartbeat: Heartbeat,
     prepared: HashMap<Sql, Identifier>,
+    /// Has a second owner while the session has its turn to scan.
+    pub(super) scans: Arc<()>,
     pub(crate) backend: Backend,
 }
 
@@ -61,6 +63,7 @@ impl Session {
             options,
             heartbeat,
             prepared: HashMap::new(),
+            scans: Arc::default(),
             backend: Backend::default(),
         };
         let settings = sql!(
@@ -77,8 +80,9 @@ impl Session {
         Ok(session)
     }
 
-    pub(super) fn host(&self) -> &str {
-        self.options.get_host()
+    pub(super) fn server(&self) -> String {
+        let (options, socket) = (&self.options, self.options.get_socket());
+        format!("{}:{} {socket:?}", options.get_host(), options.get_port())
     }
 
     pub(crate) async fn execute(&mut self, script: &Script) -> Result<()> {
@@ -227,6 +231,7 @@ impl Session {
             pid: self.backend.pid,
             connected_at: self.backend.connected_at,
             heartbeat: &self.heartbeat,
+            yields: Arc::strong_count(&self.scans) > 1,
         };
         let answer = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(&mut connection);
         let rows = deadline.wait_for(answer, timeout).await?;

@@ -23,12 +23,7 @@ struct Rights {
     login_may_create: bool,
 }
 
-/// Returns a script that creates the schema for `owner`, or `None` if a usable one exists.
-pub(crate) async fn create(
-    session: &mut Session,
-    schema: &Identifier,
-    owner: &Identifier,
-) -> Result<Option<Script>> {
+async fn rights(session: &mut Session, schema: &Identifier, owner: &Identifier) -> Result<Rights> {
     let query = sql!(
         "select current_database() as database,
            (select has_schema_privilege({owner}, oid, 'create')
@@ -39,7 +34,16 @@ pub(crate) async fn create(
         owner = owner.0,
         schema = schema.0,
     );
-    let rights: Rights = session.fetch_one(&Role::Login, query).await?;
+    session.fetch_one(&Role::Login, query).await
+}
+
+/// Returns a script that creates the schema for `owner`, or `None` if a usable one exists.
+pub(crate) async fn create(
+    session: &mut Session,
+    schema: &Identifier,
+    owner: &Identifier,
+) -> Result<Option<Script>> {
+    let rights = rights(session, schema, owner).await?;
     let role = match rights.owner_may_use {
         Some(true) => return Ok(None),
         Some(false) => {
@@ -83,10 +87,13 @@ pub(crate) async fn choose(
     planned: &[QualifiedName],
 ) -> Result<()> {
     let is_planned = |inbox: &Inbox| planned.contains(&inbox.object_names().prefix);
+    let schema = Identifier(inbox.object_names().prefix.schema);
+    let is_closed = rights(session, &schema, &inbox.parent.owner.name)
+        .await?
+        .owner_may_use
+        == Some(false);
     if inbox.settings.partition_schema.is_none()
-        && (is_planned(inbox)
-            || require_free_names(session, inbox).await.is_err()
-            || create_for(session, inbox).await.is_err_and(is_about_schema))
+        && (is_closed || is_planned(inbox) || user_of_names(session, inbox).await?.is_some())
     {
         inbox.stored.policy.partition_schema = own_schema(&inbox.name().schema);
     }
@@ -95,10 +102,6 @@ pub(crate) async fn choose(
         return Err(Error::refused(message, CHOOSE_ANOTHER));
     }
     require_free_names(session, inbox).await
-}
-
-fn is_about_schema(error: Error) -> bool {
-    error.hint.as_deref() == Some(CHOOSE_ANOTHER)
 }
 
 /// Replaces the table's schema by a hash if the name would be too long, or not a valid setting.
@@ -112,19 +115,30 @@ fn own_schema(of_table: &str) -> Identifier {
     Identifier(format!("{}_{suffix}", Policy::default().partition_schema.0))
 }
 
-/// Fails if another table uses the names that a new inbox needs.
-async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    let (name, schema) = (inbox.name(), inbox.object_names().prefix.schema);
-    let inputs = [("table", name.quoted()), ("schema", schema.clone())];
+/// Finds another table that uses the names that a new inbox needs.
+async fn user_of_names(session: &mut Session, inbox: &Inbox) -> Result<Option<String>> {
+    let inputs = [
+        ("table", inbox.name().quoted()),
+        ("schema", inbox.object_names().prefix.schema),
+    ];
     let rows: Vec<Value> = session
         .read_catalog(sql_file!("catalog/names_in_use"), &inputs)
         .await?;
-    let Some(other) = rows.first().and_then(|row| row["name"].as_str()) else {
-        return Ok(());
-    };
-    let message =
-        format!("{other} already uses the names that {name} needs in the schema {schema}");
-    Err(Error::refused(message, CHOOSE_ANOTHER))
+    Ok(rows
+        .first()
+        .and_then(|row| row["name"].as_str())
+        .map(String::from))
+}
+
+async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    let (name, schema) = (inbox.name(), inbox.object_names().prefix.schema);
+    user_of_names(session, inbox)
+        .await?
+        .map_or(Ok(()), |other| {
+            let message =
+                format!("{other} already uses the names that {name} needs in the schema {schema}");
+            Err(Error::refused(message, CHOOSE_ANOTHER))
+        })
 }
 
 /// If somebody has dropped all of inboxd's objects for an inbox, recreates their schema if needed.

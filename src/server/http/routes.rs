@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Extension, Json, Router, extract::DefaultBodyLimit, http::StatusCode, middleware, routing::get,
+    Extension, Json, Router, extract::DefaultBodyLimit, http::StatusCode, middleware,
+    response::Redirect, routing::get,
 };
 use tower_http::{
     add_extension::AddExtension, catch_panic::CatchPanicLayer, timeout::TimeoutLayer,
@@ -101,7 +102,10 @@ pub(crate) fn router(databases: Databases, tokens: Vec<Token>) -> Router {
         root = overview(&databases, document, &tokens);
         for database in databases.iter() {
             let service = AddExtension::new(of_one.clone(), Databases::from([database.clone()]));
-            root = root.nest_service(&format!("{}/", database.path()), service);
+            let page = format!("{}/", database.path());
+            root = root
+                .nest_service(&page, service)
+                .route(&database.path(), get(Redirect::to(&page)));
         }
     }
     root.layer(Extension(databases))

@@ -192,14 +192,16 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
 fn runner(language: &str, snippet: String) -> (&'static str, String) {
     match language {
         "sh" => ("bash -euo pipefail", format!("{SERVE}{snippet}")),
-        "console" => (
-            "bash -euo pipefail",
-            snippet
-                .lines()
-                .filter_map(|line| line.strip_prefix("$ "))
-                .collect::<Vec<_>>()
-                .join("\n"),
-        ),
+        "console" => {
+            let request =
+                snippet.lines().next().unwrap()[2..].replace("127.0.0.1:8087", "$ADDRESS");
+            let script = format!(
+                "inboxd init; setpriv --pdeathsig=KILL inboxd serve &
+                 ADDRESS=$INBOXD_HTTP__LISTEN; {request} --retry 30 --retry-connrefused; kill $!"
+            );
+            ("bash -euo pipefail", script)
+        }
+        "rust" => ("cat", snippet), // a documentation test compiles it
         // The bare name of a command stands for any use of it.
         "arguments" if snippet.split(' ').count() == 2 => ("bash -e", format!("{snippet} --help")),
         "arguments" => ("bash -e", format!("{ARE_ARGUMENTS_VALID}{snippet}")),
@@ -210,7 +212,7 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
                 VALUES.into_iter().fold(snippet, replace),
             )
         }
-        "toml" if snippet.contains("[databases.") => (
+        "toml" if snippet.contains("SHARD_02_URL") => (
             "bash -c 'cat >inboxd.toml
                 SHARD_02_URL=$DATABASE_URL DATABASE_URL= inboxd plan --config inboxd.toml'",
             snippet,
@@ -296,7 +298,10 @@ async fn every_command_and_snippet_works() {
             let expected = snippet
                 .lines()
                 .filter(|line| language == "console" && !line.starts_with(['$', '…']));
-            let expected: Vec<_> = expected.map(str::to_owned).collect();
+            let expected: Vec<_> = expected
+                .flat_map(|line| line.split('…'))
+                .map(|part| part.trim().to_owned())
+                .collect();
             let (command, input) = runner(&language, snippet);
             let output = run_in_shell(&server, &database, command, &input).await;
             let errors = String::from_utf8_lossy(&output.stderr);

@@ -241,6 +241,8 @@ async fn the_service_starts_without_a_database_and_its_api_and_webhook_name_it()
     let location = started.headers()["location"].to_str().unwrap();
     assert!(location.starts_with("/databases/shard_001/v1/runs/"));
     assert_eq!(service.send("GET", location).await.status(), 200);
+    let page = service.send("GET", "/databases/shard_001").await;
+    assert_eq!(page.url().path(), "/databases/shard_001/");
     for path in ["/v1/runs", "/databases/other/v1/runs"] {
         assert_eq!(service.send("POST", path).await.status(), 404);
     }

@@ -59,6 +59,10 @@ async fn the_recipe_archives_and_drops_only_the_days_that_inboxd_has_let_go() {
 
     let restore = format!("pg_restore --dbname \"$DATABASE_URL\" *.{FIRST_PARTITION}.dump");
     succeeded(scenario.shell(&restore, &[]).await);
+    assert!(
+        !scenario.shell(archive, &[]).await.status.success(),
+        "an archive is not replaced"
+    );
     let rows = format!("select count(*) from {FIRST_PARTITION} where topic = 'test'");
     assert_eq!(scenario.app.value::<i64>(&rows).await, 1);
 }

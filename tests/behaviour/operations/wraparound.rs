@@ -93,3 +93,31 @@ async fn the_dry_run_advises_from_the_transactions_since_the_last_checkpoint() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_freeze_gives_way_to_a_migration() {
+    let scenario = scenario().await;
+    scenario.ok(&["init"]).await;
+    for _ in 0..8 {
+        let batch = "insert into inbox select gen_random_uuid(), repeat('x', 255)
+            from generate_series(1, 8000)";
+        scenario.app.execute(batch).await;
+    }
+    // With this limit, the freeze would take about 20 seconds.
+    scenario
+        .admin
+        .execute("alter role app set vacuum_cost_limit = 1")
+        .await;
+    use_transactions(&scenario, 25_000).await;
+    scenario.skip_days(1);
+    let migration = async {
+        let freeze = "select from pg_stat_activity where query ~ '^vacuum.*03_01'";
+        scenario.wait_for(freeze).await;
+        scenario
+            .app
+            .execute("alter table inbox add note text")
+            .await;
+    };
+    let (run, ()) = tokio::join!(scenario.run(), migration);
+    assert!(run.failures()[0].contains("57014"), "{run:?}");
+}

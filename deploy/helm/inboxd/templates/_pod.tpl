@@ -37,6 +37,9 @@ containers:
     imagePullPolicy: {{ $image.pullPolicy }}
     args:
       - {{ .command }}
+      {{- if and $values.init.enabled $values.databases }}
+      - --init
+      {{- end }}
       {{- range $values.extraArgs }}
       - {{ quote . }}
       {{- end }}
@@ -59,7 +62,8 @@ containers:
       {{- end }}
     {{- $sources := $values.extraEnvFrom }}
     {{- if and $values.secret (not $values.secretKey) }}
-    {{- $sources = append $sources (dict "secretRef" (dict "name" $values.secret)) }}
+    {{- $reference := dict "name" $values.secret "optional" (not (empty $values.databases)) }}
+    {{- $sources = append $sources (dict "secretRef" $reference) }}
     {{- end }}
     envFrom: {{ toJson $sources }}
     volumeMounts:

@@ -1,3 +1,6 @@
+{{- if and .Values.secretKey .Values.databases }}
+{{- fail "secretKey names a single database: leave it out with `databases`" }}
+{{- end }}
 {{- $names := list }}
 {{- range .Values.databases }}
 {{- if has .name $names }}

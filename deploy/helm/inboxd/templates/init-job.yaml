@@ -1,5 +1,6 @@
 {{- /* Creates or upgrades the inboxes. Helm waits for it. Until then the verdict is `failing`. */}}
-{{- if .Values.init.enabled }}
+{{- /* With several databases the service does that, so one that is down fails no upgrade. */}}
+{{- if and .Values.init.enabled (not .Values.databases) }}
 {{- $hook := dict
   "helm.sh/hook" "post-install,post-upgrade"
   "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}

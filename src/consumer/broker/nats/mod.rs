@@ -208,7 +208,9 @@ impl Source for NatsSource {
         if let Some(searched) = &mut self.searched {
             stored.search_unparsable(info, searched).await?;
         }
-        let order = demand.is_ordered.then(|| Order::new(stream, stored, info));
+        let order = demand
+            .is_ordered
+            .then(|| Order::new(consumer.clone(), stored));
         let (order, window) = (order.transpose()?, info.config.max_ack_pending);
         let puller = Puller::start(self.context.clone(), consumer, demand).await?;
         let link = Arc::new(Link {

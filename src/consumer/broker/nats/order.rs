@@ -2,16 +2,12 @@
 //! went to another process or a lost connection are read directly from the stream. Reading one that
 //! was already processed is harmless, because the inbox skips duplicates.
 
-use async_nats::jetstream::{
-    consumer::{DeliverPolicy, Info},
-    stream::Stream,
-};
+use async_nats::jetstream::consumer::{DeliverPolicy, PullConsumer};
 
 use super::{Fetched, SourceError, permanent, pull::Puller, stored::Stored};
 
 pub(super) struct Order {
-    stream: Stream,
-    consumer: String,
+    consumer: PullConsumer,
     stored: Stored,
     /// All messages up to this stream sequence number were passed to the consumer or acknowledged.
     passed: u64,
@@ -24,12 +20,8 @@ pub(super) struct Order {
 }
 
 impl Order {
-    pub(super) fn new(
-        stream: Stream,
-        stored: Stored,
-        consumer: &Info,
-    ) -> Result<Self, SourceError> {
-        let passed = match consumer.config.deliver_policy {
+    pub(super) fn new(consumer: PullConsumer, stored: Stored) -> Result<Self, SourceError> {
+        let passed = match consumer.cached_info().config.deliver_policy {
             DeliverPolicy::All => 0,
             DeliverPolicy::ByStartSequence { start_sequence } => start_sequence.saturating_sub(1),
             // With other deliver policies, missed messages look like intentionally skipped ones.
@@ -39,8 +31,7 @@ impl Order {
             }
         };
         Ok(Self {
-            stream,
-            consumer: consumer.name.clone(),
+            consumer,
             stored,
             passed,
             number: 0,
@@ -77,7 +68,7 @@ impl Order {
         if fetched.number != Some(self.number + 1) {
             self.has_gap = true;
             if fetched.message.sequence > self.passed + 1 {
-                let info = self.stream.consumer_info(&self.consumer).await?;
+                let info = self.consumer.get_info().await?;
                 self.passed = self.passed.max(info.ack_floor.stream_sequence);
             }
         }

@@ -8,7 +8,7 @@ use crate::{
     error::Result,
     inbox::{Bound, Day, GuardState},
     inspect::Inbox,
-    postgres::{History, Kind, Session, WaitsFor, guard::Guard},
+    postgres::{History, Kind, Queue, Session, WaitsFor, guard::Guard},
 };
 
 pub(crate) const KIND: Kind = Kind {
@@ -28,7 +28,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Res
     guard.wait_for_writers(session).await?;
     guard.drop_old_filters(session).await?;
 
-    let _turn = session.wait_for_turn_to_scan().await?;
+    let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
     // Reload the guard, because somebody may have attached a partition during the waits.
     let guard = Guard::load(session, inbox.name()).await?;
     let oldest = inbox

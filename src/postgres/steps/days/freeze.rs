@@ -5,7 +5,7 @@ use crate::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        History, Kind, Part, Role, Script, Session, WaitsFor,
+        History, Kind, Part, Queue, Role, Script, Session, WaitsFor,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql,
     },
@@ -20,17 +20,13 @@ pub(crate) const KIND: Kind = Kind {
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     // Cleaning the index would read all of it, and truncating the file would block inserts.
-    let statements = [
-        sql!("set vacuum_cost_delay = '2ms'"), // as in autovacuum, to spare the disk
-        sql!(
-            "vacuum (freeze, index_cleanup off, truncate off) {day}",
-            day = day.partition
-        ),
-        sql!("reset vacuum_cost_delay"),
-    ];
-    let parts = statements.map(Part::Standalone).into();
+    let vacuum = sql!(
+        "vacuum (freeze, index_cleanup off, truncate off) {day}",
+        day = day.partition
+    );
+    let parts = vec![Part::Standalone(vacuum)];
     let script = Script::new(Role::owner(&inbox.parent.owner), parts);
-    let _turn = session.wait_for_turn_to_scan().await?;
+    let _turn = session.wait_for_turn_to_scan(Queue::Freeze).await?;
     session
         .execute(&script.with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT))
         .await

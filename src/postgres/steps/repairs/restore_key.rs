@@ -9,7 +9,7 @@ use crate::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        History, Kind, Part, Role, Script, Session, WaitsFor,
+        History, Kind, Part, Queue, Role, Script, Session, WaitsFor,
         ddl::lock_limits,
         retries,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
@@ -42,7 +42,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
         day,
         key
     ));
-    let _turn = session.wait_for_turn_to_scan().await?;
+    let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
     if let Err(error) = session.execute(&script(vec![drop.clone(), create])).await {
         // Drop the invalid index. If that fails too, the next attempt drops it.
         let _ = session.execute(&script(vec![drop])).await;
