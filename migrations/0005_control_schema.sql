@@ -66,6 +66,13 @@ create table if not exists inboxd.webhooks (
   verdict text not null
 );
 
+-- The one consumer that may use an inbox whose key has no column for its name. The Rust library
+-- adds the row at its first start, and then refuses to start under another name.
+create table if not exists inboxd.consumers (
+  inbox text primary key,
+  name  text not null
+);
+
 -- Logical replication copies rows, but not the values of sequences. After a move to another server
 -- a sequence would repeat old ids, so the next id is computed from the rows.
 create or replace function inboxd.next_id(of_table regclass) returns bigint

@@ -11,7 +11,7 @@
 //! # Process a message
 //!
 //! Create the table with `inboxd init`. An ordinary table will do as well, for example in tests:
-//! `create table inbox (message_id uuid primary key)`.
+//! `create table inbox (message_id uuid primary key)`. Either serves one service.
 //!
 //! ```no_run
 //! use inboxd::consumer::{Disposition, Inbox, Message, MessageId};
@@ -50,6 +50,7 @@
 //! # Features
 //!
 //! ```toml
+//! anyhow = "1"
 //! inboxd = { path = "../inboxd", default-features = false, features = ["kafka"] }
 //! sqlx = { version = "0.9", features = ["postgres", "runtime-tokio", "tls-rustls"] }
 //! tokio = { version = "1", features = ["full"] }

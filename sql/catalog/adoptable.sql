@@ -1,5 +1,5 @@
 -- adoptable: the further facts for an adoption. src/adopt/facts.rs describes them.
--- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+-- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 with source as (
   select * from pg_class where oid =
     regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)

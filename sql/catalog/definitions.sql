@@ -1,7 +1,7 @@
 -- definitions: statements that recreate what `create table … (like …)` does not copy, such as
 -- grants and triggers. They refer to the table by name, so they apply to a new table that takes the
 -- name.
--- The query reads the table `inbox`, or the one named with `set inboxd.table = 'orders'`.
+-- The query reads the table `inbox`, or the one named with `set inboxd."table" = 'orders'`.
 select
   array(
     select pg_get_indexdef(indexrelid) from pg_index

@@ -1,7 +1,7 @@
 -- give_back: the statements that complete an undo, once the inbox's only partition has its name.
 -- They give that table the defaults, comments and index names of the inbox, and then the parts of
 -- the original table that original.sql has read.
--- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+-- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 select
   array(
     select format('alter table %s alter %I set default %s', name, attname, pg_get_expr(adbin, name))

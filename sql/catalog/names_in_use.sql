@@ -1,7 +1,7 @@
 -- names_in_use: finds another table that already uses the names that an inbox needs in the schema
 -- for partitions. Objects left behind by a dropped inbox are no conflict, because they are reused.
 --
---   set inboxd.table = 'public.inbox';  -- the inbox, which need not exist yet
+--   set inboxd."table" = 'public.inbox';  -- the inbox, which need not exist yet
 --   set inboxd.schema = 'inboxd_partitions';
 with wanted as materialized (
   select name[2] as inbox,

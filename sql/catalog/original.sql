@@ -1,6 +1,6 @@
 -- original: the parts of an ordinary table that its inbox will not have, and that are lost when the
 -- old table expires. An adoption stores them, so that an undo can restore them at any time.
--- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+-- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 select
   name::text as table,
   array(

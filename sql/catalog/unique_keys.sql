@@ -1,5 +1,5 @@
 -- unique_keys: the unique indexes of a table, with their columns and conditions as SQL.
--- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+-- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 select
   (
     select string_agg(pg_get_indexdef(indexrelid, number, false), ', ' order by number)

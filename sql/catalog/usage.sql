@@ -1,6 +1,6 @@
 -- usage: estimates the size and the daily inserts of an ordinary table from its statistics, without
 -- reading its rows.
--- The query reads the table `inbox`, or the one named with `set inboxd.table = 'orders'`.
+-- The query reads the table `inbox`, or the one named with `set inboxd."table" = 'orders'`.
 select
   -- Prefer reltuples: a crash resets n_live_tup, and an analyze after a bulk load can double it.
   case when reltuples > 0 then reltuples::bigint else n_live_tup end as rows,

@@ -1,5 +1,5 @@
 -- writers: the other transactions that have a lock on an inbox. It takes no lock itself.
--- It reads the table `inbox`, or the one that is named with `set inboxd.table = 'orders'`.
+-- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 select
   virtualtransaction as id,
   pid is null as is_prepared,

@@ -36,7 +36,7 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct HandlerTransaction(OwnedMutexGuard<PoolConnection<Postgres>>);
 
 impl HandlerTransaction {
-    /// Runs a handler in a transaction without an inbox, for a unit test:
+    /// Runs a handler without an inbox, and commits if it returns `Ok`. This is for unit tests:
     /// `HandlerTransaction::run(&pool, |transaction| handle(transaction, delivery)).await`.
     ///
     /// # Errors

@@ -22,6 +22,14 @@ impl Parent {
         &self.readers() - &self.granted("INSERT").map(|grant| &grant.role).collect()
     }
 
+    /// The consumer roles of the policy that can insert. A role that was dropped is left out.
+    pub(crate) fn granted_consumer_roles(&self) -> impl Iterator<Item = &Identifier> {
+        let (named, grants) = (self.stored_consumer_roles(), self.granted("INSERT"));
+        grants
+            .map(|grant| &grant.role)
+            .filter(move |role| named.contains(role))
+    }
+
     fn granted(&self, privilege: &str) -> impl Iterator<Item = &Grant> {
         self.grants
             .iter()

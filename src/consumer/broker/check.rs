@@ -10,6 +10,9 @@ use super::{ANSWER_TIMEOUT, Consumer, attempt::in_time, health::Problem};
 use crate::consumer::{Error, ErrorKind, backoff::Backoff, kind::Blame};
 
 const TAKE_INBOX: &str = include_str!("../../../sql/consumer/take_inbox.sql");
+const MAY_REGISTER: &str = include_str!("../../../sql/consumer/may_register.sql");
+const REGISTER: &str = "insert into inboxd.consumers values ($1, $2) on conflict do nothing";
+const OTHER_NAME: &str = "select name from inboxd.consumers where inbox = $1 and name <> $2";
 const STATEMENT_TIMEOUT: &str =
     "select setting::int from pg_catalog.pg_settings where name = 'statement_timeout'";
 
@@ -35,15 +38,17 @@ impl Consumer {
 
     async fn check_inbox(&mut self) -> Result<(), Error> {
         let mut lease = self.begin().await?;
-        let connection = &mut *lease.share().lend()?;
         let check = async {
+            let mut transaction = lease.share().lend()?;
+            let connection = &mut *transaction;
             let table = self.inbox.read_table(connection).await?;
             let mut names: Vec<_> = self.columns.iter().map(|(name, _)| &**name).collect();
             let column = self.name_column.as_deref().unwrap_or("consumer");
             let has_column = self.name_column.is_some() || table.has_in_key(column);
             names.extend(has_column.then_some(column));
             let insert = table.plan(&self.inbox, names)?;
-            self.is_alone = !insert.takes_in_key(connection, column, &self.name).await?;
+            let is_in_key = insert.takes_in_key(connection, column, &self.name).await?;
+            self.is_alone = !is_in_key && !self.has_own_ids;
             self.name_column = has_column.then(|| column.to_owned());
             // Lock waits must time out first, or they would look like the fault of a slow message.
             let query = sqlx::query_scalar::<_, i32>(STATEMENT_TIMEOUT).persistent(false);
@@ -52,7 +57,10 @@ impl Consumer {
                 milliseconds => Duration::from_millis(milliseconds.into()).min(self.timeout),
             };
             self.inbox.lock_timeout = self.inbox.lock_timeout.min(limit / 2);
-            self.take_inbox(connection).await
+            self.register(connection).await?;
+            self.take_inbox(connection).await?;
+            drop(transaction);
+            lease.commit().await
         };
         in_time(ANSWER_TIMEOUT, check).await
     }
@@ -77,21 +85,54 @@ impl Consumer {
         }
     }
 
-    /// Fails if the inbox cannot tell consumers apart, and one of another name is using it.
-    async fn take_inbox(&self, connection: &mut PgConnection) -> Result<(), Error> {
-        if !self.is_alone || self.has_own_ids {
+    /// Stores the name of an inbox's only consumer, and fails if another is stored already. That
+    /// needs the schema `inboxd`, so [`Consumer::take_inbox`] checks the sessions too.
+    async fn register(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        let may_register = sqlx::query_scalar::<_, bool>(MAY_REGISTER).persistent(false);
+        if !self.is_alone || !may_register.fetch_one(&mut *connection).await? {
             return Ok(());
         }
         let (inbox, name) = (&*self.inbox.label, &self.name);
-        let query = sqlx::query_scalar::<_, Option<i32>>(TAKE_INBOX).persistent(false);
-        let Some(session) = query.bind(inbox).bind(name).fetch_one(connection).await? else {
-            return Ok(());
+        let query = |sql| {
+            sqlx::query_scalar::<_, String>(sql)
+                .bind(inbox)
+                .bind(name)
+                .persistent(false)
         };
-        Err(Error::misconfigured(format!(
-            "a consumer with another name than {name:?} uses {inbox} (session {session}), and each \
-             would skip the other's messages as duplicates. If they never get the same message, \
-             give both one name. Otherwise give the new one its own inbox, or use \
-             Consumer::with_own_ids for it. Its earlier messages then count as new"
-        )))
+        query(REGISTER).fetch_optional(&mut *connection).await?;
+        query(OTHER_NAME)
+            .fetch_optional(connection)
+            .await?
+            .map_or(Ok(()), |other| {
+                Err(self.refusal(format!(
+                    "{other:?} (to rename it, delete its row in inboxd.consumers)"
+                )))
+            })
+    }
+
+    /// Fails if the inbox cannot tell consumers apart, and one of another name is connected.
+    async fn take_inbox(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        if !self.is_alone {
+            return Ok(());
+        }
+        let query = sqlx::query_scalar::<_, Option<i32>>(TAKE_INBOX).persistent(false);
+        let session = query
+            .bind(&*self.inbox.label)
+            .bind(&self.name)
+            .fetch_one(connection)
+            .await?;
+        session.map_or(Ok(()), |session| {
+            Err(self.refusal(format!("in session {session}")))
+        })
+    }
+
+    fn refusal(&self, other: String) -> Error {
+        Error::misconfigured(format!(
+            "{:?} cannot share {} with the consumer {other}, because each would skip the other's \
+             messages as duplicates. Give the service that has not used this inbox before its own \
+             inbox, or Consumer::with_own_ids. An inbox with a column `consumer` in its key serves \
+             both. If they never get the same message, give both one name",
+            self.name, self.inbox.label
+        ))
     }
 }

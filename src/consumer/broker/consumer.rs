@@ -23,7 +23,7 @@ pub struct Consumer {
     /// The column that stores the name. The check at the start finds the default one.
     pub(super) name_column: Option<String>,
     pub(super) has_own_ids: bool,
-    /// True if the inbox's key lacks the name, so that no other consumer may use the inbox.
+    /// True if neither the key nor the ids have the name, so no other consumer may use the inbox.
     pub(super) is_alone: bool,
     pub(super) inbox: Inbox,
     pub(super) pool: PgPool,
@@ -49,9 +49,14 @@ impl Consumer {
     /// Creates a consumer with default settings. Replicas that share their work have the same name.
     /// Services that must each process a message have different names.
     ///
-    /// If the inbox's key has a column `consumer`, the name is stored there, and any number of
-    /// services can share the inbox. Do not change the name then, or old messages count as new.
-    /// Otherwise the inbox serves one name: another is refused while the first one's pool is open.
+    /// If the inbox's key has a column `consumer`, as in `primary key (consumer, message_id)`, the
+    /// name is stored there, and any number of services can share the inbox. Do not change the name
+    /// then, or old messages count as new.
+    ///
+    /// Otherwise the inbox serves one name, and another needs [`Consumer::with_own_ids`] or is
+    /// refused at its start. The first name is remembered if inboxd has set up the database, and
+    /// the role is the inbox's owner or one of its `consumer_roles`. **If not, a second name is
+    /// refused only while the first is connected, and at other times skips the first's messages.**
     pub fn new(name: impl Into<String>, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
             name: name.into(),
@@ -85,8 +90,9 @@ impl Consumer {
         self
     }
 
-    /// Stores [an id derived from the name](crate::consumer::MessageId::for_consumer), to share an
-    /// inbox whose key is the id alone. Messages that were stored without this count as new.
+    /// Stores [an id](crate::consumer::MessageId::for_consumer) that is derived from the message's
+    /// id and the consumer's name. Of the services that share an inbox whose key is the id alone,
+    /// all but one need this. Messages that were stored without it count as new.
     pub fn with_own_ids(mut self) -> Self {
         self.has_own_ids = true;
         self

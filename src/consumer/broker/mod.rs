@@ -12,7 +12,8 @@
 //! }
 //!
 //! impl Shop {
-//!     // A test can call this with a transaction of its own and `Delivery::new`.
+//!     // The table is `orders (id text primary key, cents bigint)`. A test can call this with a
+//!     // transaction of its own, and a `Delivery::new` whose `id` it has set.
 //!     async fn order(&self, database: &mut PgConnection, order: &Delivery) -> anyhow::Result<()> {
 //!         let item: String = serde_json::from_slice(&order.payload).map_err(Failure::reject)?;
 //!         let cents = self.prices.get(&item).ok_or_else(|| Failure::reject("unknown item"))?;

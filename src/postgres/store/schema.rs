@@ -20,7 +20,8 @@ use crate::{
 
 static MIGRATIONS: Migrator = sqlx::migrate!();
 
-const TABLES: [&str; 7] = [
+const TABLES: [&str; 8] = [
+    "consumers",
     "events",
     "inboxes",
     "partitions",
@@ -106,25 +107,34 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Lets the owners of these inboxes use the control schema, and their backup roles read it.
+    /// Lets the owners of these inboxes use the control schema, their backup roles read it, and
+    /// their consumer roles register a name.
     pub(crate) async fn share_with(&mut self, inboxes: &[&Parent]) -> Result<()> {
         let Some(owner) = self.owner() else {
             return Ok(());
         };
         let mut grants = BTreeSet::new();
         for inbox in inboxes {
-            grants.insert((&inbox.owner.name, "select, insert, update, delete"));
+            grants.insert((&inbox.owner.name, "select, insert, update, delete", None));
             for role in inbox.backup_roles() {
-                grants.insert((role, "select"));
+                grants.insert((role, "select", None));
+            }
+            for role in inbox.granted_consumer_roles() {
+                grants.insert((role, "select, insert", Some("consumers")));
             }
         }
         let mut statements = Vec::new();
-        for (role, privileges) in grants.into_iter().filter(|(role, _)| **role != owner) {
+        for (role, privileges, only_table) in
+            grants.into_iter().filter(|(role, ..)| **role != owner)
+        {
+            let table = |name| sql!("inboxd.{name}", name = sql!(name));
             statements.push(sql!(
                 sql_file!("privileges/share_control_schema"),
                 role,
                 role_name = role.0,
                 privileges = sql!(privileges),
+                only_table,
+                tables = only_table.map_or(sql!("all tables in schema inboxd"), table),
                 last_privilege = privileges.rsplit(' ').next(),
             ));
         }

@@ -39,6 +39,32 @@ async fn a_second_name_is_refused_and_a_replica_shares_the_work() {
 }
 
 #[tokio::test]
+async fn a_second_name_is_refused_after_the_first_has_stopped() {
+    let database = prepared().await;
+    let role = format!("consumer_of_{}", database.name());
+    database.execute(&format!("create role {role} login")).await;
+    let run = inboxd(&database, &["run", "--consumer-roles", &role]);
+    run.run().await.success();
+    let start = async |name| {
+        let pool = own_pool(&database.as_role(&role));
+        let consumer = named(name, "inbox", &pool);
+        let result = consumer
+            .run(MemorySource::new([]), pending::<()>(), work)
+            .await;
+        pool.close().await;
+        let ended = format!("select from pg_stat_activity having every(usename <> '{role}')");
+        database.wait_for(&ended).await;
+        result
+    };
+    start("billing").await.unwrap();
+    let error = start("mail").await.unwrap_err().to_string();
+    assert!(error.contains(r#"with the consumer "billing""#), "{error}");
+    start("billing").await.unwrap();
+    database.execute("delete from inboxd.consumers").await;
+    start("invoices").await.unwrap();
+}
+
+#[tokio::test]
 async fn of_two_names_that_start_together_exactly_one_is_accepted() {
     let database = prepared().await;
     for round in 0..10 {

@@ -25,7 +25,7 @@ const ACCESS_REFUSED: u16 = 403;
 const NOT_FOUND: u16 = 404;
 const NOT_ALLOWED: u16 = 530;
 
-/// A queue of RabbitMQ.
+/// A queue of RabbitMQ. Declare and bind it yourself, as `examples/rabbitmq.rs` does with `lapin`.
 ///
 /// RabbitMQ spreads messages over the consumers of a queue without regard to keys. To keep their
 /// [order](super::Consumer::ordered_by) with several processes, also during a deployment, declare
