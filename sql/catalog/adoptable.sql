@@ -77,16 +77,20 @@ index as (
   order by indexrelid
 ),
 -- The functions that the guard's statements call: in checks, indexes and insert triggers.
-called (oid) as (
-  select refobjid from source, pg_depend
-  where refclassid = 'pg_proc'::regclass and objid in (
-    select oid from pg_constraint where conrelid = source.oid
-    union all
-    select indexrelid from pg_index where indrelid = source.oid
-    union all
-    select oid from pg_trigger where tgrelid = source.oid and tgtype & 5 = 4  -- statement, insert
-  )
+-- Materialized, because the planner would otherwise search the text of every function.
+called as materialized (
+  select * from pg_proc where oid = any (array(
+    select refobjid from source, pg_depend
+    where refclassid = 'pg_proc'::regclass and objid in (
+      select oid from pg_constraint where conrelid = source.oid
+      union all
+      select indexrelid from pg_index where indrelid = source.oid
+      union all
+      select oid from pg_trigger where tgrelid = source.oid and tgtype & 5 = 4  -- statement, insert
+    )
+  ))
 ),
+
 -- The objects that can stand in the way of an adoption.
 dependent (kind, name) as (
   select 'incoming_foreign_key', format('%I of %s', conname, conrelid::regclass)
@@ -108,7 +112,7 @@ dependent (kind, name) as (
   union
   -- A function without its own search_path, whose text names a user's object without the schema.
   select 'unqualified_function', oid::regprocedure::text
-  from called join pg_proc using (oid)
+  from called
   where probin is null and coalesce(proconfig::text, '') !~ 'search_path' and exists (
     select from regexp_matches(prosrc, '(?<![.\w''])(?<!\.")\w+(?![.\w])', 'g') as word
     where exists (select from pg_class where relname = lower(word[1])::name and oid >= 16384)
