@@ -51,7 +51,8 @@ def catch_up(clock, sql, always):
 def work(server, table):
     """All vacuums so far of the table, its partitions and its filters, with their indexes."""
     entry = (rf'vacuum [a-z ]*of table "postgres\.{table.schema}\.'
-             r".*?pages: \d+ removed, (\d+) remain.*?buffer usage: (\d+) hits, (\d+) \w+, (\d+) dirtied"
+             r".*?pages: \d+ removed, (\d+) remain"
+             r".*?buffer usage: (\d+) hits, (\d+) \w+, (\d+) dirtied"
              r"\s+WAL usage: [^\n]*? (\d+) bytes")
     total = Counter()
     for figures in re.findall(entry, (server.folder / "log").read_text(), re.DOTALL):
