@@ -62,7 +62,11 @@ impl Consumer {
             drop(transaction);
             lease.commit().await
         };
-        in_time(ANSWER_TIMEOUT, check).await
+        match in_time(ANSWER_TIMEOUT, check).await {
+            // This closes a read-only connection, so that the next attempt can reach a primary.
+            Err(error) => Err(lease.abort(error).await),
+            passed => passed,
+        }
     }
 
     /// Checks the database for as long as the consumer runs, so that an idle one reports an outage
