@@ -80,10 +80,10 @@ class Postgres(Process):
         programs = Path(os.environ.get("INBOXD_TEST_PG_BINDIR")
                         or max(Path("/usr/lib/postgresql").glob("??/bin/initdb")).parent)
         self.folder, self.port = test.folder, free_port()
-        self.address = f"127.0.0.1:{self.port}"
-        run(programs / "initdb", "-D", "data", "-U", "postgres", "-E", "UTF8", "--locale=C",
+        self.address, data = f"127.0.0.1:{self.port}", f"data-{self.port}"
+        run(programs / "initdb", "-D", data, "-U", "postgres", "-E", "UTF8", "--locale=C",
             "--auth-host=scram-sha-256", "--no-sync", cwd=test.folder, **NOT_ROOT)
-        super().__init__(test, [programs / "postgres", "-D", "data", "-F", "-h", "127.0.0.1",
+        super().__init__(test, [programs / "postgres", "-D", data, "-F", "-h", "127.0.0.1",
                                 "-p", str(self.port), "-k", test.folder], {})
         self.wait_for(lambda: self.sql("select 1"))
 
