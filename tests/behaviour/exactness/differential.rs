@@ -295,7 +295,8 @@ impl GeneratedTable {
             5 => format!("update {name} as t set amount = {amount} where {found} returning {row}"),
             6 => format!("update {name} set ({key}) = row({key})"),
             7 => format!("delete from {name} as t where {found} returning {row}"),
-            _ => format!("select {row} from {name} as t order by 1"),
+            // As text, because 1 and 1.00 are equal in jsonb, and could come in either order.
+            _ => format!("select ({row})::text from {name} as t order by 1"),
         }
     }
 }
