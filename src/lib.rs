@@ -64,46 +64,13 @@
 //! | `kafka-tls` | the same with TLS and SCRAM. It needs OpenSSL's headers and pkg-config |
 //! | `service`, the default | the program `inboxd`. It has no API, so consumers leave it out |
 
-// ARCHITECTURE.md has a map of the program's modules.
-
-#[cfg(feature = "service")]
-mod adopt;
-#[cfg(feature = "service")]
-mod cli;
 mod clock;
-#[cfg(feature = "service")]
-mod commands;
-#[cfg(feature = "service")]
-mod config;
 pub mod consumer;
-#[cfg(feature = "service")]
-mod duration;
-#[cfg(feature = "service")]
-mod error;
-#[cfg(feature = "service")]
-mod format;
-#[cfg(feature = "service")]
-mod health;
-#[cfg(feature = "service")]
-mod history;
-#[cfg(feature = "service")]
-mod inbox;
-#[cfg(feature = "service")]
-mod inspect;
-#[cfg_attr(not(feature = "service"), allow(dead_code))]
 mod name;
-#[cfg(feature = "service")]
-mod plan;
-#[cfg(feature = "service")]
-mod postgres;
-#[cfg(feature = "service")]
-mod run;
-#[cfg(feature = "service")]
-mod server;
 
 #[cfg(feature = "service")]
 #[doc(hidden)]
-pub use cli::main;
+pub mod service;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

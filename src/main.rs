@@ -1,5 +1,5 @@
 //! The `inboxd` program.
 
 fn main() -> std::process::ExitCode {
-    inboxd::main()
+    inboxd::service::main()
 }

@@ -1,5 +1,8 @@
 //! Names of tables and roles. Every name in an SQL statement must go through [`quote`].
 
+// The library alone only parses and quotes names.
+#![cfg_attr(not(feature = "service"), allow(dead_code))]
+
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};

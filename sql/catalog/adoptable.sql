@@ -1,4 +1,4 @@
--- adoptable: the further facts for an adoption. src/adopt/facts.rs describes them.
+-- adoptable: the further facts for an adoption. src/service/adopt/facts.rs describes them.
 -- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 with source as (
   select * from pg_class where oid =

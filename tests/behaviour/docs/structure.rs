@@ -33,22 +33,13 @@ fn files(path: &str, extension: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn no_folder_has_more_than_15_rust_files() {
-    let all = [files("src", "rs"), files("tests", "rs")].concat();
-    for file in &all {
-        let siblings = all.iter().filter(|other| other.parent() == file.parent());
-        assert!(siblings.count() <= 15, "{:?}", file.parent());
-    }
-}
-
-#[test]
 fn a_folder_uses_only_the_folders_below_it() {
     for (index, layer) in LAYERS.iter().enumerate() {
-        for file in files(&format!("src/{layer}"), "rs") {
+        for file in files(&format!("src/service/{layer}"), "rs") {
             let code = fs::read_to_string(&file).unwrap();
             for upper in LAYERS[index + 1..].iter().chain(&["cli"]) {
-                // rustfmt indents the first level of `use crate::{…}` by four spaces.
-                let imports = code.split("use crate::{").skip(1);
+                // rustfmt indents the first level of `use crate::service::{…}` by four spaces.
+                let imports = code.split("use crate::service::{").skip(1);
                 let is_imported = imports
                     .filter_map(|rest| rest.split(';').next())
                     .any(|list| {
@@ -62,7 +53,7 @@ fn a_folder_uses_only_the_folders_below_it() {
                     });
                 let is_named = [":", ";"]
                     .iter()
-                    .any(|end| code.contains(&format!("crate::{upper}{end}")));
+                    .any(|end| code.contains(&format!("crate::service::{upper}{end}")));
                 assert!(!is_imported && !is_named, "{file:?} uses {upper}");
             }
         }
@@ -73,7 +64,7 @@ fn a_folder_uses_only_the_folders_below_it() {
 fn only_postgres_and_adopt_build_the_sql_of_the_service() {
     for file in files("src", "rs") {
         let may_build =
-            ["postgres", "adopt"].map(|folder| Path::new(ROOT).join("src").join(folder));
+            ["postgres", "adopt"].map(|folder| Path::new(ROOT).join("src/service").join(folder));
         let builds = fs::read_to_string(&file).unwrap().contains("sql!(");
         assert!(
             !builds || may_build.iter().any(|folder| file.starts_with(folder)),

@@ -210,7 +210,7 @@ async fn wrong_input_is_refused_with_the_remedy() {
 async fn a_signal_ends_a_run_that_waits_for_another() {
     let database = inbox().await;
     let mut other = database.connect().await;
-    // The lock of src/postgres/advisory_locks.rs.
+    // The lock of src/service/postgres/advisory_locks.rs.
     sqlx::query("select pg_advisory_lock(x'696e626f7864'::bigint)")
         .execute(&mut other)
         .await

@@ -1,0 +1,170 @@
+//! What an adoption knows about a table besides [`Parent`], from `sql/catalog/adoptable.sql`.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::service::{
+    error::Result,
+    inbox::{Day, Identifier, QualifiedName},
+    inspect::{Index, Parent, Relation},
+    postgres::{Session, Sql, sql, sql_file},
+};
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Source {
+    pub(super) is_partitioned: bool,
+    /// Whether it is a table, without inheritance and without a parent.
+    pub(super) is_standalone: bool,
+    /// The columns whose equality no hash function agrees with, so that the guard cannot use them.
+    pub(super) unhashable_columns: Vec<Identifier>,
+    /// The columns whose type is in a schema that the owner may not use.
+    pub(super) inaccessible_columns: Vec<Identifier>,
+    /// The dates and times by which the table is partitioned.
+    pub(super) time_columns: Vec<Identifier>,
+    /// Those of the table, and those of its newest partition.
+    pub(super) unique_indexes: Vec<Index>,
+    /// The table itself, or the partitions that hold its rows.
+    pub(super) leaves: Vec<Leaf>,
+    pub(super) dependents: Vec<Dependent>,
+    /// Whether it has an index that is not unique, which the inbox gets too.
+    pub(super) has_plain_index: bool,
+    pub(super) bytes: i64,
+    pub(super) updated_rows: i64,
+    /// All publications that include it, also through its schema or as one of all tables.
+    pub(super) publications: Vec<Identifier>,
+    pub(super) memberships: Vec<Membership>,
+    pub(super) is_rails: bool,
+    pub(super) has_partman: bool,
+    /// The schema of `pg_stat_statements`.
+    pub(super) statements_schema: Option<Identifier>,
+    /// `None` until an adoption has added its column.
+    pub(super) progress: Option<Progress>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Leaf {
+    pub(super) name: QualifiedName,
+    pub(super) indexes: Vec<Index>,
+    pub(super) has_replica_identity: bool,
+}
+
+/// A publication that lists the table by its name.
+#[derive(Debug, Deserialize)]
+pub(super) struct Membership {
+    pub(super) publication: Identifier,
+    pub(super) is_via_root: bool,
+    /// Whether the connected role owns both the publication and the table.
+    pub(super) may_alter: bool,
+    /// The column list and the row filter as SQL, or an empty text.
+    pub(super) columns_and_filter: String,
+}
+
+/// An object that cannot follow the table's name to another table.
+#[derive(Debug, Deserialize)]
+pub(super) struct Dependent {
+    pub(super) kind: DependentKind,
+    pub(super) name: String,
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum DependentKind {
+    IncomingForeignKey,
+    ExclusionConstraint,
+    DeferrableKey,
+    PartialConstraint,
+    RowTrigger,
+    UpdateTrigger,
+    UnqualifiedFunction,
+    PartialPublication,
+    ForbiddenReference,
+    Rule,
+    View,
+    User,
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub(super) struct Progress {
+    /// The `inbox_day` of all rows of the table.
+    pub(super) day: Day,
+    pub(super) is_validated: bool,
+}
+
+/// The statements of `sql/catalog/definitions.sql`.
+#[derive(Deserialize)]
+pub(super) struct Definitions {
+    pub(super) indexes_and_foreign_keys: Vec<String>,
+    pub(super) drop_indexes: Vec<String>,
+    /// Grants, policies, statement triggers and the comment.
+    pub(super) properties: Vec<String>,
+    pub(super) drop_properties: Vec<String>,
+}
+
+impl Source {
+    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self> {
+        session
+            .describe(sql_file!("catalog/adoptable"), table)
+            .await
+    }
+
+    /// The default of the column that an interrupted adoption has added.
+    pub(super) fn day_function(&self, table: &Parent) -> Option<QualifiedName> {
+        self.progress.and(table.default_function())
+    }
+
+    /// The table as the only partition of an inbox, with the unique indexes of its newest leaf.
+    pub(super) fn as_partition(&self) -> Relation {
+        let mut unique = self.unique_indexes.clone();
+        let newest = self.leaves.last();
+        unique.retain(|index| newest.is_some_and(|leaf| leaf.indexes.contains(index)));
+        Relation {
+            bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
+            is_partitioned: self.is_partitioned,
+            unique_indexes: unique,
+            ..Relation::default()
+        }
+    }
+}
+
+impl Membership {
+    /// Adds the table that has this name now to the publication.
+    pub(super) fn add(&self, table: &QualifiedName) -> Sql {
+        sql!(
+            "do $body$ begin alter publication {name} add table {table}{rest};
+exception when duplicate_object then end $body$",
+            name = self.publication,
+            table,
+            rest = Sql::from_catalog(&self.columns_and_filter),
+        )
+    }
+}
+
+impl Definitions {
+    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self> {
+        session
+            .describe(sql_file!("catalog/definitions"), table)
+            .await
+    }
+}
+
+pub(super) fn statements(definitions: &[String]) -> Vec<Sql> {
+    Vec::from_iter(definitions.iter().map(|text| Sql::from_catalog(text)))
+}
+
+/// The result of `sql/catalog/give_back.sql`.
+#[derive(Deserialize)]
+pub(super) struct Ending {
+    pub(super) required: Vec<String>,
+    /// These are skipped with a warning if a migration has removed their object.
+    pub(super) optional: Vec<String>,
+    /// What `sql/catalog/original.sql` read at the adoption. `None` if `init` created the inbox.
+    pub(super) original: Option<Value>,
+}
+
+impl Ending {
+    pub(super) async fn read(session: &mut Session, inbox: &Parent) -> Result<Self> {
+        session
+            .describe(sql_file!("catalog/give_back"), inbox)
+            .await
+    }
+}

@@ -1,0 +1,111 @@
+//! One step of an adoption: either inserts notice nothing, or they wait for one short lock.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::service::{
+    error::{ErrorKind, Result},
+    inspect::Parent,
+    postgres::{Part, Role, Script, Session, Sql, advisory_locks, ddl::lock_limits, retries, sql},
+};
+
+/// Building an index and reading the old rows can take hours, and block no insert.
+pub(super) const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Inserts queue behind a wait for an exclusive lock, so each wait is short and is repeated.
+pub(super) const LOCK_RETRIES: usize = 50;
+
+#[derive(Serialize)]
+pub(crate) struct AdoptionStep {
+    pub(crate) title: String,
+    /// Whether inserts wait for its lock.
+    pub(crate) is_exclusive: bool,
+    #[serde(rename = "statements")]
+    pub(crate) script: Script,
+}
+
+impl AdoptionStep {
+    pub(super) fn online(title: impl Into<String>, table: &Parent, part: Part) -> Self {
+        let script = Script::new(Role::owner(&table.owner), vec![part]);
+        Self {
+            title: title.into(),
+            is_exclusive: false,
+            script: script.with_timeouts(ONLINE_TIMEOUT, ONLINE_TIMEOUT),
+        }
+    }
+
+    /// One transaction, which needs the table for itself only during the `locked` statements.
+    pub(super) fn exclusive(
+        title: impl Into<String>,
+        facts: &Parent,
+        timeout: Duration,
+        before: Vec<Sql>,
+        locked: Vec<Sql>,
+    ) -> Self {
+        let table = &facts.name;
+        // This waits for a vacuum or an index build, without blocking inserts.
+        let mut statements = vec![sql!(
+            "lock table {table} in share update exclusive mode",
+            table
+        )];
+        statements.extend(before);
+        statements.extend([
+            lock_limits::yield_to_dump(table, table),
+            // Consumers would wait until the disk and the replicas have answered.
+            sql!("set local synchronous_commit = off"),
+            // One statement follows, so this limits how long inserts wait in all.
+            sql!("set local statement_timeout = {timeout}", timeout),
+            sql!(
+                "do $body$ begin
+lock table {table} in access exclusive mode;
+{locked};
+end $body$",
+                table,
+                locked = Sql::join(locked, ";\n"),
+            ),
+        ]);
+        Self {
+            is_exclusive: true,
+            ..Self::online(title, facts, Part::Transaction(statements))
+        }
+    }
+
+    pub(super) async fn apply(&self, session: &mut Session, table: &Parent) -> Result<()> {
+        let count = if self.is_exclusive { LOCK_RETRIES } else { 0 };
+        let result = retries::execute(session, &self.script, table, count).await;
+        result.map_err(|error| match error.kind {
+            ErrorKind::Busy => error
+                .context(&self.title)
+                .with_hint("Try again later, or allow a longer --lock-timeout"),
+            _ => error.context(&self.title),
+        })
+    }
+}
+
+/// Takes the lock that lets one adoption or undo at a time work on a database. This also waits for
+/// the last statement of one that was killed.
+pub(super) async fn lock_adoptions(session: &mut Session) -> Result<()> {
+    advisory_locks::acquire_adoption_lock(session).await?;
+    // If this process is killed, its statement then ends soon. Not every platform has this setting.
+    let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
+    let _ = session.fetch_value::<String>(&Role::Login, check).await;
+    Ok(())
+}
+
+/// What a long statement of the adoption is doing, such as `35 s, building index: scanning table,
+/// 43 %`. `None` if no statement has run for a second.
+pub(crate) async fn step_progress(session: &mut Session) -> Result<Option<String>> {
+    let query = sql!(
+        "select concat_ws(', ', round(extract(epoch from now() - query_start)) || ' s',
+           coalesce(phase, 'still working'),
+           100 * greatest(blocks_done, tuples_done)
+             / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
+           'session ' || nullif(current_locker_pid, 0))
+         from pg_stat_activity left join pg_stat_progress_create_index using (pid)
+         where application_name = 'inboxd' and pg_stat_activity.datname = current_database()
+           and state = 'active' and query_start < now() - interval '1 second'
+         order by query_start limit 1"
+    );
+    session.fetch_value(&Role::Login, query).await
+}

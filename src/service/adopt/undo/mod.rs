@@ -1,0 +1,202 @@
+//! `inboxd adopt --undo`: makes an ordinary table of an inbox, at any time, while consumers work.
+//!
+//! 1. The inbox is pinned to one day, which takes all new rows from then on.
+//! 2. The rows of each other day move there, and the empty day is dropped.
+//! 3. The one remaining partition takes the place of the inbox.
+//!
+//! The guard stays on until the last step, so the inbox is exact throughout. The pin is part of the
+//! guard's state, so an interrupted undo can be run again or cancelled.
+
+mod give_back;
+mod move_rows;
+mod pin;
+mod refusals;
+
+use std::time::Duration;
+
+use self::pin::RESUME;
+use super::{
+    facts::Source,
+    report::{Answer, Report},
+    step::lock_adoptions,
+    watch,
+};
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    inbox::{Partition, QualifiedName, Stage},
+    inspect::Inbox,
+    plan::{self, Action},
+    postgres::{Role, Session, advisory_locks, catalog, guard::Guard, sql, steps, store},
+    run::{self, Context, record},
+};
+
+/// An attempt to detach a day waits 2 seconds for the transactions that use the inbox.
+const MAX_DROP_ATTEMPTS: u32 = 10;
+
+pub(crate) struct Undo {
+    /// It is limited to the table, and has no settings that would change its policy.
+    pub(crate) context: Context,
+    pub(crate) name: QualifiedName,
+    /// The longest that inserts wait at a time.
+    pub(crate) lock_timeout: Duration,
+    /// Whether the operator accepts that triggers and publications see the moved rows.
+    pub(crate) accepts_moves: bool,
+}
+
+impl Undo {
+    /// Returns the refusals, and what the undo will cost. It changes nothing.
+    pub(crate) async fn look(&self, session: &mut Session) -> Result<Report> {
+        let (table, mut report) = (
+            catalog::table(session, &self.name).await?,
+            Report::default(),
+        );
+        report.add(refusals::of_shape(&table));
+        if table.is_guarded() && report.answer == Answer::Ready {
+            let observation = self.context.observe(session).await?;
+            report.add(observation.pause.as_ref().map(refusals::of_pause));
+            let inbox = observation.only_inbox(&self.context.scope)?;
+            refusals::of_inbox(session, &inbox, self.accepts_moves, &mut report).await?;
+        }
+        Ok(report)
+    }
+
+    /// Applies the steps that are left, after [`Self::look`] has found nothing against them.
+    /// Returns `false` if the table was ordinary already.
+    pub(crate) async fn apply(
+        &self,
+        session: &mut Session,
+        progress: impl Fn(&str),
+    ) -> Result<bool> {
+        lock_adoptions(session).await?;
+        watch::remove_all(session, self.lock_timeout).await?;
+        let table = catalog::table(session, &self.name).await?;
+        if let Some(function) = Source::read(session, &table).await?.day_function(&table) {
+            let step = give_back::remove_column(&table, &function, self.lock_timeout);
+            return step.apply(session, &table).await.map(|()| true);
+        } else if !table.is_guarded() {
+            give_back::drop_guard(session, &table).await;
+            return Ok(false);
+        }
+
+        self.pin(session, &progress).await?;
+        loop {
+            let inbox = self.lock_and_observe(session).await?;
+            let Some(day) = pin::other_days(&inbox).next() else {
+                progress(&format!("make {} an ordinary table", self.name));
+                let event = self.context.event(
+                    Some(&self.name),
+                    format!("undo the adoption of {}", self.name),
+                );
+                give_back::replace_inbox(session, &inbox, self.lock_timeout, event).await?;
+                give_back::drop_guard(session, &table).await;
+                return Ok(true);
+            };
+            // The move can take hours, and the other inboxes need their runs meanwhile.
+            advisory_locks::release_run_lock(session).await?;
+            if day.stage == Stage::Attached {
+                move_rows::empty_day(session, &inbox, day, &progress).await?;
+            }
+            progress(&format!("drop the empty day {}", day.name));
+            self.drop_empty_day(session, day).await?;
+        }
+    }
+
+    /// Ends the pin of an unfinished undo. The next run opens today again.
+    pub(crate) async fn cancel(&self, session: &mut Session) -> Result<()> {
+        if !advisory_locks::try_adoption_lock(session).await? {
+            let message = "an undo or an adoption is running on this database";
+            return Err(Error::refused(message, "Stop it first, with Ctrl-C"));
+        }
+        if !self.lock_and_observe(session).await?.is_pinned() {
+            return Err(Error::not_found(format!(
+                "{} has no unfinished undo",
+                self.name
+            )));
+        }
+        // A day that the undo has detached but not dropped is attached again by the next run.
+        let mut guard = Guard::load(session, &self.name).await?;
+        guard
+            .change(session, |state| state.is_pinned = false)
+            .await?;
+        let text = format!("cancel the undo of {}", self.name);
+        store::write(session, vec![self.context.event(Some(&self.name), text)]).await?;
+        advisory_locks::release_run_lock(session).await
+    }
+
+    async fn pin(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<()> {
+        let mut inbox = self.lock_and_observe(session).await?;
+        let has_sound_guard = |inbox: &Inbox| inbox.guard_defects().next().is_none();
+        if !has_sound_guard(&inbox) || pin::choose_day(session, &inbox).await?.is_none() {
+            advisory_locks::release_run_lock(session).await?;
+            progress("do a run first, to repair the guard or to create a day");
+            // The server would end this session if that run takes longer than a minute.
+            let stay = sql!("select set_config('idle_session_timeout', '0', false)");
+            session.fetch_value::<String>(&Role::Login, stay).await?;
+            run::run(&self.context).await?;
+            inbox = self.lock_and_observe(session).await?;
+        }
+        let target = pin::choose_day(session, &inbox).await?;
+        let target = target.filter(|_| has_sound_guard(&inbox)).ok_or_else(|| {
+            let message = format!("{} has a damaged guard, or no day for all rows", self.name);
+            Error::refused(message, "`inboxd status` shows the cause and its remedy")
+        })?;
+        if !inbox.is_pinned() {
+            let text = format!("begin to undo the adoption of {}", self.name);
+            let event = self.context.event(Some(&self.name), text);
+            let step = target.pin(&inbox, self.lock_timeout, event);
+            progress(&step.title);
+            step.apply(session, &inbox.parent).await?;
+        }
+        advisory_locks::release_run_lock(session).await
+    }
+
+    /// Removes a day as a run does, so that no insert waits. It tries again while the day is busy.
+    async fn drop_empty_day(&self, session: &mut Session, day: &Partition) -> Result<()> {
+        for attempt in 1.. {
+            let inbox = self.lock_and_observe(session).await?;
+            let result = remove(session, &inbox, &day.name).await;
+            advisory_locks::release_run_lock(session).await?;
+            match result {
+                Ok(()) => break,
+                Err(error) if error.kind == ErrorKind::Busy && attempt < MAX_DROP_ATTEMPTS => {}
+                // The server's hint for a table that others depend on is `drop … cascade`.
+                Err(error) => {
+                    return Err(error
+                        .context(format!("drop {}", day.name))
+                        .with_hint(RESUME));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the run lock, and stores the inbox's days so that a detached one is found again.
+    async fn lock_and_observe(&self, session: &mut Session) -> Result<Inbox> {
+        advisory_locks::acquire_run_lock(session).await?;
+        let observation = self.context.observe(session).await?;
+        record::observation(session, &self.context, &observation).await?;
+        observation.only_inbox(&self.context.scope)
+    }
+}
+
+async fn remove(session: &mut Session, inbox: &Inbox, name: &QualifiedName) -> Result<()> {
+    let Some(day) = pin::other_days(inbox).find(|day| day.name == *name) else {
+        return Ok(());
+    };
+    let mut actions = Vec::from_iter(plan::store_policy(inbox).map(|step| step.action));
+    actions.extend(match day.stage {
+        Stage::Attached => Some(Action::Detach(day.into())),
+        Stage::Detaching(_) => Some(Action::Finalize(day.into())),
+        Stage::Detached(_) | Stage::Gone => None,
+    });
+    for action in actions {
+        steps::apply(session, &action, inbox).await?;
+    }
+    // A load that bypasses the guard can add rows to any day. They move in the next round.
+    let last = if move_rows::has_rows(session, &inbox.parent, name).await? {
+        Action::Attach(day.into())
+    } else {
+        Action::Drop(day.into())
+    };
+    steps::apply(session, &last, inbox).await
+}

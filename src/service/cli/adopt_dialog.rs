@@ -1,0 +1,219 @@
+//! `inboxd adopt` on the command line: it explains, asks, and shows its progress.
+
+use std::{fmt::Write, io::IsTerminal, time::Duration};
+
+use anyhow::{Result, bail, ensure};
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use super::{
+    arguments::Adopt,
+    exit_code,
+    print::{Output, print_note},
+};
+use crate::service::{
+    adopt::{Adoption, AdoptionPlan, Answer, Report, Undo, step_progress},
+    format,
+    inbox::QualifiedName,
+    postgres::{Session, catalog},
+    run::{Context, control_schema},
+};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -> Result<Output> {
+    let session = &mut context.database.connect().await?;
+    let (mut output, answer) = if options.undo {
+        let undo = undo_of(context, options).await?;
+        let report = undo.look(session).await?;
+        (
+            Output::new(&report, explain_undo(&undo.name, &report))?,
+            report.answer,
+        )
+    } else {
+        let adoption = adoption(context, options).await?;
+        let plan = adoption.look(session, false).await?;
+        let text = explain(&adoption, &plan, options.sql);
+        (Output::new(&plan, text)?, plan.report.answer)
+    };
+    if answer != Answer::Ready {
+        ensure!(is_json, "{}", output.text.trim_end());
+        output.exit_code = exit_code::ERROR;
+    }
+    Ok(output)
+}
+
+/// Returns the context for the run that must follow, which is limited to the new inbox.
+pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Context> {
+    let adoption = adoption(context, options).await?;
+    let will_watch = options.watch != Some(Duration::ZERO);
+    let plan = adoption
+        .look(&mut context.database.connect().await?, will_watch)
+        .await?;
+    let text = explain(&adoption, &plan, false);
+    ensure!(plan.report.answer == Answer::Ready, "{}", text.trim_end());
+    print_note(text);
+    if !options.yes && !plan.steps.is_empty() {
+        confirm(format!("Adopt {}?", adoption.name)).await?;
+    }
+    let session = &mut context.database.connect().await?;
+    let progress = tokio::spawn(show_progress(context.database.connect().await?));
+    let result = adoption.apply(session, note).await;
+    progress.abort();
+    result?;
+    Ok(context.clone().limited_to(Some(adoption.name)))
+}
+
+/// A script can go back without `--yes`. A person is asked first if rows must move.
+pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
+    let undo = undo_of(context, options).await?;
+    let name = &undo.name;
+    control_schema::restore(&mut context.database.connect().await?, &context.stop).await?;
+    note("check whether all rows fit into one table");
+    let report = undo.look(&mut context.database.connect().await?).await?;
+    let text = explain_undo(name, &report);
+    ensure!(report.answer == Answer::Ready, "{}", text.trim_end());
+    if !report.notes.is_empty() {
+        print_note(text);
+        if !options.yes && std::io::stdin().is_terminal() {
+            confirm(format!("Make {name} an ordinary table?")).await?;
+        }
+    }
+    let has_changed = undo
+        .apply(&mut context.database.connect().await?, note)
+        .await?;
+    let text = if has_changed {
+        format!(
+            "{name} is an ordinary table. Nothing expires in it, so start your cleanup job again. \
+             If the database has no other inbox, stop `inboxd serve`: see docs/adopting.md."
+        )
+    } else {
+        format!("{name} is not an inbox, so there is no adoption to undo.")
+    };
+    Output::new(&json!({ "inbox": name, "changed": has_changed }), text)
+}
+
+/// Returns the context for the run that must follow, which opens today again.
+pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<Context> {
+    let undo = undo_of(context, options).await?;
+    undo.cancel(&mut context.database.connect().await?).await?;
+    Ok(undo.context)
+}
+
+/// The one table that the settings name, or else `public.inbox`.
+async fn table(context: &Context) -> Result<QualifiedName> {
+    match &context.scope.named_tables()[..] {
+        [name] => Ok(name.clone()),
+        [] => {
+            let name = QualifiedName::default_inbox();
+            let table = catalog::find_table(&mut context.database.connect().await?, &name).await?;
+            ensure!(
+                table.is_some(),
+                "there is no table {name}: name yours with --inbox"
+            );
+            Ok(name)
+        }
+        _ => bail!("the settings name several tables: add --inbox"),
+    }
+}
+
+async fn adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
+    let name = table(context).await?;
+    Ok(Adoption {
+        settings: context.scope.settings_for(&name),
+        name,
+        key: options.key.clone(),
+        lock_timeout: options.lock_timeout,
+        are_subscribers_ready: options.subscribers_ready,
+        ignores_statements: options.ignore_statements,
+        watch: options.watch,
+        context: context.clone(),
+    })
+}
+
+async fn undo_of(context: &Context, options: &Adopt) -> Result<Undo> {
+    let name = table(context).await?;
+    let mut context = context.clone().limited_to(Some(name.clone()));
+    context.scope.settings = Default::default();
+    Ok(Undo {
+        context,
+        name,
+        lock_timeout: options.lock_timeout,
+        accepts_moves: options.accept_moves,
+    })
+}
+
+/// The answer comes first, then the findings, the notes and the steps.
+fn explain(adoption: &Adoption, plan: &AdoptionPlan, with_sql: bool) -> String {
+    let (name, key, report) = (&adoption.name, format::tuple(&plan.key), &plan.report);
+    let answer = match report.answer {
+        Answer::Refused => return format!("{name} is refused: it cannot be adopted.\n{report}"),
+        _ if plan.steps.is_empty() => {
+            return format!("{name} is already an inbox. Its key is {key}.");
+        }
+        Answer::ReadyAfterChanges => "is ready to be adopted after these changes",
+        Answer::Ready if report.is_blind() => {
+            "is ready to be adopted, but the check is partly blind"
+        }
+        Answer::Ready => "is ready to be adopted",
+    };
+    let size = format::bytes(plan.bytes);
+    let mut text = format!("{name} {answer}. Its key is {key}, and its size {size}.\n{report}");
+    if let Some(worth) = &plan.worth {
+        let _ = writeln!(text, "\nIs it worth it? {}", worth.answer);
+        text.extend(worth.reasons.iter().map(|reason| format!("  - {reason}\n")));
+    }
+    if report.answer != Answer::Ready && !with_sql {
+        return text;
+    }
+    text += "\nSteps:\n";
+    let wait = format!(
+        " (inserts wait up to {} ms)",
+        adoption.lock_timeout.as_millis()
+    );
+    for (number, step) in (1..).zip(&plan.steps) {
+        let wait = if step.is_exclusive { &wait } else { "" };
+        let _ = writeln!(text, "  {number}. {}{wait}", step.title);
+        if with_sql {
+            let _ = writeln!(text, "\n{}", step.script);
+        }
+    }
+    text
+}
+
+fn explain_undo(name: &QualifiedName, report: &Report) -> String {
+    let answer = match report.answer {
+        Answer::Ready => "is ready to become an ordinary table",
+        Answer::ReadyAfterChanges => "can become an ordinary table after these changes",
+        Answer::Refused => "is refused: it cannot become an ordinary table",
+    };
+    format!("{name} {answer}.\n{report}")
+}
+
+fn note(text: &str) {
+    print_note(format!("inboxd: {text}"));
+}
+
+async fn confirm(question: String) -> Result<()> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    BufReader::new(tokio::io::stdin())
+        .read_line(&mut answer)
+        .await?;
+    let is_yes = ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
+    ensure!(
+        is_yes,
+        "nothing was changed. Add --yes to go on without this question"
+    );
+    Ok(())
+}
+
+/// Shows the long steps of an adoption, each of which is one statement. The watch shows itself.
+async fn show_progress(mut session: Session) {
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        if let Ok(Some(work)) = step_progress(&mut session).await {
+            note(&format!("  {work}"));
+        }
+    }
+}

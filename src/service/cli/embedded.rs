@@ -1,0 +1,242 @@
+//! The private PostgreSQL server of `inboxd serve --embedded`, for trying inboxd. It listens on a
+//! Unix socket that only its owner can reach, and keeps its data between starts.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    os::unix::{
+        fs::{OpenOptionsExt, PermissionsExt, fchown},
+        net::UnixStream,
+    },
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rustix::fs::OFlags;
+use tokio::process::Command;
+use which::which;
+
+use crate::service::postgres::ConnectionString;
+
+/// The folders in which packages install `initdb` and `pg_ctl`. `??` matches the major version.
+const USUAL_PLACES: [&str; 6] = [
+    "/usr/lib/postgresql/??/bin",
+    "/usr/pgsql-??/bin",
+    "/opt/homebrew/opt/postgresql@??/bin",
+    "/usr/local/opt/postgresql@??/bin",
+    "/home/linuxbrew/.linuxbrew/opt/postgresql@??/bin",
+    "/Applications/Postgres.app/Contents/Versions/??/bin",
+];
+
+/// The port only names the socket file, in a private folder, so it cannot clash with other servers.
+const PORT: u16 = 5432;
+const SOCKET: &str = ".s.PGSQL.5432";
+
+/// A running private PostgreSQL server. Call [`Embedded::stop`] to shut it down.
+pub(super) struct Embedded {
+    /// The folder that holds the server's data directory, socket and log.
+    pub(super) folder: PathBuf,
+    programs: PathBuf,
+    /// The OS account that runs PostgreSQL if inboxd runs as root, which PostgreSQL refuses.
+    account: Option<Account>,
+    /// A file lock that keeps a second inboxd process from using or stopping the same server.
+    _lock: File,
+}
+
+#[derive(Clone, Copy)]
+struct Account {
+    user: u32,
+    group: u32,
+}
+
+impl Embedded {
+    pub(super) async fn start() -> Result<Self> {
+        let programs = find_programs()?;
+        let account = if rustix::process::geteuid().is_root() {
+            Some(server_account().await?)
+        } else {
+            None
+        };
+        let folder = folder(account.is_some())?;
+        let lock = create_and_lock(&folder, account)?;
+        let server = Self {
+            folder,
+            programs,
+            account,
+            _lock: lock,
+        };
+        if !server.folder.join("data").exists() {
+            server.create_data().await?;
+        }
+        // Reuse a server that a killed inboxd has left running. The file lock proves it is unused.
+        if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
+            let settings = format!(
+                "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
+                server.folder.display()
+            );
+            let arguments = ["start", "-w", "-D", "data", "-l", "log", "-o", &settings];
+            server.run("pg_ctl", &arguments).await?;
+        }
+        Ok(server)
+    }
+
+    /// Runs `initdb` under a temporary name, so an interruption leaves no half-built `data` folder.
+    async fn create_data(&self) -> Result<()> {
+        let unfinished = self.folder.join("unfinished");
+        if unfinished.exists() {
+            fs::remove_dir_all(&unfinished).context("remove what an interrupted initdb left")?;
+        }
+        let arguments = "-D unfinished -U postgres -A trust -E UTF8 --locale=C"
+            .split(' ')
+            .collect::<Vec<_>>();
+        self.run("initdb", &arguments).await?;
+        fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
+    }
+
+    pub(super) fn connection_string(&self) -> Result<ConnectionString> {
+        let folder = self.folder.to_string_lossy();
+        let socket = utf8_percent_encode(&folder, NON_ALPHANUMERIC);
+        let url = format!("postgres://postgres@{socket}:{PORT}/postgres");
+        ConnectionString::parse(&url, |_| None).map_err(anyhow::Error::msg)
+    }
+
+    pub(super) fn psql(&self) -> String {
+        let own = self.programs.join("psql");
+        let psql = if which("psql").is_err() && own.exists() {
+            own
+        } else {
+            "psql".into()
+        };
+        format!(
+            "{} -h '{}' -p {PORT} -U postgres",
+            psql.display(),
+            self.folder.display()
+        )
+    }
+
+    pub(super) async fn stop(self) -> Result<()> {
+        self.run("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"])
+            .await
+    }
+
+    async fn run(&self, program: &str, arguments: &[&str]) -> Result<()> {
+        let mut command = Command::new(self.programs.join(program));
+        command
+            .args(arguments)
+            .current_dir(&self.folder)
+            .stdin(Stdio::null());
+        if let Some(Account { user, group }) = self.account {
+            command.uid(user).gid(group);
+        }
+        // Use a separate process group, so that Ctrl-C reaches only inboxd and not PostgreSQL.
+        let output = command.process_group(0).output().await;
+        let output = output.with_context(|| {
+            let (programs, folder) = (self.programs.display(), self.folder.display());
+            format!("run {programs}/{program} in {folder}, which its user must be able to reach")
+        })?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let log = open(File::options().read(true), &self.folder.join("log"));
+        let log = log.and_then(io::read_to_string).unwrap_or_default();
+        let last_lines: Vec<&str> = log.lines().rev().take(5).collect();
+        bail!(
+            "{program} failed in {}: {}\n{}",
+            self.folder.display(),
+            String::from_utf8_lossy(&output.stderr).trim(),
+            last_lines.into_iter().rev().collect::<Vec<_>>().join("\n")
+        )
+    }
+}
+
+/// Finds the folder of `initdb` and `pg_ctl`. It tries `PG_BINDIR`, `PATH`, then [`USUAL_PLACES`].
+fn find_programs() -> Result<PathBuf> {
+    if let Some(folder) = std::env::var_os("PG_BINDIR").filter(|folder| !folder.is_empty()) {
+        let folder = PathBuf::from(folder);
+        ensure!(
+            folder.join("initdb").exists(),
+            "PG_BINDIR={} contains no initdb",
+            folder.display()
+        );
+        return Ok(folder);
+    }
+    let installed = USUAL_PLACES
+        .iter()
+        .flat_map(|place| glob::glob(&format!("{place}/initdb")));
+    // Every supported PostgreSQL version has two digits, so the newest path sorts last.
+    let newest = || installed.flatten().flatten().max();
+    let initdb = which("initdb").ok().or_else(newest);
+    let folder = initdb.and_then(|initdb| Some(initdb.parent()?.to_owned()));
+    folder.context(
+        "the server programs of PostgreSQL are missing: install them, for example with \
+         `apt-get install postgresql`, or set PG_BINDIR to the folder of initdb",
+    )
+}
+
+/// Chooses the server's folder. Root uses `/var/lib`, as PostgreSQL's account cannot read `/root`.
+fn folder(is_root: bool) -> Result<PathBuf> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| Path::new(value).is_absolute())
+            .map(PathBuf::from)
+    };
+    let data = match variable("XDG_DATA_HOME") {
+        Some(folder) => folder,
+        None if is_root => "/var/lib".into(),
+        None => variable("HOME")
+            .context("the variable HOME is not set")?
+            .join(".local/share"),
+    };
+    Ok(data.join("inboxd"))
+}
+
+fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
+    let create = || format!("create the folder {}", folder.display());
+    // As root, refuse symlinks: the folder's owner could use one to reach root's files.
+    for path in [folder.to_owned(), folder.join("lock"), folder.join("log")] {
+        ensure!(
+            account.is_none() || !path.is_symlink(),
+            "{} is a symbolic link, which root does not follow: remove it",
+            path.display()
+        );
+    }
+    fs::create_dir_all(folder).with_context(create)?;
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(create)?;
+    if let Some(Account { user, group }) = account {
+        let opened = open(File::options().read(true), folder).with_context(create)?;
+        fchown(opened, Some(user), Some(group)).with_context(create)?;
+    }
+    let lock = open(
+        File::options().append(true).create(true),
+        &folder.join("lock"),
+    );
+    let lock = lock.with_context(create)?;
+    ensure!(
+        lock.try_lock().is_ok(),
+        "another `inboxd serve --embedded` uses {}",
+        folder.display()
+    );
+    Ok(lock)
+}
+
+/// Opens a file without following a symbolic link, even one created after the check at startup.
+fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    options.custom_flags(flags.bits().cast_signed()).open(path)
+}
+
+async fn server_account() -> Result<Account> {
+    for name in ["postgres", "nobody"] {
+        if let (Some(user), Some(group)) = (id("-u", name).await, id("-g", name).await) {
+            return Ok(Account { user, group });
+        }
+    }
+    bail!("PostgreSQL refuses to run as root, and there is no user named postgres or nobody")
+}
+
+async fn id(flag: &str, name: &str) -> Option<u32> {
+    let output = Command::new("id").args([flag, name]).output().await.ok()?;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
+}

@@ -1,0 +1,38 @@
+//! `inboxd serve --embedded`: the service with a private PostgreSQL server, for a first look.
+
+use anyhow::Result;
+use tokio_util::sync::CancellationToken;
+
+use super::{embedded::Embedded, print::print_note, sample_messages, texts};
+use crate::service::{
+    commands::init,
+    config::Config,
+    inbox::QualifiedName,
+    postgres::Database,
+    run::{self, Context},
+    server,
+};
+
+/// Starts the server, creates an inbox in it, prints how to try it, and starts the service.
+pub(super) async fn serve(
+    config: &Config,
+    with_samples: bool,
+    stop: &CancellationToken,
+) -> Result<()> {
+    let postgres = Embedded::start().await?;
+    let result = async {
+        let database = Database::new(None, postgres.connection_string()?);
+        let context = Context::new(database.clone(), config.scope.clone(), stop.clone());
+        init::init(&context).await?;
+        run::run(&context).await?;
+        let named = context.scope.named_tables().pop();
+        let inbox = named.unwrap_or_else(QualifiedName::default_inbox);
+        print_note(texts::first_look(&postgres, &inbox, config.http.listen));
+        tokio::select! {
+            result = server::serve(config, vec![context], false, stop) => result,
+            never = sample_messages::send(&database, &inbox), if with_samples => match never {},
+        }
+    };
+    let result = result.await;
+    postgres.stop().await.and(result)
+}

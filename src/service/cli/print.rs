@@ -1,0 +1,92 @@
+//! Prints results to standard output, and notes and errors to standard error.
+
+use std::{
+    cmp::Reverse,
+    fmt::Display,
+    io::{ErrorKind, IsTerminal, Write},
+};
+
+use anyhow::{Context as _, Result};
+use serde::Serialize;
+use serde_json::{Map, json};
+
+use super::exit_code;
+use crate::service::format;
+
+/// The result of a command, as JSON and as text. The flag `--json` chooses which is printed.
+pub(super) struct Output {
+    pub(super) json: String,
+    pub(super) text: String,
+    pub(super) exit_code: u8,
+}
+
+impl Output {
+    pub(super) fn new(value: &impl Serialize, text: impl Into<String>) -> Result<Self> {
+        Ok(Self {
+            json: serde_json::to_string_pretty(value)?,
+            text: text.into(),
+            exit_code: 0,
+        })
+    }
+
+    /// Combines the results for several databases. The worst comes first, and gives the exit code.
+    pub(super) fn of_databases(all: impl Iterator<Item = (String, Result<Self>)>) -> Result<Self> {
+        let (mut outputs, mut json) = (Vec::new(), Map::new());
+        for (name, result) in all {
+            let output = result.or_else(|error| {
+                let message = format!("{error:#}");
+                let mut output =
+                    Self::new(&json!({ "error": message }), format!("ERROR {message}"))?;
+                output.exit_code = exit_code::ERROR;
+                anyhow::Ok(output)
+            })?;
+            json.insert(name.clone(), serde_json::from_str(&output.json)?);
+            outputs.push((Reverse(output.exit_code), name, output.text));
+        }
+        outputs.sort();
+        let section = |(_, name, text): &(_, String, String)| {
+            format!("== {name} ==\n{}\n\n", text.trim_end())
+        };
+        let mut text = String::from_iter(outputs.iter().map(section));
+        let failed = outputs
+            .iter()
+            .filter(|(code, ..)| code.0 != exit_code::SUCCESS);
+        let failed = Vec::from_iter(failed.map(|(_, name, _)| name));
+        if !failed.is_empty() {
+            text += &format!(
+                "Problems in {} of {} databases: {}",
+                failed.len(),
+                outputs.len(),
+                format::list(&failed)
+            );
+        }
+        Ok(Self {
+            exit_code: outputs
+                .first()
+                .map_or(exit_code::SUCCESS, |(code, ..)| code.0),
+            ..Self::new(&json!({ "databases": json }), text)?
+        })
+    }
+}
+
+/// Prints an error as JSON to standard error, and also to standard output if that is redirected.
+pub(super) fn report_as_json(message: &str) {
+    let error = json!({ "error": message });
+    print_note(&error);
+    if !std::io::stdout().is_terminal() {
+        let _ = print_text(&format!("{error:#}"));
+    }
+}
+
+/// Prints a line to standard error. Write errors are ignored, so they cannot abort the command.
+pub(super) fn print_note(text: impl Display) {
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+pub(super) fn print_text(text: &str) -> Result<()> {
+    match writeln!(std::io::stdout(), "{}", text.trim_end()) {
+        // A closed pipe is not an error: it is normal in `inboxd plan | head`.
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        result => result.context("print the result"),
+    }
+}

@@ -1,0 +1,82 @@
+//! `inboxd acknowledge`: an operator accepts that a day's messages are lost, or confirms that a
+//! publication's subscribers can handle the inbox. Health checks then stop reporting the problem.
+
+use super::policy;
+use crate::service::{
+    error::{Error, Result},
+    inbox::{Day, Identifier, Partition, QualifiedName, Stage},
+    inspect::Inbox,
+    postgres::{Role, Script, catalog, ddl::comments, store::partitions},
+    run::Context,
+};
+
+/// Accepts the loss of these days, and returns the inbox's name. Detached ones become plain tables.
+pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<QualifiedName> {
+    let (mut session, inbox) = context.open_inbox().await?;
+    let (name, now) = (inbox.name(), catalog::server_state(&mut session).await?.now);
+    let has_day = |lost: &Partition, day: &Day| lost.range.overlaps((*day).into());
+    let mut statements = Vec::new();
+    for day in days {
+        if !inbox.lost(now).any(|lost| has_day(lost, day)) {
+            return Err(Error::not_found(format!("{day} of {name} is not lost")));
+        }
+        statements.push(context.event(Some(name), format!("acknowledge {name} {day}")));
+    }
+    for lost in inbox
+        .lost(now)
+        .filter(|lost| days.iter().any(|day| has_day(lost, day)))
+    {
+        let forget = partitions::delete_lost(&inbox, lost);
+        match (lost.stage, lost.marker.clone()) {
+            (Stage::Attached, Some(mut marker)) => {
+                marker.is_damaged = false;
+                statements.push(comments::replace_marker(lost, &marker));
+            }
+            (Stage::Detaching(_), _) => {
+                let text = format!("{} is not lost: `inboxd run` attaches it again", lost.name);
+                return Err(Error::invalid(text));
+            }
+            (Stage::Detached(_), Some(_)) => {
+                statements.extend([comments::unmark(&lost.name), forget])
+            }
+            (Stage::Attached | Stage::Detached(_), None) | (Stage::Gone, _) => {
+                statements.push(forget)
+            }
+        }
+    }
+    let role = Role::owner_or_login(&inbox.parent.owner);
+    session
+        .execute(&Script::transaction(role, statements))
+        .await?;
+    Ok(name.clone())
+}
+
+pub(crate) async fn publication(
+    context: &Context,
+    publication: &Identifier,
+) -> Result<QualifiedName> {
+    let (mut session, Inbox { parent, .. }) = context.open_inbox().await?;
+    let name = &parent.name;
+    if parent
+        .publications
+        .iter()
+        .all(|one| one.name != *publication)
+    {
+        let text = format!("no publication {publication} includes {name}");
+        return Err(Error::not_found(text));
+    }
+    // Start from the policy in the comment, so that this process's settings are not stored with it.
+    let mut stored = parent
+        .stored_policy()
+        .ok_or_else(|| policy::unreadable(name))?;
+    stored.acknowledged_publications.insert(publication.clone());
+    let statements = vec![
+        comments::replace_policy(&parent, &stored),
+        context.event(
+            Some(name),
+            format!("acknowledge the publication {publication} of {name}"),
+        ),
+    ];
+    session.execute_as(&parent.owner, statements).await?;
+    Ok(parent.name)
+}

@@ -1,0 +1,38 @@
+//! `inboxd history`: lists past events and maintenance runs, the newest first.
+
+use crate::service::{
+    error::{Error, Result},
+    postgres::{Event, RunRecord, Store, store},
+    run::Context,
+};
+
+/// Returns up to `limit` events with ids below `before`. Database-wide events are always included.
+pub(crate) async fn events(
+    context: &Context,
+    before: Option<i64>,
+    limit: u32,
+) -> Result<Vec<Event>> {
+    let mut session = context.database.connect().await?;
+    let mut store = Store::open(&mut session).await?;
+    store
+        .events(context.scope.only.as_ref(), before, limit)
+        .await
+}
+
+/// Returns the last 50 runs that had something to do. Older runs appear only as history events.
+pub(crate) async fn runs(context: &Context) -> Result<Vec<RunRecord>> {
+    let mut session = context.database.connect().await?;
+    Store::open(&mut session).await?.runs(50).await
+}
+
+pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
+    let mut session = context.database.connect().await?;
+    let run = Store::open(&mut session).await?.run(id).await?;
+    run.ok_or_else(|| Error::not_found(format!("There is no run {id}")))
+}
+
+/// Writes a history event for a command that makes no other change in the database.
+pub(crate) async fn record(context: &Context, description: String) -> Result<()> {
+    let mut session = context.database.connect().await?;
+    store::write(&mut session, vec![context.event(None, description)]).await
+}

@@ -1,0 +1,71 @@
+//! `inboxd plan`: shows the steps that future maintenance runs will take. It changes nothing.
+
+use chrono::{DateTime, Utc};
+use serde::Serialize;
+
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    inbox::{Day, Partition, QualifiedName},
+    inspect::UnusableTable,
+    plan::{self, Action, Phase, Step},
+    postgres::ddl::keep_while,
+    run::{Context, Observation},
+};
+
+#[derive(Debug, Serialize)]
+pub(crate) struct PlannedStep {
+    /// When a run will apply the step, by the database's clock.
+    pub(crate) at: DateTime<Utc>,
+    #[serde(flatten)]
+    pub(crate) step: Step,
+    pub(crate) day: Option<Day>,
+    /// The other tables that the step locks because of foreign keys.
+    pub(crate) locks: Vec<QualifiedName>,
+    /// Whether a run would skip this removal now, because a row of the day matches `keep_while`.
+    pub(crate) is_kept: bool,
+}
+
+pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
+    let session = &mut context.database.connect().await?;
+    let observation = context.observe(session).await?;
+    let mut kept = Vec::new();
+    for inbox in &observation.inboxes {
+        let is_expired = |day: &&Partition| !inbox.policy().retains(day, observation.now);
+        for day in inbox.attached().filter(is_expired) {
+            if keep_while::keeps(session, inbox, &day.name).await? {
+                kept.push(day.name.clone());
+            }
+        }
+    }
+    for UnusableTable { name, defect } in &observation.unusable_tables {
+        tracing::warn!("nothing is planned for {name}: {defect}");
+    }
+    // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
+    let forecast =
+        tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept)).await;
+    forecast.map_err(|panic| Error::new(ErrorKind::Refused, panic.to_string()))
+}
+
+/// `kept` has the expired days that `keep_while` keeps at present.
+fn forecast_all(observation: &Observation, days: u16, kept: &[QualifiedName]) -> Vec<PlannedStep> {
+    let mut planned = Vec::new();
+    for inbox in &observation.inboxes {
+        let conditions = observation.conditions_without_pause();
+        for (at, step) in plan::forecast(inbox.clone(), conditions, days) {
+            let is_kept = step.phase == Phase::Remove && kept.contains(step.table());
+            if is_kept && !matches!(step.action, Action::Detach(_)) {
+                continue;
+            }
+            let related = step.target().map(|_| inbox.parent.related_tables.clone());
+            planned.push(PlannedStep {
+                at,
+                day: step.target().and_then(|target| target.range.day()),
+                locks: related.unwrap_or_default(),
+                is_kept,
+                step,
+            });
+        }
+    }
+    planned.sort_by_key(|planned| (planned.at, planned.step.phase));
+    planned
+}

@@ -1,0 +1,34 @@
+//! `inboxd repair`: reinstalls the guard trigger, and requests a rebuild of its filter table.
+//!
+//! The new guard searches all partitions until the filter is ready, so no duplicate gets in.
+
+use crate::service::{
+    error::Result,
+    plan::Action,
+    postgres::{advisory_locks, steps, store},
+    run::{Context, control_schema, record},
+};
+
+/// Repairs the inboxes in the scope. The caller must then start a run, which builds the filters.
+pub(crate) async fn repair(context: &Context) -> Result<()> {
+    let session = &mut context.database.connect().await?;
+    advisory_locks::acquire_run_lock(session).await?;
+    control_schema::restore(session, &context.stop).await?;
+    let observation = context.observe(session).await?;
+    if observation.inboxes.is_empty() {
+        return observation.only_inbox(&context.scope).map(drop);
+    }
+    // Record any period in which duplicates were possible, before the repair removes the evidence.
+    record::observation(session, context, &observation).await?;
+    for inbox in &observation.inboxes {
+        let name = inbox.name();
+        if inbox.parent.is_guarded() {
+            let result = steps::apply(session, &Action::RepairGuard, inbox).await;
+            result.map_err(|error| error.context(format!("repair the guard of {name}")))?;
+            steps::request_filter(session, name).await?;
+        }
+        let event = context.event(Some(name), format!("repair {name}"));
+        store::write(session, vec![event]).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Tests which source of a setting wins, and the error messages for invalid settings.
+
+use super::*;
+use crate::service::inbox::{Policy, QualifiedName, Settings};
+
+fn read(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, toml).unwrap();
+    let variables = variables
+        .iter()
+        .map(|&(name, value)| (name.into(), value.into()));
+    Config::load(
+        Some(file.path()),
+        variables.collect(),
+        Settings::default(),
+        None,
+    )
+}
+
+fn policy(config: Config) -> Policy {
+    Policy::unknown().with(&config.scope.settings_for(&QualifiedName::default_inbox()))
+}
+
+#[test]
+fn a_variable_outranks_the_file() {
+    let file = "database.url = 'postgres://h/file'\nschedule.cron = '0 * * * *'";
+    let variables = [
+        ("DATABASE_URL", "postgres://h/variable"),
+        ("INBOXD_SCHEDULE__CRON", "5 * * * *"),
+    ];
+    let config = read(file, &variables).unwrap();
+    assert_eq!(
+        config.targets[0].0.to_string(),
+        "database variable at h:5432"
+    );
+    assert_eq!(config.schedule.cron.to_string(), "5 * * * *");
+}
+
+#[test]
+fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
+    for (file, expected) in [
+        (
+            "[inbox]\nretention = 'secret'",
+            "begin each inbox with [[inbox]]",
+        ),
+        (
+            "[[inbox]]\ntable = 'secret.b.c'",
+            "inbox[0].table: not a valid name",
+        ),
+        (
+            "[[inbox]]\nretention = 'secret'",
+            "retention: expected a duration",
+        ),
+        ("[[inbox]]\nmaintenance = 'secret'", "`inboxd pause`"),
+        ("http.listen = 'secret'", "http.listen: expected an address"),
+        (
+            "http.admin_tokens = ['secret']",
+            "[0]: expected the place of the token",
+        ),
+        ("database.url = 'secret'", "database.url: write it as a URL"),
+        (
+            "webhook.url = 'ftp://secret'",
+            "webhook.url: expected a URL",
+        ),
+        (
+            "databases.a.url = 'secret'",
+            "databases.a: write it as a URL",
+        ),
+        ("databases.a.variable = 'secret'", "variable is not set"),
+        ("databases.A.url = 'postgres://secret'", "lowercase letters"),
+        ("\nwebhook.url = secret", "line 2"),
+    ] {
+        let error = format!("{:#}", read(file, &[]).err().unwrap());
+        assert!(
+            error.contains(expected) && !error.contains("secret"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn a_schedule_has_five_or_six_fields_and_must_fire() {
+    let schedule = |cron| read(&format!("schedule.cron = '{cron}'"), &[]);
+    for accepted in ["*/10 * * * *", "30 */10 * * * *", "0 3 1 * *"] {
+        schedule(accepted).unwrap();
+    }
+    for refused in ["0 0 31 2 *", "61 * * * *", "hourly"] {
+        assert!(schedule(refused).is_err(), "{refused}");
+    }
+}
+
+#[test]
+fn the_example_in_deploy_changes_nothing_and_shows_the_defaults() {
+    let example = include_str!("../../../deploy/inboxd.toml");
+    assert_eq!(policy(read(example, &[]).unwrap()), Policy::unknown());
+    let is_setting = |text: &&str| text.split(' ').nth(1) == Some("=");
+    let lines = example
+        .lines()
+        .map(|line| line.strip_prefix("# ").filter(is_setting).unwrap_or(line));
+    let config = read(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
+    assert!(config.targets.len() == 1 && config.webhook.url.is_some());
+    assert_eq!(policy(config), Policy::default());
+}

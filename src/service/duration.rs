@@ -1,0 +1,40 @@
+//! Durations as text, such as `7d` or `1h 30m`. Fields use `#[serde(with = "crate::service::duration")]`.
+//!
+//! `humantime` 2.4 panics on a total just above `u64::MAX` seconds, so long input is refused first.
+
+use std::time::Duration;
+
+pub(crate) use humantime_serde::serialize;
+use humantime_serde::{Serde, re::humantime::parse_duration};
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error, Unexpected},
+};
+use serde_json::Value;
+
+/// These limits keep a parsed duration below 10^11 years, far from where `humantime` panics.
+const MAX_TEXT_BYTES: usize = 100;
+const MAX_DIGITS: usize = 10;
+
+pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
+    let mut numbers = text.split(char::is_alphabetic);
+    let is_short = |number: &str| number.bytes().filter(u8::is_ascii_digit).count() <= MAX_DIGITS;
+    let is_safe = text.len() <= MAX_TEXT_BYTES && numbers.all(is_short);
+    let duration = is_safe.then(|| parse_duration(text).ok()).flatten();
+    duration.ok_or("expected a duration such as 50ms, 36h or 7d")
+}
+
+/// Deserializes a `Duration` or an `Option<Duration>` from text such as `36h`.
+pub(crate) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+where
+    Serde<T>: Deserialize<'de>,
+    D: Deserializer<'de>,
+{
+    match Value::deserialize(deserializer)? {
+        Value::String(text) if parse(&text).is_err() => Err(Error::invalid_value(
+            Unexpected::Str(&text),
+            &"a duration such as 36h or 7d",
+        )),
+        value => humantime_serde::deserialize(value).map_err(Error::custom),
+    }
+}

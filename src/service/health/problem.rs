@@ -1,0 +1,247 @@
+//! A problem that a health check has found, with its severity, cause and remedy.
+
+use chrono::{DateTime, Utc};
+use serde::Serialize;
+use strum::{Display, VariantArray};
+use utoipa::ToSchema;
+
+use crate::service::{
+    error::Error,
+    history,
+    inbox::QualifiedName,
+    postgres::{Level, OpenProblem},
+};
+
+/// The health of an inbox or of the whole database, or the severity of a problem.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    ToSchema,
+    Display,
+    VariantArray,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Status {
+    /// The health check has found no problem.
+    #[default]
+    Healthy,
+    /// Messages are processed once, but something needs attention.
+    Warning,
+    /// Inserts fail, or messages can be lost or processed twice.
+    Failing,
+}
+
+/// The category of a problem. These names are stable, so alerts can match on them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum ProblemKind {
+    Access,
+    AfterTrigger,
+    Clock,
+    ClosedDatabase,
+    Configuration,
+    CtidCheck,
+    Database,
+    DefaultPartition,
+    DetachedPartition,
+    Filter,
+    ForeignConstraint,
+    ForeignIndex,
+    ForeignRule,
+    ForeignTrigger,
+    Guard,
+    Insert,
+    Lock,
+    LockTable,
+    LostPartition,
+    UnusableTable,
+    MissingKey,
+    MissingPartition,
+    MissingTable,
+    NoInbox,
+    OtherOwner,
+    Overdue,
+    Publication,
+    Removal,
+    ReplicaIdentity,
+    RowSecurity,
+    RunFailed,
+    Sequence,
+    Setting,
+    ShortenedRetention,
+    Stall,
+    TestInsert,
+    TriggersOff,
+    UnfinishedUndo,
+    UnknownRetention,
+    Unlogged,
+    Unmarked,
+    Unreadable,
+    ChangeTrigger,
+}
+
+/// A problem that a health check has found. Inboxes with the same cause share one problem.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct Problem {
+    /// The problem's kind and first affected inbox, such as `missing_partition/public.inbox`.
+    pub(crate) id: String,
+    pub(crate) kind: ProblemKind,
+    pub(crate) severity: Status,
+    /// The affected inboxes. Empty if the problem concerns the whole database.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) inboxes: Vec<QualifiedName>,
+    /// A one-line description of the problem. It never quotes an error message of the database.
+    pub(crate) title: String,
+    /// The title without the names of the inboxes.
+    #[serde(skip)]
+    pub(crate) summary: String,
+    /// When the problem was first seen.
+    pub(crate) since: DateTime<Utc>,
+    /// The consequence of the problem, and PostgreSQL's error message if there is one.
+    pub(crate) detail: String,
+    /// How to fix the problem, with commands in backticks. No such command deletes a message, turns
+    /// off duplicate detection, or disables or drops an object that inboxd did not create.
+    pub(crate) remedy: Option<String>,
+    #[serde(skip)]
+    errors: Vec<Error>,
+}
+
+impl Status {
+    pub(crate) fn of<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Self {
+        let severities = problems.into_iter().map(|problem| problem.severity);
+        severities.max().unwrap_or_default()
+    }
+}
+
+impl Problem {
+    pub(crate) fn warning(kind: ProblemKind, summary: impl ToString) -> Self {
+        Self {
+            id: kind.to_string(),
+            kind,
+            severity: Status::Warning,
+            inboxes: Vec::new(),
+            title: summary.to_string(),
+            summary: summary.to_string(),
+            since: DateTime::default(),
+            detail: String::new(),
+            remedy: None,
+            errors: Vec::new(),
+        }
+    }
+
+    pub(crate) fn failing(kind: ProblemKind, summary: impl ToString) -> Self {
+        Self {
+            severity: Status::Failing,
+            ..Self::warning(kind, summary)
+        }
+    }
+
+    pub(crate) fn detail(mut self, text: impl AsRef<str>) -> Self {
+        add_lines(&mut self.detail, text.as_ref());
+        self
+    }
+
+    pub(crate) fn remedy(self, text: impl Into<String>) -> Self {
+        Self {
+            remedy: Some(text.into()),
+            ..self
+        }
+    }
+
+    pub(crate) fn caused_by(mut self, error: &Error) -> Self {
+        self.errors.push(error.clone());
+        self.detail(error.to_string())
+    }
+
+    pub(super) fn is_caused_by(&self, error: &Error) -> bool {
+        self.errors.contains(error)
+    }
+
+    /// Adds this problem to the list. If a listed problem has the same cause, the two are merged.
+    pub(super) fn add_to(mut self, problems: &mut Vec<Self>, inbox: &QualifiedName) {
+        let Some(known) = problems
+            .iter_mut()
+            .find(|known| known.cause() == self.cause())
+        else {
+            self.id = format!("{}/{inbox}", self.kind);
+            self.inboxes.push(inbox.clone());
+            self.title = history::title(&self.inboxes, &self.summary);
+            return problems.push(self);
+        };
+        known.inboxes.push(inbox.clone());
+        known.inboxes.dedup();
+        known.title = history::title(&known.inboxes, &known.summary);
+        known.errors.append(&mut self.errors);
+        add_lines(&mut known.detail, &self.detail);
+        if let Some(remedy) = self.remedy {
+            add_lines(known.remedy.get_or_insert_default(), &remedy);
+        }
+    }
+
+    pub(crate) fn explanation(&self) -> String {
+        let remedy = self.remedy.as_deref().unwrap_or_default();
+        format!("{}\n{remedy}", self.detail).trim().into()
+    }
+
+    /// Converts the problem to rows of `inboxd.problems`: one per inbox, or one if it has no inbox.
+    pub(crate) fn rows(&self) -> Vec<OpenProblem> {
+        let row = |inbox: Option<&QualifiedName>| OpenProblem {
+            key: key(self.kind, self.severity, inbox),
+            inbox: inbox.cloned(),
+            title: self.summary.clone(),
+            since: self.since,
+            level: if self.severity == Status::Failing {
+                Level::Error
+            } else {
+                Level::Warning
+            },
+            detail: self.explanation(),
+        };
+        match &self.inboxes[..] {
+            [] => vec![row(None)],
+            inboxes => inboxes.iter().map(Some).map(row).collect(),
+        }
+    }
+
+    /// Sets `since` to the time of first detection, if this problem was already recorded as open.
+    pub(crate) fn backdate(&mut self, open: &[OpenProblem]) {
+        let rows = self.rows();
+        let same = open
+            .iter()
+            .filter(|known| rows.iter().any(|row| row.key == known.key));
+        self.since = same.map(|known| known.since).fold(self.since, Ord::min);
+    }
+
+    fn cause(&self) -> (ProblemKind, Status, &str, Option<&str>) {
+        (
+            self.kind,
+            self.severity,
+            &self.summary,
+            self.errors.last().and_then(|last| last.sqlstate.as_deref()),
+        )
+    }
+}
+
+/// Returns the key by which a later health check recognises the same problem.
+pub(super) fn key(kind: ProblemKind, severity: Status, inbox: Option<&QualifiedName>) -> String {
+    let inbox = inbox.map(ToString::to_string).unwrap_or_default();
+    format!("{kind}/{severity}/{inbox}")
+}
+
+/// Appends the lines of `more` to `text`, skipping lines that `text` already contains.
+fn add_lines(text: &mut String, more: &str) {
+    for line in more.lines() {
+        if !text.lines().any(|known| known == line) {
+            text.extend([if text.is_empty() { "" } else { "\n" }, line]);
+        }
+    }
+}

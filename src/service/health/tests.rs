@@ -1,0 +1,198 @@
+//! Tests the health rules without a database. `tests/behaviour/health/verdict.rs` uses a real one.
+
+use std::time::Duration;
+
+use chrono::TimeDelta;
+
+use super::{
+    verdict::{Evidence, judge},
+    *,
+};
+use crate::service::{
+    error::{Error, ErrorKind},
+    inbox::{Day, Partition, Policy, Stage},
+    inspect::{Defect, Inbox},
+    plan::plan,
+    postgres::{RunRecord, StepRecord, store::runs::StepOutcome},
+};
+
+fn day(offset: i64) -> Day {
+    "2026-12-22".parse::<Day>().unwrap().plus(offset)
+}
+
+/// Builds `count` healthy inboxes as seen at noon, and applies `change` to each.
+fn inboxes(count: usize, change: impl Fn(&mut Inbox)) -> Evidence {
+    let mut evidence = Evidence::default();
+    evidence.observation.now = day(0).start() + TimeDelta::hours(12);
+    for number in 1..=count {
+        let policy = Policy {
+            removal_delay: Duration::ZERO,
+            ..Policy::default()
+        };
+        let mut inbox = Inbox::example(&format!("inbox{number}"), policy, (0..=7).map(day));
+        change(&mut inbox);
+        evidence.observation.inboxes.push(inbox);
+    }
+    evidence
+}
+
+fn add_day(inbox: &mut Inbox, offset: i64, stage: Stage) {
+    let name = inbox.name().with_suffix(&day(offset).underscored());
+    inbox.partitions.insert(
+        0,
+        Partition {
+            stage,
+            ..Partition::new(name, day(offset).into())
+        },
+    );
+}
+
+/// Adds a last run in which every step that is due failed with "permission denied".
+fn refused(mut evidence: Evidence) -> Evidence {
+    let observation = &evidence.observation;
+    let mut steps: Vec<_> = observation
+        .inboxes
+        .iter()
+        .flat_map(|inbox| plan(inbox, observation.conditions()))
+        .collect();
+    steps.dedup_by(|step, earlier| step.belongs_with(earlier));
+    let outcome = StepOutcome::Failed(Error::new(ErrorKind::Refused, "permission denied"));
+    let steps = steps
+        .into_iter()
+        .map(|step| StepRecord {
+            step,
+            outcome: outcome.clone(),
+            retry: None,
+        })
+        .collect();
+    evidence.last_run = Some(RunRecord {
+        steps,
+        ..RunRecord::default()
+    });
+    evidence
+}
+
+#[track_caller]
+fn only_problem(evidence: &Evidence) -> Problem {
+    let [problem] = judge(evidence).try_into().unwrap();
+    let remedy = problem.remedy.clone().unwrap_or_default();
+    assert!(
+        !["drop table", "truncate", "cascade"]
+            .iter()
+            .any(|word| remedy.contains(word)),
+        "{remedy}"
+    );
+    problem
+}
+
+#[test]
+fn twenty_inboxes_with_one_cause_are_one_problem() {
+    let problem = only_problem(&refused(inboxes(20, |inbox| {
+        drop(inbox.partitions.remove(3))
+    })));
+    assert_eq!(problem.title, "20 inboxes: no partition for Fri 25 Dec");
+    assert_eq!(problem.detail.matches("permission denied").count(), 1);
+}
+
+#[test]
+fn failed_inserts_are_one_problem_for_each_sqlstate() {
+    let mut evidence = inboxes(4, |_| {});
+    let errors = [
+        (ErrorKind::Refused, "53100"),
+        (ErrorKind::Refused, "53100"),
+        (ErrorKind::Refused, "53200"),
+    ];
+    for (inbox, (kind, sqlstate)) in evidence.observation.inboxes.iter().zip(errors) {
+        let error = Error {
+            sqlstate: Some(sqlstate.into()),
+            ..Error::new(kind, "no")
+        };
+        evidence.failed_inserts.insert(inbox.name().clone(), error);
+    }
+    let titles: Vec<_> = judge(&evidence)
+        .into_iter()
+        .map(|problem| problem.title)
+        .collect();
+    assert_eq!(titles, ["2 inboxes: inserts fail", "inbox3: inserts fail"]);
+}
+
+#[test]
+fn a_missing_partition_is_failing_only_when_inserts_need_it() {
+    for (index, severity) in [(0, Status::Failing), (1, Status::Warning)] {
+        let problem = only_problem(&inboxes(1, |inbox| drop(inbox.partitions.remove(index))));
+        assert_eq!(
+            (problem.kind, problem.severity),
+            (ProblemKind::MissingPartition, severity)
+        );
+    }
+}
+
+#[test]
+fn the_remedy_follows_from_the_catalog_and_not_from_the_error() {
+    for may_create in [true, false] {
+        let evidence = refused(inboxes(1, |inbox| {
+            inbox.partitions.pop();
+            inbox.parent.owner_may_create = may_create;
+        }));
+        assert_eq!(
+            only_problem(&evidence)
+                .remedy
+                .unwrap()
+                .contains("grant create"),
+            !may_create
+        );
+    }
+}
+
+#[test]
+fn a_failure_that_is_no_longer_due_is_forgotten() {
+    let last_run = refused(inboxes(1, |inbox| add_day(inbox, -20, Stage::Attached))).last_run;
+    assert_eq!(
+        judge(&Evidence {
+            last_run,
+            ..inboxes(1, |_| {})
+        }),
+        []
+    );
+}
+
+#[test]
+fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
+    let kinds = |change: fn(&mut Inbox)| {
+        let mut evidence = refused(inboxes(1, change));
+        let run = evidence.last_run.as_mut().unwrap();
+        run.steps.clear();
+        run.error = Some(Error::new(ErrorKind::Refused, "the disk is full"));
+        Vec::from_iter(judge(&evidence).into_iter().map(|problem| problem.kind))
+    };
+    assert_eq!(
+        kinds(|inbox| inbox.defects.push(Defect::AfterTriggers(Vec::new()))),
+        [ProblemKind::AfterTrigger, ProblemKind::RunFailed]
+    );
+    assert_eq!(
+        kinds(|inbox| drop(inbox.partitions.remove(3))),
+        [ProblemKind::MissingPartition]
+    );
+}
+
+#[test]
+fn many_days_that_cannot_be_removed_are_one_problem() {
+    let evidence = refused(inboxes(1, |inbox| {
+        add_day(inbox, -20, Stage::Attached);
+        add_day(inbox, -21, Stage::Attached);
+    }));
+    assert_eq!(
+        only_problem(&evidence).title,
+        "inbox1: 2 expired days cannot be removed"
+    );
+}
+
+#[test]
+fn the_day_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_its_turn() {
+    for (minutes, problems) in [(1, 0), (20, 1)] {
+        let mut evidence = inboxes(1, |_| {});
+        evidence.observation.now = day(1).start() + TimeDelta::minutes(minutes);
+        assert_eq!(judge(&evidence).len(), problems);
+        assert_eq!(judge(&refused(evidence)).len(), 1);
+    }
+}

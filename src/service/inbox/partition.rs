@@ -1,0 +1,107 @@
+//! The state of a partition, combined from the catalog and from what earlier runs recorded.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+
+use super::{Identifier, PartitionMarker, QualifiedName, Range};
+
+#[derive(Debug, Clone)]
+pub(crate) struct Partition {
+    pub(crate) name: QualifiedName,
+    pub(crate) range: Range,
+    /// When the partition's retention starts to count: at the end of its range, or when it was
+    /// closed to inserts if that was later. `None` while it can still get rows.
+    pub(crate) retained_from: Option<DateTime<Utc>>,
+    pub(crate) stage: Stage,
+    /// inboxd's table comment, parsed. A partition without it is never removed.
+    pub(crate) marker: Option<PartitionMarker>,
+    /// How long the partition has been expired. `None` unless the last run found it expired.
+    pub(crate) expiry: Option<Expiry>,
+    pub(crate) comment: Option<String>,
+    pub(crate) oid: u32,
+    /// The names of the columns. They are only read for a detached partition.
+    pub(crate) columns: Vec<Identifier>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Attached,
+    /// `detach partition … concurrently` has begun and has not been finalized.
+    Detaching(DetachedBy),
+    Detached(DetachedBy),
+    /// The table was dropped, or was detached and has lost both inboxd's comment and its trigger.
+    Gone,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DetachedBy {
+    Run,
+    /// Somebody detached the partition by hand and may want its rows, so inboxd never drops it.
+    Person,
+}
+
+/// How long a partition has been expired, as seen by consecutive maintenance runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Expiry {
+    /// The partition may be removed once this time reaches the policy's `removal_delay`.
+    #[serde(with = "crate::service::duration")]
+    pub(crate) lasted: Duration,
+    pub(crate) last_seen: DateTime<Utc>,
+}
+
+/// A partition as the last run recorded it in the table `inboxd.partitions`.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct PartitionRow {
+    pub(crate) name: QualifiedName,
+    pub(crate) table_oid: u32,
+    pub(crate) range: Range,
+    pub(crate) expiry: Option<Expiry>,
+    pub(crate) is_removing: bool,
+}
+
+impl Partition {
+    pub(crate) fn new(name: QualifiedName, range: Range) -> Self {
+        let marker = Some(PartitionMarker::default());
+        Self {
+            name,
+            range,
+            retained_from: range.to.instant(),
+            stage: Stage::Attached,
+            marker,
+            expiry: None,
+            comment: None,
+            oid: 0,
+            columns: Vec::new(),
+        }
+    }
+
+    pub(crate) fn gone(name: QualifiedName, range: Range) -> Self {
+        Self {
+            stage: Stage::Gone,
+            marker: None,
+            ..Self::new(name, range)
+        }
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.marker
+            .as_ref()
+            .is_some_and(|marker| !marker.holds.is_empty())
+    }
+
+    /// Whether the partition was detached and has lost inboxd's comment. A run neither attaches nor
+    /// replaces it until an operator restores the comment or acknowledges the loss.
+    pub(crate) fn is_detached_and_unmarked(&self) -> bool {
+        matches!(self.stage, Stage::Detached(_)) && self.marker.is_none()
+    }
+
+    /// Whether a run has started to detach this partition in order to remove it.
+    pub(crate) fn is_removing(&self) -> bool {
+        matches!(
+            self.stage,
+            Stage::Detaching(DetachedBy::Run) | Stage::Detached(DetachedBy::Run)
+        )
+    }
+}

@@ -1,0 +1,134 @@
+//! The policy of an inbox: how long it keeps messages, and what becomes of an expired day.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+use strum::Display;
+
+use super::{Identifier, Partition};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Policy {
+    /// The minimum time that a message is kept. `None` if unknown, in which case nothing expires.
+    #[serde(with = "crate::service::duration")]
+    pub(crate) retention: Option<Duration>,
+    /// The number of days after today that have a partition.
+    pub(crate) ahead: u16,
+    pub(crate) on_expiry: OnExpiry,
+    /// How long an expired partition stays attached, and still deduplicates.
+    #[serde(with = "crate::service::duration")]
+    pub(crate) removal_delay: Duration,
+    pub(crate) consumer_roles: Vec<Identifier>,
+    pub(crate) partition_schema: Identifier,
+    /// An SQL condition. An expired partition is not removed while one of its rows matches it.
+    pub(crate) keep_while: Option<String>,
+    #[serde(default, skip_serializing)]
+    pub(crate) maintenance: Maintenance,
+}
+
+/// A removed setting that 0.3 stored. Its other value, `report`, deliberately fails to parse, so
+/// that an upgrade does not start to drop partitions where inboxd only used to report.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Maintenance {
+    #[default]
+    Apply,
+}
+
+/// The column by which an inbox is partitioned.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, Display, ValueEnum,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+#[value(rename_all = "snake_case")]
+pub(crate) enum PartitionBy {
+    /// The day of the insert. It works with any key, and the guard makes it exact.
+    #[default]
+    InboxDay,
+    /// The time within a UUIDv7. The table has a real primary key and needs no guard.
+    MessageId,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OnExpiry {
+    /// Drop the day.
+    Drop,
+    /// Detach the day, and leave it to you as an ordinary table.
+    Keep,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            retention: Some(7 * DAY),
+            ahead: 7,
+            on_expiry: OnExpiry::Drop,
+            removal_delay: DAY,
+            consumer_roles: Vec::new(),
+            partition_schema: Identifier("inboxd_partitions".into()),
+            keep_while: None,
+            maintenance: Maintenance::Apply,
+        }
+    }
+}
+
+impl Policy {
+    /// The number of days that an inbox has once the first has expired. `None` if none expires.
+    pub(crate) fn partition_count(&self) -> Option<u64> {
+        let past = (self.retention? + self.removal_delay).as_secs() / DAY.as_secs();
+        Some(past + 1 + u64::from(self.ahead))
+    }
+
+    /// The fallback when the stored policy is lost: partitions are created, and none is removed.
+    pub(crate) fn unknown() -> Self {
+        Self {
+            retention: None,
+            ..Self::default()
+        }
+    }
+
+    /// When a partition expires. `None` if it can still get rows, or if the retention is unknown.
+    pub(crate) fn expires_at(&self, partition: &Partition) -> Option<DateTime<Utc>> {
+        Some(partition.retained_from? + self.retention?)
+    }
+
+    pub(crate) fn retains(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
+        self.expires_at(partition).is_none_or(|end| now < end)
+    }
+
+    /// The settings that are out of range, each with its accepted range.
+    pub(crate) fn out_of_range(&self) -> Vec<(&'static str, &'static str)> {
+        let mut problems = Vec::new();
+        if self
+            .retention
+            .is_some_and(|retention| !(DAY..=3660 * DAY).contains(&retention))
+        {
+            problems.push(("retention", "use 1d to 3660d"));
+        }
+        if !(1..=366).contains(&self.ahead) {
+            problems.push(("ahead", "use 1 to 366 days"));
+        }
+        if self.removal_delay > 366 * DAY {
+            problems.push(("removal_delay", "use 0s to 366d"));
+        }
+        let schema = &self.partition_schema.0;
+        if !(1..=63).contains(&schema.len())
+            || schema.starts_with("pg_")
+            || schema == "inboxd"
+            || schema.contains(['\0', '=', '/'])
+        {
+            problems.push((
+                "partition_schema",
+                "use the name of a schema for the partitions alone",
+            ));
+        }
+        problems
+    }
+}

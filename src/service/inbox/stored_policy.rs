@@ -1,0 +1,102 @@
+//! The identity and the policy of an inbox, as they are stored with its table.
+//!
+//! They are the last line of the comment on the column by which the table is partitioned.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Bound, Identifier, Policy, QualifiedName, Settings, marker};
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StoredPolicy {
+    /// The version of this JSON format. See [`marker::VERSION`].
+    #[serde(default)]
+    pub(crate) version: u32,
+    /// Identifies the inbox in the tables of the schema `inboxd`, even after a rename.
+    pub(crate) id: Uuid,
+    /// The table's name at the last run. It reveals a rename, or a copy of this comment by `create
+    /// table … (like inbox including all)`.
+    pub(crate) table: QualifiedName,
+    pub(crate) key: Vec<Identifier>,
+    /// How many unique indexes the table had, besides the message key, when it became an inbox.
+    pub(crate) other_keys: usize,
+    pub(crate) policy: Policy,
+    /// For each consumer role, a member that could log in, to notice if it loses that access.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) logins: BTreeMap<Identifier, Identifier>,
+    /// The publications that an operator has confirmed as safe, so inboxd does not warn about them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) acknowledged_publications: BTreeSet<Identifier>,
+    pub(crate) shortened: Option<Shortened>,
+    /// In a UUIDv7 inbox, the end of the newest removed partition. No earlier partition is created
+    /// again, because it would be empty and accept duplicates.
+    pub(crate) removed_until: Bound,
+}
+
+/// When the retention was last shortened, and its value before that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Shortened {
+    #[serde(with = "crate::service::duration")]
+    pub(crate) from: Duration,
+    pub(crate) at: DateTime<Utc>,
+}
+
+impl StoredPolicy {
+    pub(crate) fn new(id: Uuid, table: QualifiedName, policy: Policy) -> Self {
+        Self {
+            version: marker::VERSION,
+            id,
+            table,
+            policy,
+            key: Vec::new(),
+            other_keys: 0,
+            logins: BTreeMap::new(),
+            acknowledged_publications: BTreeSet::new(),
+            shortened: None,
+            removed_until: Bound::Min,
+        }
+    }
+
+    /// Whether the stored values are in range. Somebody may have edited the comment by hand.
+    pub(crate) fn is_valid(&self) -> bool {
+        let former = Policy {
+            retention: self.shortened.map(|was| was.from),
+            ..Policy::default()
+        };
+        self.version <= marker::VERSION
+            && self.policy.out_of_range().is_empty()
+            && former.out_of_range().is_empty()
+    }
+
+    /// Applies settings to the policy. A shorter retention is recorded, so health checks can warn.
+    pub(crate) fn change(&mut self, settings: &Settings, now: DateTime<Utc>) {
+        let changed = self.policy.with(settings);
+        if let (Some(old), Some(new)) = (self.policy.retention, changed.retention)
+            && old != new
+        {
+            // If the retention was already shortened within `removal_delay`, compare with its
+            // original value. Correcting a mistake then clears the warning.
+            let recent = self
+                .shortened
+                .filter(|last| now < last.at + self.policy.removal_delay);
+            let from = recent.map_or(old, |last| last.from);
+            self.shortened = (new < from).then_some(Shortened { from, at: now });
+        }
+        self.policy = changed;
+    }
+
+    /// Builds the column comment: the user's lines of the `present` comment, then the policy.
+    pub(crate) fn to_comment(&self, present: Option<&str>) -> String {
+        let ours = marker::encode(self);
+        [marker::users_lines(present), vec![&ours]]
+            .concat()
+            .join("\n")
+    }
+}

@@ -1,0 +1,124 @@
+//! Predicts whether PostgreSQL will vacuum the days of an inbox against wraparound.
+//!
+//! The server vacuums each table whose age reaches `autovacuum_freeze_max_age` transactions, even
+//! if the table is dropped a moment later. No setting of a table can raise that limit.
+
+use chrono::TimeDelta;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Policy, QualifiedName};
+use crate::service::format::{self, round_number};
+
+const SETTING: &str = "autovacuum_freeze_max_age";
+/// A higher limit would leave the vacuum too little time before the server refuses writes.
+const HIGHEST_LIMIT: i64 = 1_000_000_000;
+const DAY_SECONDS: i64 = 86_400;
+
+/// How fast the server uses transaction ids, and the age at which it vacuums a table.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub(crate) struct Wraparound {
+    /// The setting `autovacuum_freeze_max_age`.
+    pub(crate) max_age: i64,
+    pub(crate) transactions_per_day: i64,
+    /// The length of the period that the rate was measured over.
+    pub(crate) measured_seconds: i64,
+}
+
+/// A change of the server that would save work. It does not affect the verdict.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct Advice {
+    #[schema(value_type = Vec<String>)]
+    inboxes: Vec<QualifiedName>,
+    /// The name of the server's setting.
+    setting: &'static str,
+    /// The value to set. `None` if no safe value is high enough.
+    value: Option<i64>,
+    /// The cause and the remedy, with commands in backticks.
+    pub(crate) text: String,
+}
+
+impl Wraparound {
+    /// The age of a day at its removal, if it is frozen `days_early` days before it begins. `None`
+    /// if it stays below the limit, or is never removed.
+    pub(crate) fn excess_age(self, policy: &Policy, days_early: u16) -> Option<i64> {
+        let kept = (policy.retention? + policy.removal_delay).as_secs();
+        let seconds = kept.cast_signed() + (i64::from(days_early) + 1) * DAY_SECONDS;
+        let age = self.transactions_per_day.saturating_mul(seconds) / DAY_SECONDS;
+        (age > self.max_age).then_some(age)
+    }
+
+    /// Returns one advice for the inboxes that a higher limit helps, and one for the others.
+    pub(crate) fn advise<'a>(
+        self,
+        inboxes: impl Iterator<Item = (&'a QualifiedName, &'a Policy)>,
+    ) -> Vec<Advice> {
+        let aged = inboxes.filter_map(|(name, policy)| Some((name, self.excess_age(policy, 1)?)));
+        let (helped, others) = aged.partition(|(_, age)| *age <= HIGHEST_LIMIT);
+        let groups = [helped, others].into_iter();
+        groups.filter_map(|group| self.advice(group)).collect()
+    }
+
+    fn advice(self, ages: Vec<(&QualifiedName, i64)>) -> Option<Advice> {
+        let age = ages.iter().map(|(_, age)| *age).max()?;
+        let inboxes = Vec::from_iter(ages.into_iter().map(|(name, _)| name.clone()));
+        let value = (age <= HIGHEST_LIMIT).then(|| with_headroom(age).min(HIGHEST_LIMIT));
+        let remedy = match value {
+            Some(value) => format!(
+                "To avoid that, run `alter system set {SETTING} = {value}` and restart the server."
+            ),
+            None => format!(
+                "No safe value avoids that, because they reach an age of {}. A shorter retention \
+                 would lower that age.",
+                round_number(age)
+            ),
+        };
+        let text = format!(
+            "The server's transactions of the last {} add up to about {} a day. If that rate lasts, \
+             the days of {} reach {SETTING} ({}) before their removal, and are vacuumed against \
+             wraparound. {remedy}",
+            format::rounded(TimeDelta::seconds(self.measured_seconds)),
+            round_number(self.transactions_per_day),
+            format::list(&inboxes),
+            round_number(self.max_age),
+        );
+        Some(Advice {
+            inboxes,
+            setting: SETTING,
+            value,
+            text,
+        })
+    }
+}
+
+/// Adds a quarter for busier days and late removals, and rounds up to two significant digits.
+fn with_headroom(age: i64) -> i64 {
+    let value = age + age / 4;
+    let unit = 10_i64.pow(value.ilog10().saturating_sub(1));
+    (value + unit - 1) / unit * unit
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_follows_from_the_rate_and_the_limit() {
+        let (name, policy) = (QualifiedName::default_inbox(), Policy::default());
+        for (millions_a_day, limit_in_millions, expected) in [
+            (20, 200, None),
+            (50, 200, Some(Some(630_000_000))),
+            (50, 630, None),
+            (90, 200, Some(Some(HIGHEST_LIMIT))),
+            (200, 1_000, Some(None)),
+        ] {
+            let server = Wraparound {
+                max_age: limit_in_millions * 1_000_000,
+                transactions_per_day: millions_a_day * 1_000_000,
+                measured_seconds: DAY_SECONDS,
+            };
+            let advice = server.advise([(&name, &policy)].into_iter()).pop();
+            assert_eq!(advice.map(|advice| advice.value), expected, "{server:?}");
+        }
+    }
+}

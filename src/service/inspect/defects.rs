@@ -1,0 +1,309 @@
+//! Finds the defects of an inbox: the ways in which it differs from what inboxd would create.
+//! `init`, `adopt`, the planner and the health checks all use this one definition.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Adjustment, GuardDefect, Key, MissingAccess, Parent, Relation, SessionSetting, TableObject,
+    Trigger, access, guard_defects,
+};
+use crate::service::inbox::{Day, Identifier, PartitionBy, QualifiedName, StoredPolicy, marker};
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Defect {
+    // With one of these defects, the table cannot be used as an inbox, and inboxd leaves it alone.
+    #[error("the table does not exist")]
+    NoTable,
+    #[error("the table is not an inbox")]
+    NotManaged,
+    #[error("a newer inboxd has installed its guard")]
+    NewerVersion,
+    #[error("the table is not partitioned by {0}")]
+    OtherPartitionKey(PartitionBy),
+    #[error("the column inbox_day was renamed")]
+    RenamedDayColumn(Identifier),
+    #[error("the columns of the key are unknown or gone")]
+    UnknownKey,
+
+    // The next maintenance run repairs the following defects.
+    #[error(transparent)]
+    Guard(GuardDefect),
+    #[error("the trigger that detects a truncated partition is missing or was changed")]
+    MissingChangeTrigger(Vec<QualifiedName>),
+    #[error("a delete by ctid would also hit other days")]
+    MissingCtidCheck,
+    #[error("row-level security does not hold for some partitions")]
+    UnprotectedDays(Vec<QualifiedName>),
+    #[error("the replica identity does not suit its publication")]
+    WrongIdentity(Vec<QualifiedName>),
+    #[error("a partition has no unique index on the key")]
+    MissingKey {
+        key: Key,
+        tables: Vec<QualifiedName>,
+    },
+
+    // An operator has to repair the following defects by hand.
+    #[error("its stored policy cannot be read")]
+    UnreadablePolicy,
+    #[error("inboxd 0.3 has given days a key on the id alone")]
+    NarrowedKey(Vec<TableObject>),
+    #[error("a further unique index drops new messages")]
+    OtherUniqueIndexes(Vec<TableObject>),
+    #[error("a trigger can drop or change messages")]
+    BeforeTriggers(Vec<TableObject>),
+    #[error("a trigger fires for duplicates")]
+    AfterTriggers(Vec<TableObject>),
+    #[error("a rule rewrites inserts or updates")]
+    Rules(Vec<TableObject>),
+    #[error("a day has a constraint that the inbox does not have")]
+    DayConstraints(Vec<TableObject>),
+    #[error("our comment on a day was replaced")]
+    UnmarkedDays(Vec<QualifiedName>),
+    #[error("a sequence has reached its maximum")]
+    ExhaustedSequences(Vec<QualifiedName>),
+    #[error("a day is unlogged")]
+    UnloggedDays(Vec<QualifiedName>),
+    #[error("forced row-level security hides messages from the guard")]
+    ForcedRowSecurity,
+    #[error("a default partition keeps expired days from being removed")]
+    DefaultPartition(QualifiedName),
+    #[error("some of its objects have another owner")]
+    OtherOwner {
+        owner: Identifier,
+        relations: Vec<QualifiedName>,
+        functions: Vec<QualifiedName>,
+    },
+    #[error("a role has lost the access that inserts need")]
+    NoAccess(Vec<(Identifier, MissingAccess)>),
+    #[error("the database accepts no connections")]
+    ClosedDatabase(Identifier),
+    #[error("session_replication_role switches the guard off")]
+    TriggersOff(SessionSetting),
+    #[error("a setting of a role or of the database makes inserts fail")]
+    HarmfulSetting(SessionSetting),
+}
+
+impl Defect {
+    pub(crate) fn can_double_messages(&self) -> bool {
+        match self {
+            Self::Guard(damage) => damage.can_double_messages(),
+            Self::MissingKey { .. }
+            | Self::BeforeTriggers(_)
+            | Self::Rules(_)
+            | Self::TriggersOff(_) => true,
+            _ => false,
+        }
+    }
+}
+
+/// Checks that a table is partitioned and keyed as an inbox must be, and returns its key.
+pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
+    let state = table
+        .guard_function()
+        .and_then(|guard| guard.comment.as_deref());
+    if state.is_some_and(marker::is_newer) {
+        return Err(Defect::NewerVersion);
+    }
+    let Some(found) = table.partition_by() else {
+        return Err(match (table.guard_state(), &table.range_column) {
+            (Some(_), Some(column)) => Defect::RenamedDayColumn(column.clone()),
+            _ => Defect::OtherPartitionKey(wanted.unwrap_or_default()),
+        });
+    };
+    match wanted {
+        Some(wanted) if found != wanted => Err(Defect::OtherPartitionKey(wanted)),
+        _ => Key::of(table).ok_or(Defect::UnknownKey),
+    }
+}
+
+/// Lists the defects of a table that has passed the basic checks in [`fit`].
+pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
+    let is_guarded = table.is_guarded();
+    let can_change_rows = |trigger: &Trigger| trigger.is_before() && trigger.is_for_each_row();
+    let before = |trigger: &Trigger| {
+        can_change_rows(trigger)
+            && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
+    };
+    let after =
+        |trigger: &Trigger| !can_change_rows(trigger) && is_guarded && trigger.fires_for_moves();
+    let is_unmarked = |day: &Relation| day.marker().is_none() && table.has_change_trigger(day);
+    let is_unlogged = |day: &Relation| day.is_unlogged && !day.is_adopted();
+    let closed_before = table.guard_state().map(|state| state.closed_before);
+
+    let found = [
+        other_owner(table),
+        missing_key(table, key),
+        guard_defects::days_without_change_trigger(table)
+            .filter(|_| table.takes_triggers())
+            .map(Defect::MissingChangeTrigger),
+        (table.takes_triggers() && !guard_defects::has_ctid_check(table))
+            .then_some(Defect::MissingCtidCheck),
+        days_to_adjust(table, |one| one.row_security == Some(true)).map(Defect::UnprotectedDays),
+        days_to_adjust(table, |one| one.replica_identity.is_some())
+            .filter(|_| !table.publications.is_empty())
+            .map(Defect::WrongIdentity),
+        table
+            .has_unreadable_policy()
+            .then_some(Defect::UnreadablePolicy),
+        narrowed_key(table, key)
+            .or_else(|| other_unique_indexes(table, key, stored, closed_before)),
+        users_triggers(table, before).map(Defect::BeforeTriggers),
+        users_triggers(table, after).map(Defect::AfterTriggers),
+        days_where(table, is_unmarked).map(Defect::UnmarkedDays),
+        non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences),
+        rules(table),
+        day_constraints(table, closed_before),
+        days_where(table, is_unlogged).map(Defect::UnloggedDays),
+        (is_guarded && table.has_row_security && table.forces_row_security)
+            .then_some(Defect::ForcedRowSecurity),
+        table
+            .default_partition()
+            .map(|found| Defect::DefaultPartition(found.name.clone())),
+    ];
+    let mut defects = Vec::from_iter(found.into_iter().flatten());
+    // A change of owner also removes privileges. Report only the new owner, which is the cause.
+    if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
+        defects.extend(non_empty(access::missing(table, stored)).map(Defect::NoAccess));
+        let closed = Defect::ClosedDatabase(table.database.clone());
+        defects.extend(table.is_database_closed.then_some(closed));
+        for setting in access::harmful_settings(table, stored) {
+            defects.push(if setting.disables_triggers() {
+                Defect::TriggersOff(setting.clone())
+            } else {
+                Defect::HarmfulSetting(setting.clone())
+            });
+        }
+    }
+    if is_guarded {
+        defects.extend(
+            guard_defects::find(table, key)
+                .into_iter()
+                .map(Defect::Guard),
+        );
+    }
+    defects
+}
+
+fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
+    // An adopted table that is itself partitioned takes no new rows, and needs no unique index.
+    let needs_key = |day: &Relation| !(day.is_partitioned && day.is_adopted());
+    let days = days_where(table, |day| needs_key(day) && !key.is_unique_in(day))?;
+    Some(Defect::MissingKey {
+        key: key.clone(),
+        // A UUIDv7 inbox has its unique index on the parent, so the parent is reported.
+        tables: if table.is_guarded() {
+            days
+        } else {
+            vec![table.name.clone()]
+        },
+    })
+}
+
+/// Finds primary keys on the id alone, which 0.3 put on UUIDv7 partitions despite a wider key.
+fn narrowed_key(table: &Parent, key: &Key) -> Option<Defect> {
+    let indexes = table
+        .attached()
+        .filter(|day| day.is_marked())
+        .flat_map(|day| {
+            key.other_indexes(day).filter(|index| {
+                index.is_primary
+                    && index.columns == table.range_column.as_slice()
+                    && index.origin.table == day.name
+            })
+        });
+    non_empty(indexes.map(|index| index.origin.clone())).map(Defect::NarrowedKey)
+}
+
+fn other_unique_indexes(
+    table: &Parent,
+    key: &Key,
+    stored: &StoredPolicy,
+    closed_before: Option<Day>,
+) -> Option<Defect> {
+    let open = table.attached().filter(|day| is_open(day, closed_before));
+    let indexes = open.flat_map(|day| {
+        let added = key.other_indexes(day).skip(stored.other_keys);
+        added.chain(
+            day.unique_indexes
+                .iter()
+                .filter(|index| index.is_deferrable_or_exclusion),
+        )
+    });
+    let origins = BTreeSet::from_iter(indexes.map(|index| index.origin.clone()));
+    non_empty(origins).map(Defect::OtherUniqueIndexes)
+}
+
+fn rules(table: &Parent) -> Option<Defect> {
+    let of_days = table.attached().map(|day| (&day.name, &day.rules));
+    let all = of_days.chain([(&table.name, &table.rules)]);
+    let rules =
+        all.flat_map(|(table, names)| names.iter().map(|name| TableObject::new(table, name)));
+    non_empty(rules).map(Defect::Rules)
+}
+
+fn day_constraints(table: &Parent, closed_before: Option<Day>) -> Option<Defect> {
+    let mut found = Vec::new();
+    for day in table.attached().filter(|day| !day.is_adopted()) {
+        let matters = |constraint: &&TableObject| {
+            if constraint.table == day.name {
+                is_open(day, closed_before)
+            } else {
+                // Foreign keys to closed days matter too: the guard moves rows out of them.
+                table.is_guarded()
+            }
+        };
+        found.extend(day.constraints.iter().filter(matters).cloned());
+    }
+    non_empty(found).map(Defect::DayConstraints)
+}
+
+fn days_where(table: &Parent, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
+    let days = table.attached().filter(|day| matches(day));
+    non_empty(days.map(|day| day.name.clone()))
+}
+
+fn days_to_adjust(table: &Parent, matches: fn(&Adjustment) -> bool) -> Option<Vec<QualifiedName>> {
+    let adjustments = table.adjustments().into_iter().filter(matches);
+    non_empty(adjustments.map(|one| one.table))
+}
+
+fn is_open(day: &Relation, closed_before: Option<Day>) -> bool {
+    let range = day.range().zip(closed_before);
+    range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before.start()))
+}
+
+fn users_triggers(table: &Parent, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<TableObject>> {
+    let is_users = |trigger: &Trigger| {
+        !trigger.has_our_name() && table.stray_triggers().all(|ours| ours != trigger)
+    };
+    let days = table
+        .partitions
+        .iter()
+        .map(|day| (&day.name, &day.triggers));
+    let mut found = Vec::new();
+    for (name, triggers) in days.chain([(&table.name, &table.triggers)]) {
+        // A statement trigger on a partition does not fire for statements on the parent.
+        let fires = |one: &&Trigger| one.is_for_each_row() || *name == table.name;
+        let active = triggers.iter().filter(|one| one.is_enabled).filter(fires);
+        let harmful = active.filter(|trigger| is_users(trigger) && matters(trigger));
+        found.extend(harmful.map(|trigger| TableObject::new(name, &trigger.name)));
+    }
+    non_empty(found)
+}
+
+fn other_owner(table: &Parent) -> Option<Defect> {
+    let owner = table.owner.name.clone();
+    let relations = table.our_relations().filter(|found| found.owner != owner);
+    let relations = Vec::from_iter(relations.map(|found| found.name.clone()));
+    let functions = table.functions().filter(|found| found.owner != owner);
+    let functions = Vec::from_iter(functions.map(|found| found.name.clone()));
+    (!functions.is_empty() || !relations.is_empty()).then_some(Defect::OtherOwner {
+        owner,
+        relations,
+        functions,
+    })
+}
+
+fn non_empty<T>(items: impl IntoIterator<Item = T>) -> Option<Vec<T>> {
+    Some(Vec::from_iter(items)).filter(|items| !items.is_empty())
+}

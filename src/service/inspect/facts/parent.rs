@@ -1,0 +1,276 @@
+//! The facts about a table, as `sql/catalog/tables.sql` reads them. `defects.rs` checks them.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+
+use super::{Descendant, Grant, Index, Publication, Relation, ReplicaIdentity, RoleFacts, Trigger};
+use crate::service::inbox::{
+    Day, GuardState, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, StoredPolicy,
+    marker,
+};
+
+/// The one column that inboxd adds to a table.
+pub(crate) const DAY_COLUMN: &str = "inbox_day";
+
+/// An inbox's parent table, or a table that may become one.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Parent {
+    pub(crate) oid: u32,
+    pub(crate) name: QualifiedName,
+    pub(crate) owner: Owner,
+    /// Whether the owner has `create` on the schema of inboxd's objects, or else on the table's.
+    pub(crate) owner_may_create: bool,
+    /// Whether `select`, `insert` or `update` was revoked from the owner.
+    pub(crate) owner_lacks_rights: bool,
+    pub(crate) schemas_closed_to_owner: Vec<Identifier>,
+    pub(crate) owner_may_create_schemas: bool,
+    pub(crate) owner_may_use_control_schema: bool,
+    pub(crate) database: Identifier,
+    /// Whether the database refuses new connections.
+    pub(crate) is_database_closed: bool,
+    /// The partition key. `None` unless the table is partitioned by range on a single column.
+    pub(crate) range_column: Option<Identifier>,
+    /// The comment on the partition key column, where inboxd stores the policy.
+    pub(crate) policy_comment: Option<String>,
+    pub(crate) columns: Vec<Column>,
+    pub(crate) grants: Vec<Grant>,
+    /// The sequences of the table's columns that have reached their maximum, so inserts fail.
+    #[serde(skip)]
+    pub(crate) exhausted_sequences: Vec<QualifiedName>,
+    #[serde(skip)]
+    pub(crate) roles: Vec<RoleFacts>,
+    pub(crate) tablespace: Option<Identifier>,
+    pub(crate) replica_identity: ReplicaIdentity,
+    pub(crate) has_row_security: bool,
+    pub(crate) forces_row_security: bool,
+    /// PostgreSQL's `server_version_num`, such as 150004 for 15.4.
+    pub(crate) server_version: u32,
+    /// The parent's own indexes. With `inbox_day`, the unique key exists only on the partitions.
+    pub(crate) unique_indexes: Vec<Index>,
+    /// The publications that include the table, its partitions, or the schema of inboxd's objects.
+    #[serde(skip)]
+    pub(crate) publications: Vec<Publication>,
+    pub(crate) citus: Citus,
+    /// The tables that this table references, or is referenced by, through foreign keys.
+    pub(crate) related_tables: Vec<QualifiedName>,
+    pub(crate) triggers: Vec<Trigger>,
+    /// The table's rewrite rules (`create rule`) on insert or update.
+    pub(crate) rules: Vec<Identifier>,
+    /// The key columns, taken from the trigger `inboxd_key`, which rejects updates of them.
+    pub(crate) key_trigger_columns: Vec<Identifier>,
+    /// inboxd's functions, sequence and filter tables. `None` if none of inboxd's triggers exists.
+    pub(crate) objects: Option<OwnObjects>,
+    pub(crate) partitions: Vec<Relation>,
+    pub(crate) descendants: Vec<Descendant>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) name: Identifier,
+    /// Whether this session may `set role` to the owner.
+    pub(crate) is_available: bool,
+}
+
+/// Whether Citus is in use for a table. `postgres/citus.rs` lists the consequences.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Citus {
+    #[default]
+    Absent,
+    Installed,
+    /// The table is distributed: its rows are stored on Citus worker nodes.
+    Distributed,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub(crate) struct Column {
+    pub(crate) name: Identifier,
+    /// The column's type, or the underlying type if that is a domain.
+    pub(crate) base_type: QualifiedName,
+    pub(crate) is_not_null: bool,
+    pub(crate) is_generated: bool,
+    /// The column's type as `format_type` prints it, such as `character varying(40)`.
+    pub(crate) declared_type: String,
+    pub(crate) default: Option<String>,
+    pub(crate) is_enum: bool,
+    pub(crate) is_identity: bool,
+    pub(crate) comment: Option<String>,
+}
+
+/// The objects that inboxd has created for an inbox, apart from its partitions.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct OwnObjects {
+    pub(crate) names: ObjectNames,
+    /// The latest day with inserts, from the guard's sequence. `None` if it is unset or unreadable.
+    pub(crate) latest_day: Option<i64>,
+    pub(crate) functions: Vec<Function>,
+    /// The guard's sequence and its filter tables.
+    pub(crate) relations: Vec<Relation>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Function {
+    pub(crate) name: QualifiedName,
+    pub(crate) owner: Identifier,
+    pub(crate) comment: Option<String>,
+    /// The SHA-256 of the function's body.
+    pub(crate) checksum: String,
+    /// Volatility, `security definer` and settings in one string, such as `volatile definer`.
+    pub(crate) attributes: String,
+    pub(crate) owner_may_execute: bool,
+    pub(crate) all_may_execute: bool,
+    pub(crate) others_may_execute: bool,
+}
+
+impl OwnObjects {
+    pub(crate) fn function(&self, name: &QualifiedName) -> Option<&Function> {
+        self.functions.iter().find(|found| found.name == *name)
+    }
+
+    pub(crate) fn relation(&self, name: &QualifiedName) -> Option<&Relation> {
+        self.relations.iter().find(|found| found.name == *name)
+    }
+}
+
+impl Column {
+    pub(crate) fn is_uuid(&self) -> bool {
+        self.base_type.schema == "pg_catalog" && self.base_type.name == "uuid"
+    }
+}
+
+impl Parent {
+    pub(crate) fn attached(&self) -> impl Iterator<Item = &Relation> {
+        self.partitions.iter().filter(|day| !day.is_detach_pending)
+    }
+
+    /// The relations whose names match those of the guard's sequence and filter tables.
+    pub(crate) fn guard_relations(&self) -> impl Iterator<Item = &Relation> {
+        self.objects.iter().flat_map(|ours| &ours.relations)
+    }
+
+    pub(crate) fn guard_relation(&self, name: &QualifiedName) -> Option<&Relation> {
+        self.guard_relations().find(|found| found.name == *name)
+    }
+
+    /// The guard's filter tables, including old ones that are no longer in use.
+    pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
+        self.guard_relations().filter(|found| {
+            found.is_marked()
+                && found.owner == self.owner.name
+                && found.limits.is_none()
+                && !found.is_partitioned
+        })
+    }
+
+    pub(crate) fn functions(&self) -> impl Iterator<Item = &Function> {
+        self.objects.iter().flat_map(|ours| &ours.functions)
+    }
+
+    pub(crate) fn guard_function(&self) -> Option<&Function> {
+        let objects = self.objects.as_ref()?;
+        objects.function(&objects.names.guard())
+    }
+
+    pub(crate) fn guard_state(&self) -> Option<GuardState> {
+        marker::decode(self.guard_function()?.comment.as_ref()?)
+    }
+
+    pub(crate) fn is_distributed(&self) -> bool {
+        self.citus == Citus::Distributed
+    }
+
+    /// Whether the table is partitioned by `inbox_day`, and so needs the guard to find duplicates.
+    pub(crate) fn is_guarded(&self) -> bool {
+        matches!(&self.range_column, Some(name) if name.0 == DAY_COLUMN)
+    }
+
+    /// `None` unless the table is partitioned by range on `inbox_day` or on a UUID column.
+    pub(crate) fn partition_by(&self) -> Option<PartitionBy> {
+        match self.column(self.range_column.as_ref()?)? {
+            column if column.name.0 == DAY_COLUMN => Some(PartitionBy::InboxDay),
+            column => column.is_uuid().then_some(PartitionBy::MessageId),
+        }
+    }
+
+    pub(crate) fn column(&self, name: &Identifier) -> Option<&Column> {
+        self.columns.iter().find(|column| column.name == *name)
+    }
+
+    pub(crate) fn day_column(&self) -> Option<&Column> {
+        self.column(&Identifier(DAY_COLUMN.into()))
+    }
+
+    /// The function that the default of `inbox_day` calls.
+    pub(crate) fn default_function(&self) -> Option<QualifiedName> {
+        let call = self.day_column()?.default.as_ref()?;
+        call.strip_suffix("()")?.parse().ok()
+    }
+
+    /// The days that have an attached partition, leaving out partitions that are subpartitioned.
+    pub(crate) fn attached_days(&self) -> BTreeSet<Day> {
+        self.attached()
+            .filter(|day| !day.is_partitioned)
+            .filter_map(Relation::range)
+            .flat_map(Range::days)
+            .collect()
+    }
+
+    pub(crate) fn stored_policy(&self) -> Option<StoredPolicy> {
+        marker::decode(self.policy_comment.as_ref()?).filter(StoredPolicy::is_valid)
+    }
+
+    /// Whether the column comment holds a policy that is invalid, or comes from a newer inboxd.
+    pub(crate) fn has_unreadable_policy(&self) -> bool {
+        self.policy_comment
+            .as_deref()
+            .is_some_and(marker::has_state)
+            && self.stored_policy().is_none()
+    }
+
+    /// The consumer roles of the stored policy. They have already been granted their privileges.
+    pub(crate) fn stored_consumer_roles(&self) -> Vec<Identifier> {
+        self.stored_policy()
+            .map_or(Vec::new(), |stored| stored.policy.consumer_roles)
+    }
+
+    /// Whether `init` or `adopt` has made this table an inbox, even if it was renamed since.
+    pub(crate) fn is_managed(&self) -> bool {
+        self.stored_policy()
+            .is_some_and(|stored| stored.table == self.name)
+            || self.partitions.iter().any(Relation::is_marked)
+    }
+
+    pub(crate) fn default_partition(&self) -> Option<&Relation> {
+        self.partitions
+            .iter()
+            .find(|partition| partition.range().is_none())
+    }
+
+    /// The partitions, filters and sequence that inboxd has made or adopted.
+    pub(crate) fn our_relations(&self) -> impl Iterator<Item = &Relation> {
+        self.partitions
+            .iter()
+            .chain(self.guard_relations())
+            .filter(|relation| relation.is_marked())
+    }
+}
+
+impl Parent {
+    /// Whether inboxd may add triggers. They would keep Citus from distributing a UUIDv7 inbox.
+    pub(crate) fn takes_triggers(&self) -> bool {
+        self.is_guarded() || self.citus == Citus::Absent
+    }
+
+    pub(crate) fn has_change_trigger(&self, day: &Relation) -> bool {
+        let objects = self.objects.as_ref();
+        objects.is_some_and(|ours| day.triggers.contains(&Trigger::change_on_day(&ours.names)))
+    }
+
+    /// The triggers that call one of inboxd's functions, but that somebody has renamed.
+    pub(crate) fn stray_triggers(&self) -> impl Iterator<Item = &Trigger> {
+        self.triggers.iter().filter(|trigger| {
+            !trigger.has_our_name() && self.functions().any(|ours| ours.name == trigger.function)
+        })
+    }
+}

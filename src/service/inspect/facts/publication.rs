@@ -1,0 +1,18 @@
+//! A publication of logical replication, as `sql/catalog/publications.sql` reads it.
+
+use serde::Deserialize;
+
+use crate::service::inbox::Identifier;
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Publication {
+    pub(crate) name: Identifier,
+    pub(crate) is_for_all_tables: bool,
+    /// The option `publish_via_partition_root`.
+    pub(crate) is_via_root: bool,
+    /// Whether the publication publishes inserts but not deletes.
+    pub(crate) omits_deletes: bool,
+    pub(crate) tables: Vec<u32>,
+    pub(crate) tables_with_column_list: Vec<u32>,
+    pub(crate) schemas: Vec<String>,
+}

@@ -1,0 +1,161 @@
+//! A table or a sequence that belongs to an inbox: a partition, a filter or the guard's sequence.
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+
+use super::Trigger;
+use crate::service::inbox::{Bound, Identifier, PartitionMarker, QualifiedName, Range, marker};
+
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Relation {
+    pub(crate) oid: u32,
+    pub(crate) name: QualifiedName,
+    pub(crate) owner: Identifier,
+    pub(crate) owner_lacks_rights: bool,
+    pub(crate) comment: Option<String>,
+    pub(crate) grants: Vec<Grant>,
+    /// The partition bound as PostgreSQL prints it: `FOR VALUES FROM (…) TO (…)`.
+    pub(crate) bound: Option<String>,
+    /// The partition's oid and the `xmin` of its `pg_inherits` row, which changes with each attach.
+    pub(crate) attach_version: String,
+    /// The `xmin` of the partition's guard trigger, which changes when it is disabled or enabled.
+    pub(crate) guard_version: Option<String>,
+    pub(crate) is_detach_pending: bool,
+    /// Whether the partition is itself partitioned, as an adopted table may be.
+    pub(crate) is_partitioned: bool,
+    pub(crate) replica_identity: ReplicaIdentity,
+    pub(crate) storage_parameters: Vec<String>,
+    /// The last vacuum other than autovacuum. The server forgets it in a crash.
+    pub(crate) vacuumed_at: Option<DateTime<Utc>>,
+    pub(crate) index_count: u64,
+    pub(crate) unique_indexes: Vec<Index>,
+    pub(crate) is_unlogged: bool,
+    /// Triggers cloned from the parent are listed only if enabled differently from the original.
+    pub(crate) triggers: Vec<Trigger>,
+    pub(crate) rules: Vec<Identifier>,
+    /// The check constraints and foreign keys (in both directions) not inherited from the parent.
+    pub(crate) constraints: Vec<TableObject>,
+    /// The name and the type of each column. Empty for an attached partition.
+    pub(crate) columns: Vec<(Identifier, String)>,
+    /// The minimum and the maximum of a sequence.
+    pub(crate) limits: Option<[i64; 2]>,
+    /// Whether a query could miss rows (forced row-level security) or see extras (child tables).
+    pub(crate) may_hide_or_add_rows: bool,
+    /// Whether another role owns the table, and a check constraint calls a user-defined function.
+    pub(crate) has_check_with_foreign_code: bool,
+}
+
+/// A table's index. For an inbox, only unique indexes and exclusion constraints are read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Index {
+    pub(crate) name: QualifiedName,
+    /// The index's key columns, leaving out expressions.
+    pub(crate) columns: Vec<Identifier>,
+    pub(crate) is_primary: bool,
+    pub(crate) is_valid: bool,
+    pub(crate) is_partial: bool,
+    pub(crate) has_expressions: bool,
+    /// Whether this is a deferrable or exclusion constraint. `on conflict` treats those specially.
+    pub(crate) is_deferrable_or_exclusion: bool,
+    /// Whether the index has `nulls not distinct`. Only `inboxd adopt` reads this.
+    pub(crate) has_equal_nulls: bool,
+    /// Whether the index has a non-default operator class or collation. Only `adopt` reads this.
+    pub(crate) has_other_equality: bool,
+    /// The parent's index that this index is attached to, or this index itself if there is none.
+    pub(crate) origin: TableObject,
+}
+
+impl Index {
+    /// Whether the index can enforce the key: valid, immediate, not partial, no expressions.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.is_valid
+            && !(self.is_partial || self.has_expressions || self.is_deferrable_or_exclusion)
+    }
+}
+
+/// The name of a trigger, rule, index or constraint, with the table that it belongs to.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(crate) struct TableObject {
+    pub(crate) table: QualifiedName,
+    pub(crate) name: Identifier,
+}
+
+/// A privilege on a table, granted to a role other than the table's owner.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Grant {
+    pub(crate) role: Identifier,
+    /// The privilege as `aclexplode` names it, such as `SELECT`.
+    pub(crate) privilege: String,
+    pub(crate) bypasses_row_security: bool,
+}
+
+/// The columns by which logical replication identifies an updated or deleted row.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum ReplicaIdentity {
+    #[serde(rename = "f")]
+    Full,
+    #[serde(rename = "n")]
+    Nothing,
+    #[serde(rename = "i")]
+    Index,
+    /// Rows are identified by the primary key, if the table has one.
+    #[default]
+    #[serde(rename = "d")]
+    Default,
+}
+
+/// A partition at any level, or a filter table. Direct reads of it skip the inbox's row security.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Descendant {
+    pub(crate) name: QualifiedName,
+    /// Whether the table stores messages. False for a filter table or a subpartitioned partition.
+    pub(crate) has_messages: bool,
+    pub(crate) has_row_security: bool,
+    pub(crate) has_policies: bool,
+    pub(crate) replica_identity: ReplicaIdentity,
+    /// Whether the table has the index that its replica identity needs, by default a primary key.
+    pub(crate) has_identity_index: bool,
+}
+
+impl Relation {
+    pub(crate) fn range(&self) -> Option<Range> {
+        Range::parse(self.bound.as_ref()?)
+    }
+
+    /// Whether this is the user's original table, which `inboxd adopt` attached from `MINVALUE`.
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.range().is_some_and(|range| range.from == Bound::Min)
+    }
+
+    /// inboxd's comment on the partition, parsed. `None` if it is missing or was edited.
+    pub(crate) fn marker(&self) -> Option<PartitionMarker> {
+        PartitionMarker::parse(self.comment.as_ref()?)
+    }
+
+    /// A version string that changes when the partition is re-attached or its guard trigger is
+    /// disabled. In both cases, rows may have been added without the check for duplicates.
+    pub(crate) fn attachment(&self) -> String {
+        let guard_version = self.guard_version.as_deref().unwrap_or_default();
+        format!("{}/{guard_version}", self.attach_version)
+    }
+
+    pub(crate) fn typed_columns(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.columns.iter().map(|(name, kind)| (&*name.0, &**kind))
+    }
+
+    pub(crate) fn is_marked(&self) -> bool {
+        self.comment
+            .as_ref()
+            .is_some_and(|comment| comment.starts_with(marker::MARKER))
+    }
+}
+
+impl TableObject {
+    pub(crate) fn new(table: &QualifiedName, name: &Identifier) -> Self {
+        Self {
+            table: table.clone(),
+            name: name.clone(),
+        }
+    }
+}

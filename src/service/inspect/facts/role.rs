@@ -1,0 +1,41 @@
+//! A role as `sql/catalog/roles.sql` reads it: its privileges on one inbox, and its settings.
+
+use serde::Deserialize;
+
+use crate::service::inbox::{Identifier, QualifiedName};
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct RoleFacts {
+    pub(crate) name: Identifier,
+    pub(crate) can_log_in: bool,
+    pub(crate) may_connect: bool,
+    pub(crate) may_use_schema: bool,
+    pub(crate) may_insert: bool,
+    pub(crate) may_select: bool,
+    /// The sequences in the table's column defaults that the role has no privilege to use.
+    pub(crate) closed_sequences: Vec<QualifiedName>,
+    pub(crate) is_under_row_security: bool,
+    pub(crate) insert_policies: Vec<InsertPolicy>,
+    /// The roles named in the inbox's stored policy whose privileges this role inherits.
+    pub(crate) groups: Vec<Identifier>,
+    pub(crate) settings: Vec<SessionSetting>,
+}
+
+/// A policy of row-level security that applies to a role's inserts.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct InsertPolicy {
+    pub(crate) name: Identifier,
+    pub(crate) is_permissive: bool,
+    /// False if the policy rejects every row, as with `with check (false)`.
+    pub(crate) may_pass: bool,
+}
+
+/// A setting from `alter role`, `alter database` or the server's configuration.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct SessionSetting {
+    pub(crate) name: Identifier,
+    pub(crate) value: String,
+    pub(crate) role: Option<Identifier>,
+    pub(crate) database: Option<Identifier>,
+    pub(crate) is_server_wide: bool,
+}

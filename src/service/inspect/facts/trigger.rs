@@ -1,0 +1,105 @@
+//! Triggers as the catalog describes them, and the triggers that inboxd creates:
+//!
+//! - `inboxd_guard` finds duplicates, and `inboxd_key` and `inboxd_day` reject updates of the key
+//!   and the day;
+//! - `inboxd_update` and `inboxd_delete` reject statements that select rows by `ctid` alone;
+//! - `inboxd_change` records a truncated partition or a modified filter table.
+
+use serde::Deserialize;
+
+use crate::service::inbox::{Identifier, ObjectNames, QualifiedName};
+
+// The bits of `pg_trigger.tgtype`.
+const ROW: u8 = 1;
+const BEFORE: u8 = 2;
+const INSERT: u8 = 4;
+const DELETE: u8 = 8;
+const UPDATE: u8 = 16;
+const TRUNCATE: u8 = 32;
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct Trigger {
+    pub(crate) name: Identifier,
+    pub(crate) function: QualifiedName,
+    kind: u8,
+    pub(crate) is_enabled: bool,
+    /// Whether the trigger also fires with `session_replication_role = replica`.
+    fires_always: bool,
+    has_condition: bool,
+    /// Whether the trigger has an `update of` column list that leaves out `inbox_day`.
+    is_for_other_columns: bool,
+}
+
+impl Trigger {
+    pub(crate) fn of_guard(names: &ObjectNames) -> [Self; 3] {
+        let keep_key = Self::new("inboxd_key", names.keep_key(), ROW | UPDATE);
+        [
+            Self::new("inboxd_guard", names.guard(), ROW | BEFORE | INSERT),
+            Self {
+                has_condition: true,
+                is_for_other_columns: true,
+                ..keep_key
+            },
+            Self::new("inboxd_day", names.keep_key(), ROW | BEFORE | UPDATE),
+        ]
+    }
+
+    pub(crate) fn of_ctid_check(names: &ObjectNames) -> [Self; 2] {
+        [
+            Self::new("inboxd_update", names.check_ctid(), UPDATE),
+            Self::new("inboxd_delete", names.check_ctid(), DELETE),
+        ]
+    }
+
+    pub(super) fn change_on_day(names: &ObjectNames) -> Self {
+        Self::new("inboxd_change", names.note_change(), BEFORE | TRUNCATE)
+    }
+
+    pub(crate) fn change_on_filter(names: &ObjectNames) -> Self {
+        Self {
+            kind: BEFORE | INSERT | UPDATE | DELETE | TRUNCATE,
+            ..Self::change_on_day(names)
+        }
+    }
+
+    fn new(name: &str, function: QualifiedName, kind: u8) -> Self {
+        Self {
+            name: Identifier(name.into()),
+            function,
+            kind,
+            is_enabled: true,
+            fires_always: true,
+            has_condition: false,
+            is_for_other_columns: false,
+        }
+    }
+
+    /// Whether the trigger is named like one that inboxd creates on the parent table.
+    pub(crate) fn has_our_name(&self) -> bool {
+        let suffix = self.name.0.strip_prefix("inboxd_");
+        matches!(suffix, Some("guard" | "key" | "day" | "update" | "delete"))
+    }
+
+    pub(crate) fn is_for_each_row(&self) -> bool {
+        self.kind & ROW != 0
+    }
+
+    pub(crate) fn is_before(&self) -> bool {
+        self.kind & BEFORE != 0
+    }
+
+    /// Whether the trigger fires when the guard moves a duplicate's stored row to another
+    /// partition. That is an update, which PostgreSQL executes as a delete and an insert.
+    pub(crate) fn fires_for_moves(&self) -> bool {
+        let is_on_update = self.kind & UPDATE != 0 && !self.is_for_other_columns;
+        if self.is_for_each_row() {
+            self.kind & (INSERT | DELETE) != 0 || is_on_update && self.is_before()
+        } else {
+            is_on_update
+        }
+    }
+
+    pub(crate) fn is_on_insert(&self) -> bool {
+        self.kind & INSERT != 0
+    }
+}

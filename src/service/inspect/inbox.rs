@@ -1,0 +1,238 @@
+//! An inbox at one moment: its table, its policy, its partitions, its guard and its defects.
+
+use chrono::{DateTime, Utc};
+
+use super::{Column, DAY_COLUMN, Defect, GuardDefect, Key, Owner, Parent, ReplicaIdentity};
+use crate::service::inbox::{
+    Bound, Day, Filter, GuardState, Identifier, ObjectNames, Partition, PartitionBy, Policy,
+    QualifiedName, Settings, Stage, StoredPolicy, marker,
+};
+
+/// Everything that the planner and the health checks know about one inbox.
+#[derive(Debug, Clone)]
+pub(crate) struct Inbox {
+    pub(crate) parent: Parent,
+    pub(crate) partition_by: PartitionBy,
+    pub(crate) key: Key,
+    /// The settings that this process was given in flags, variables or the configuration file.
+    pub(crate) settings: Settings,
+    /// The stored policy with this process's settings applied. The next run stores the result.
+    pub(crate) stored: StoredPolicy,
+    /// The partitions, sorted by range. A default partition is not included.
+    pub(crate) partitions: Vec<Partition>,
+    /// Detached partitions of any inbox that lost inboxd's comment. Their names are still taken.
+    pub(crate) abandoned_days: Vec<QualifiedName>,
+    pub(crate) guard: Option<GuardState>,
+    pub(crate) defects: Vec<Defect>,
+}
+
+impl Inbox {
+    /// Describes the inbox that a table will be after `init` or `adopt`.
+    pub(crate) fn planned(
+        mut table: Parent,
+        key: Key,
+        mut stored: StoredPolicy,
+        settings: Settings,
+    ) -> Self {
+        let partition_by = settings.partition_by.unwrap_or_default();
+        table.range_column = match partition_by {
+            PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
+            PartitionBy::MessageId => table.range_column.take().or_else(|| key.id_column()),
+        };
+        stored.policy = stored.policy.with(&settings);
+        stored.key = key.names();
+        Self {
+            parent: table,
+            partition_by,
+            key,
+            settings,
+            stored,
+            partitions: Vec::new(),
+            abandoned_days: Vec::new(),
+            guard: None,
+            defects: Vec::new(),
+        }
+    }
+
+    /// Describes the table that `inboxd init` will create, whose key is `message_id uuid`.
+    pub(crate) fn with_default_table(
+        stored: StoredPolicy,
+        settings: Settings,
+        owner: Identifier,
+    ) -> Self {
+        let id = Column {
+            name: Identifier("message_id".into()),
+            base_type: QualifiedName {
+                schema: "pg_catalog".into(),
+                name: "uuid".into(),
+            },
+            is_not_null: true,
+            ..Column::default()
+        };
+        let table = Parent {
+            name: stored.table.clone(),
+            owner: Owner {
+                name: owner,
+                is_available: true,
+            },
+            ..Parent::default()
+        };
+        let mut inbox = Self::planned(table, Key { columns: vec![id] }, stored, settings);
+        if inbox.parent.is_guarded() {
+            // Logical replication needs this to follow the rows that the guard moves.
+            inbox.parent.replica_identity = ReplicaIdentity::Full;
+        }
+        inbox
+    }
+
+    pub(crate) fn name(&self) -> &QualifiedName {
+        &self.parent.name
+    }
+
+    pub(crate) fn policy(&self) -> &Policy {
+        &self.stored.policy
+    }
+
+    pub(crate) fn object_names(&self) -> ObjectNames {
+        let mut prefix = self.name().clone();
+        prefix.schema.clone_from(&self.policy().partition_schema.0);
+        let existing = self.parent.objects.as_ref().map(|ours| ours.names.clone());
+        existing.unwrap_or(ObjectNames { prefix })
+    }
+
+    /// The guard's filter of key hashes. `None` if there is no guard, or it searches all days.
+    pub(crate) fn filter(&self) -> Option<&Filter> {
+        self.guard.as_ref()?.filter.as_ref()
+    }
+
+    /// The last day that the default of `inbox_day` chooses. `None` for a UUIDv7 inbox.
+    pub(crate) fn last_open_day(&self) -> Option<Day> {
+        Some(self.guard.as_ref()?.open.last_day)
+    }
+
+    /// Whether an undo has begun, and has neither been completed nor cancelled.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.is_pinned)
+    }
+
+    pub(crate) fn guard_defects(&self) -> impl Iterator<Item = &GuardDefect> {
+        self.defects.iter().filter_map(|defect| match defect {
+            Defect::Guard(damage) => Some(damage),
+            _ => None,
+        })
+    }
+
+    /// The partitions that lack the trigger which detects `truncate`. The list is empty if only the
+    /// trigger's function is damaged, and `None` if nothing is wrong.
+    pub(crate) fn days_without_change_trigger(&self) -> Option<&[QualifiedName]> {
+        self.defects.iter().find_map(|defect| match defect {
+            Defect::MissingChangeTrigger(days) => Some(&days[..]),
+            _ => None,
+        })
+    }
+
+    /// Why the inbox could accept a duplicate right now. `None` if it refuses all duplicates.
+    pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
+        let defect = self.defects.iter().find(|one| one.can_double_messages());
+        let lost = self.lost(now).next().map(|day| match day.stage {
+            Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
+            _ => format!(
+                "{} was dropped or truncated. Unless it is restored, its messages count as new",
+                day.name
+            ),
+        });
+        defect.map(ToString::to_string).or(lost)
+    }
+
+    /// Starts each partition's retention when it was closed to inserts. While inboxd is down, the
+    /// last partition may get rows for weeks, and those must not expire early.
+    pub(crate) fn apply_closings(&mut self) {
+        if self.partition_by == PartitionBy::InboxDay {
+            for day in &mut self.partitions {
+                let closed_at = self.guard.as_ref().and_then(|one| one.closed_at(day.range));
+                day.retained_from =
+                    closed_at.and_then(|at| day.range.to.max(Bound::At(at)).instant());
+            }
+        }
+    }
+
+    /// Whether the column comment holds exactly this policy. A removal rechecks that under a lock.
+    pub(crate) fn is_policy_stored(&self) -> bool {
+        let comment = self.parent.policy_comment.as_ref();
+        comment.is_some_and(|comment| comment.contains(&marker::encode(&self.stored)))
+    }
+
+    pub(crate) fn attached(&self) -> impl Iterator<Item = &Partition> {
+        self.partitions
+            .iter()
+            .filter(|partition| partition.stage == Stage::Attached)
+    }
+
+    pub(crate) fn has_begun(&self, day: &Partition, now: DateTime<Utc>) -> bool {
+        day.range.from <= Bound::At(self.insert_time(now))
+    }
+
+    /// Whether a day was dropped, truncated or detached within its retention, and no operator has
+    /// acknowledged that.
+    pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
+        let is_lost = match day.stage {
+            Stage::Attached => day.marker.as_ref().is_some_and(|marker| marker.is_damaged),
+            // An undo detaches a day only after it has moved all rows out of it.
+            _ if self.is_pinned() && day.is_removing() => false,
+            _ => self.has_begun(day, now),
+        };
+        is_lost && self.policy().retains(day, now)
+    }
+
+    pub(crate) fn lost(&self, now: DateTime<Utc>) -> impl Iterator<Item = &Partition> {
+        self.partitions
+            .iter()
+            .filter(move |day| self.is_lost(day, now))
+    }
+
+    /// When the partitions created in advance run out (`now` at the earliest). `None` if never.
+    pub(crate) fn runway_end(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        if self.is_pinned() {
+            return None;
+        }
+        let mut end = Bound::At(self.insert_time(now));
+        for partition in self.attached() {
+            if partition.range.from <= end {
+                end = end.max(partition.range.to);
+            }
+        }
+        let last = self.last_open_day().map(|day| Bound::At(day.end()));
+        end.min(last.unwrap_or(end)).max(Bound::At(now)).instant()
+    }
+
+    /// Whether a message that is inserted now has a partition to go to.
+    pub(crate) fn accepts_messages(&self, now: DateTime<Utc>) -> bool {
+        self.parent.default_partition().is_some()
+            || self
+                .attached()
+                .any(|day| day.range.contains(self.insert_time(now)))
+    }
+
+    /// A time within the partition that a message inserted at `now` goes to.
+    pub(crate) fn insert_time(&self, now: DateTime<Utc>) -> DateTime<Utc> {
+        self.guard.as_ref().map_or(now, |guard| {
+            guard.open.current(Day::containing(now)).start()
+        })
+    }
+
+    /// Builds an inbox with a stored policy and partitions for these days, for unit tests.
+    #[cfg(test)]
+    pub(crate) fn example(name: &str, policy: Policy, days: impl IntoIterator<Item = Day>) -> Self {
+        let stored = StoredPolicy::new(uuid::Uuid::nil(), name.parse().unwrap(), policy);
+        let mut inbox =
+            Self::with_default_table(stored, Settings::default(), Identifier::default());
+        inbox.parent.owner_may_create = true;
+        inbox.parent.policy_comment = Some(inbox.stored.to_comment(None));
+        let names = inbox.object_names();
+        inbox.partitions.extend(
+            days.into_iter()
+                .map(|day| Partition::new(names.partition(day), day.into())),
+        );
+        inbox
+    }
+}

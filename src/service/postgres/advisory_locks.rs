@@ -1,0 +1,106 @@
+//! inboxd's advisory locks. The run lock lets only one maintenance run work on a database.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{Role, Session, sql};
+use crate::service::error::{Error, Result};
+
+/// The key of the run lock is the word "inboxd" in ASCII.
+pub(super) const RUN_LOCK: i64 = 0x696e_626f_7864;
+
+/// Makes a new pause and the drop of a partition wait for each other, so no drop misses a pause.
+pub(super) const PAUSE_LOCK: i64 = RUN_LOCK + 1;
+
+/// Lets only one `inboxd adopt` work on a database at a time. It does not block maintenance runs.
+const ADOPTION_LOCK: i64 = RUN_LOCK + 2;
+
+// The key RUN_LOCK + 3 is taken: `migrations/0005_control_schema.sql` uses it.
+
+/// The first key of the two-key advisory lock that is held while a guard's sequence is raised.
+pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
+
+/// The first key of the two-key advisory lock that picks the inboxd process that calls a webhook.
+const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
+
+const MAX_WAIT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<()> {
+    acquire_run_lock_unless(session, &CancellationToken::new())
+        .await
+        .map(drop)
+}
+
+/// Waits for the run lock. Returns `false` without the lock if `stop` is cancelled first.
+pub(crate) async fn acquire_run_lock_unless(
+    session: &mut Session,
+    stop: &CancellationToken,
+) -> Result<bool> {
+    acquire(session, RUN_LOCK, "run", stop).await
+}
+
+/// Takes the adoption lock if no adoption is running, and returns whether it did.
+pub(crate) async fn try_adoption_lock(session: &mut Session) -> Result<bool> {
+    let try_lock = sql!(
+        "select pg_try_advisory_lock({ADOPTION_LOCK})",
+        ADOPTION_LOCK
+    );
+    session.fetch_value(&Role::Login, try_lock).await
+}
+
+pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
+    let unlock = sql!("select pg_advisory_unlock({RUN_LOCK})", RUN_LOCK);
+    session
+        .fetch_value::<bool>(&Role::Login, unlock)
+        .await
+        .map(drop)
+}
+
+pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
+    let never = CancellationToken::new();
+    acquire(session, ADOPTION_LOCK, "adoption", &never)
+        .await
+        .map(drop)
+}
+
+/// Tries to take a webhook's lock. On success, the session keeps the lock until it disconnects.
+pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<bool> {
+    let try_lock = sql!(
+        "select pg_try_advisory_lock({WEBHOOK_LOCKS}, {id})",
+        WEBHOOK_LOCKS,
+        id
+    );
+    session.fetch_value(&Role::Login, try_lock).await
+}
+
+/// Polls for the lock. A blocking call would hold a snapshot, which the lock holder's concurrent
+/// detach would wait for. The server frees the lock if our session is idle for a minute.
+async fn acquire(
+    session: &mut Session,
+    lock: i64,
+    holder: &str,
+    stop: &CancellationToken,
+) -> Result<bool> {
+    let deadline = Instant::now() + MAX_WAIT;
+    let try_lock = sql!(
+        "select pg_try_advisory_lock({lock})
+         from set_config('idle_session_timeout', '1min', false)",
+        lock
+    );
+    while !stop.is_cancelled() {
+        if session.fetch_value(&Role::Login, try_lock.clone()).await? {
+            return Ok(true);
+        }
+        if Instant::now() > deadline {
+            return Err(Error::refused(
+                format!("another {holder} has not ended for ten minutes"),
+                "Look for the session with application_name = 'inboxd' in pg_stat_activity",
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(false)
+}

@@ -1,0 +1,157 @@
+//! Finds the transactions that block a maintenance step or inserts, for use in error messages.
+//!
+//! A transaction is named only if it has lasted for much of the wait. Busy consumers always have
+//! short ones open, and those are not the cause.
+
+use std::{fmt, time::Duration};
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+use tokio::time::{Instant, sleep};
+
+use crate::service::{
+    error::{Error, Result},
+    format,
+    inbox::QualifiedName,
+    inspect::Parent,
+    postgres::{Role, Session, Sql, sql, sql_file},
+};
+
+/// A lock that blocks inserts for this long is reported. No transaction is watched for longer.
+const LONG_LOCK: Duration = Duration::from_secs(1);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_NAMED: usize = 3;
+
+/// The kinds of transaction that can block a statement.
+#[derive(Clone, Copy)]
+pub(crate) enum WaitsFor {
+    /// Any transaction that reads or writes the inbox.
+    Users,
+    /// Transactions that change the rows or the definition of the inbox.
+    Writers,
+    /// The inbox's users and every older snapshot. `detach … finalize` and index builds await both.
+    Snapshots,
+}
+
+/// Another transaction's lock. Details of other roles' sessions need `pg_read_all_stats`.
+#[derive(Deserialize)]
+pub(crate) struct Blocker {
+    id: String,
+    pid: Option<i32>,
+    application: Option<String>,
+    role: Option<String>,
+    state: Option<String>,
+    /// The name of a prepared transaction.
+    gid: Option<String>,
+    since: Option<DateTime<Utc>>,
+    table_oid: Option<u32>,
+}
+
+/// Adds the blocking transactions to the error of a statement that timed out after `waited`.
+pub(crate) async fn explain(
+    session: &mut Session,
+    inbox: &Parent,
+    waits_for: WaitsFor,
+    waited: Duration,
+    error: Error,
+) -> Error {
+    let tables = inbox.related_tables.iter().chain([&inbox.name]);
+    let matches = sql!(
+        "(granted and table_oid in (
+           select to_regclass(name) from unnest(array[{tables}]) as name
+           union all
+           select inhrelid from pg_inherits where inhparent = to_regclass({inbox})
+         ) {refinement}) and (pid is not null and since > now() - {half} * interval '1 ms')
+           is not true",
+        tables = Vec::from_iter(tables.map(QualifiedName::quoted)),
+        inbox = inbox.name.quoted(),
+        refinement = sql!(match waits_for {
+            WaitsFor::Users => "",
+            WaitsFor::Writers => "and mode <> 'AccessShareLock'",
+            WaitsFor::Snapshots => "or has_snapshot",
+        }),
+        half = waited / 2,
+    );
+    let mut blockers = read(session, &matches).await.unwrap_or_default();
+    blockers.dedup_by(|a, b| a.id == b.id);
+    if blockers.iter().any(|blocker| blocker.since.is_none()) {
+        let lasting = lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2));
+        blockers = lasting.await.unwrap_or_default();
+    }
+    let mut texts = Vec::from_iter(error.detail.clone());
+    let named = blockers.iter().take(MAX_NAMED).map(ToString::to_string);
+    texts.extend(named.filter(|text| !error.to_string().contains(text)));
+    Error {
+        detail: (!texts.is_empty()).then(|| texts.join("; ")),
+        ..error
+    }
+}
+
+/// Returns the transactions that have blocked inserts for a second by holding or awaiting a lock.
+pub(crate) async fn of_inserts(session: &mut Session, inboxes: &[&Parent]) -> Result<Vec<Blocker>> {
+    let matches = sql!(
+        "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
+    );
+    let mut blockers = read(session, &matches).await?;
+    blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.locks(inbox)));
+    lasting(session, &matches, blockers, LONG_LOCK).await
+}
+
+/// Watches the blockers for `time`, and returns those whose transactions are still open.
+async fn lasting(
+    session: &mut Session,
+    matches: &Sql,
+    mut blockers: Vec<Blocker>,
+    time: Duration,
+) -> Result<Vec<Blocker>> {
+    let start = Instant::now();
+    while !blockers.is_empty() && start.elapsed() < time {
+        sleep(POLL_INTERVAL).await;
+        let present = read(session, matches).await?;
+        blockers.retain(|blocker| present.iter().any(|other| other.id == blocker.id));
+    }
+    Ok(blockers)
+}
+
+async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
+    let locks = sql!(sql_file!("catalog/blockers"));
+    let template = "select array(select to_json(lock) from ({locks}) as lock where {matches})";
+    session
+        .fetch_value(&Role::Login, sql!(template, locks, matches))
+        .await
+}
+
+impl Blocker {
+    /// Whether this lock is on the inbox, on one of its partitions, or on an object of its guard.
+    pub(crate) fn locks(&self, inbox: &Parent) -> bool {
+        let used = inbox.attached().chain(inbox.guard_relations());
+        let mut oids = used.map(|relation| relation.oid).chain([inbox.oid]);
+        oids.any(|oid| self.table_oid == Some(oid))
+    }
+}
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(pid) = self.pid {
+            let role = self.role.as_ref().map(|role| format!("role {role}"));
+            let known = [&self.application, &role, &self.state]
+                .into_iter()
+                .flatten();
+            let known = Vec::from_iter(known.filter(|text| !text.is_empty()));
+            write!(
+                f,
+                "Session {pid} {} has a transaction open",
+                format::tuple(&known)
+            )?;
+        } else {
+            let gid = self.gid.as_deref().unwrap_or_default();
+            write!(
+                f,
+                "The prepared transaction '{gid}' waits for its commit or rollback"
+            )?;
+        }
+        self.since
+            .map_or(Ok(()), |since| write!(f, " since {}", format::time(since)))
+    }
+}

@@ -1,0 +1,78 @@
+//! Reads the state of the server: its clock, whether it accepts writes, its settings and roles.
+
+use chrono::{DateTime, Utc};
+use serde::Deserialize;
+
+use crate::service::{
+    error::{Error, Result},
+    inbox::{Day, Identifier, Wraparound},
+    postgres::{Role, Session, sql, sql_file},
+};
+
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct ServerState {
+    pub(crate) now: DateTime<Utc>,
+    /// The time on inboxd's own host when the query returned, to compare with the database's clock.
+    #[serde(default = "crate::clock::now")]
+    pub(crate) host_time: DateTime<Utc>,
+    pub(crate) is_read_only: bool,
+    /// Whether commits need a synchronous standby, and none is connected.
+    pub(crate) lacks_standby: bool,
+    /// The setting `track_counts`.
+    pub(crate) counts_rows: bool,
+    /// The setting `max_locks_per_transaction`.
+    pub(crate) locks_per_connection: u64,
+    /// The setting `max_connections`.
+    pub(crate) connections: u64,
+}
+
+pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
+    let query = sql!(
+        "select clock_timestamp() as now,
+           current_setting('transaction_read_only')::boolean as is_read_only,
+           current_setting('synchronous_standby_names') <> ''
+             and not exists (select from pg_stat_replication where (sync_priority > 0) is not false)
+             as lacks_standby,
+           current_setting('track_counts')::boolean as counts_rows,
+           current_setting('max_locks_per_transaction')::int as locks_per_connection,
+           current_setting('max_connections')::int as connections"
+    );
+    session.fetch_one(&Role::Login, query).await
+}
+
+/// Measures the rate of transactions since the last checkpoint. `None` if that is too recent, or
+/// if a hosted server does not reveal it.
+pub(crate) async fn recent_wraparound(session: &mut Session) -> Option<Wraparound> {
+    let rows = session.read_catalog(sql_file!("catalog/wraparound"), &[]);
+    rows.await.ok()?.pop()
+}
+
+pub(crate) async fn may_create_in(
+    session: &mut Session,
+    role: &Identifier,
+    schema: &str,
+) -> Result<bool> {
+    let query = sql!(
+        "select has_schema_privilege({role}, {schema}, 'create')",
+        role = role.0,
+        schema
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
+pub(crate) async fn require_roles(session: &mut Session, roles: &[Identifier]) -> Result<()> {
+    let query = sql!(
+        "select unnest(array[{names}]::text[]) except select rolname::text from pg_roles",
+        names = Vec::from_iter(roles.iter().map(|role| &role.0))
+    );
+    let missing: Option<Identifier> = session.fetch_value(&Role::Login, query).await?;
+    missing.map_or(Ok(()), |role| {
+        Err(Error::invalid(format!(
+            "consumer_roles: there is no role {role}"
+        )))
+    })
+}
+
+pub(crate) async fn today(session: &mut Session) -> Result<Day> {
+    Ok(Day::containing(server_state(session).await?.now))
+}

@@ -1,0 +1,103 @@
+//! Reads the catalog's facts about tables, in one statement so that they share one snapshot.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    inbox::QualifiedName,
+    inspect::{Candidates, Parent, Publication, RoleFacts},
+    postgres::{Session, sql, sql_file},
+};
+
+/// The combined result of `tables.sql`, `publications.sql`, `roles.sql` and `sequences.sql`.
+#[derive(Deserialize)]
+struct Rows {
+    #[serde(flatten)]
+    candidates: Candidates,
+    roles: Vec<(u32, RoleFacts)>,
+    exhausted_sequences: Vec<(u32, QualifiedName)>,
+}
+
+/// Reads the tables with a "Managed by inboxd" comment, and the tables in `names`.
+pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Result<Candidates> {
+    let mut candidates = read(session, names, false).await?;
+    // The server returns a function's current body, but its comment as of the query's snapshot.
+    // During a concurrent run, an intact guard can therefore look damaged. So read the catalog
+    // again until the guard's state stops changing.
+    while candidates.tables.iter().any(Parent::has_other_day_function) {
+        let again = read(session, names, false).await?;
+        let states =
+            |found: &Candidates| Vec::from_iter(found.tables.iter().map(Parent::guard_state));
+        if states(&again) == states(&candidates) {
+            break;
+        }
+        candidates = again;
+    }
+    Ok(candidates)
+}
+
+/// Reads one table, without the facts about roles and sequences that only health checks need.
+pub(crate) async fn find_table(
+    session: &mut Session,
+    name: &QualifiedName,
+) -> Result<Option<Parent>> {
+    let mut found = read(session, std::slice::from_ref(name), true).await?;
+    Ok(found.tables.pop())
+}
+
+pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent> {
+    let missing = || Error::new(ErrorKind::Refused, format!("there is no table {name}"));
+    find_table(session, name).await?.ok_or_else(missing)
+}
+
+/// Returns a cheap fingerprint of the catalog, which changes when the result of [`tables`] does.
+pub(crate) async fn version(session: &mut Session, names: &[QualifiedName]) -> Result<Value> {
+    let query = sql!(
+        "select ({version}), (select sum(hashtext(used::text)) from ({sequences}) as used)",
+        version = sql!(sql_file!("catalog/version")),
+        sequences = sql!(sql_file!("catalog/sequences")),
+    );
+    session
+        .read_prepared(query, &[("names", to_json(names))])
+        .await
+}
+
+async fn read(
+    session: &mut Session,
+    names: &[QualifiedName],
+    only_names: bool,
+) -> Result<Candidates> {
+    let query = sql!(
+        "select *,
+           array(select to_json(publication) from ({publications}) as publication) as publications,
+           array(select json_build_array(parent, role) from ({roles}) as role where {all}) as roles,
+           array(select json_build_array(parent, name) from ({sequences}) as used
+             where {all} and is_exhausted) as exhausted_sequences
+         from ({tables}) as tables",
+        tables = sql!(sql_file!("catalog/tables")),
+        publications = sql!(sql_file!("catalog/publications")),
+        roles = sql!(sql_file!("catalog/roles")),
+        sequences = sql!(sql_file!("catalog/sequences")),
+        all = !only_names,
+    );
+    let only_names = if only_names { "on" } else { "off" };
+    let inputs = [("names", to_json(names)), ("only_names", only_names.into())];
+    let mut rows: Rows = session.read_prepared(query, &inputs).await?;
+    for table in &mut rows.candidates.tables {
+        table.publications = Publication::of_table(&rows.candidates.publications, table);
+        table.roles = take(&mut rows.roles, table.oid);
+        table.exhausted_sequences = take(&mut rows.exhausted_sequences, table.oid);
+    }
+    Ok(rows.candidates)
+}
+
+fn take<T>(rows: &mut Vec<(u32, T)>, table: u32) -> Vec<T> {
+    let own = rows.extract_if(.., |(parent, _)| *parent == table);
+    own.map(|(_, value)| value).collect()
+}
+
+fn to_json(names: &[QualifiedName]) -> String {
+    let pairs = names.iter().map(|name| json!([name.schema, name.name]));
+    Value::from_iter(pairs).to_string()
+}

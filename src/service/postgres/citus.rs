@@ -1,0 +1,121 @@
+//! Support for Citus, which stores the rows of a distributed inbox on its worker nodes.
+//!
+//! 1. Citus cannot distribute a table with triggers, so a UUIDv7 inbox's partitions get none.
+//! 2. Citus refuses a concurrent detach, and `lock_timeout` does not reach its workers.
+//! 3. Citus cannot lock rows across shards, so the test insert has no stored row to repeat. Each
+//!    health check reads from every shard instead.
+//! 4. The coordinator's tables are empty, so sizes and row counts come from the workers.
+//! 5. Citus forwards a whole multi-statement query with an `alter table` to the workers, and fails.
+//! 6. Citus can distribute each new schema. inboxd's own schemas must stay local.
+
+use std::time::Duration;
+
+use chrono::{DateTime, TimeDelta, Utc};
+use serde::de::DeserializeOwned;
+
+use super::{Role, Script, Session, Sql, ddl::lock_limits, sql, sql_file};
+use crate::name::quote;
+use crate::service::{
+    error::{Error, Result},
+    inbox::{Identifier, QualifiedName, first_uuid},
+    inspect::{Citus, Inbox, Parent},
+};
+
+/// Without this limit, Citus would wait half a minute for a worker that does not respond.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn prepare(session: &mut Session) -> Result<()> {
+    let keep_schemas_local = sql!(
+        "select set_config(name, 'off', false) from pg_settings
+         where name = 'citus.enable_schema_based_sharding'"
+    );
+    let script = Script::transaction(Role::Login, vec![keep_schemas_local]);
+    session.execute(&script).await
+}
+
+/// Locks a distributed inbox on all nodes before a detach. The detach itself would wait without
+/// limit for a transaction on a worker, while inserts queue behind its lock on the coordinator.
+pub(super) fn lock_before_detach(table: &Parent) -> Vec<Sql> {
+    match table.is_distributed() {
+        true => lock_limits::lock_briefly(&table.name, "access exclusive"),
+        false => Vec::new(),
+    }
+}
+
+/// The columns that an insert must name for Citus to find a shard. Each unique key has them.
+pub(super) fn routing_columns(inbox: &Inbox) -> Option<Vec<Identifier>> {
+    inbox.parent.is_distributed().then(|| inbox.key.names())
+}
+
+/// Fails if the table's schema is distributed. The inbox would stay on the coordinator, away from
+/// the consumers' tables, because its partitions are in another schema.
+pub(crate) async fn of_new_table(session: &mut Session, table: &QualifiedName) -> Result<Citus> {
+    if !session.backend.has_citus {
+        return Ok(Citus::Absent);
+    }
+    let query = sql!(
+        "select exists (select from pg_dist_schema where schemaid = to_regnamespace({schema}))",
+        schema = quote(&table.schema)
+    );
+    // The query fails in a database without the extension, and before Citus 12.
+    match session.fetch_value(&Role::Login, query).await {
+        Ok(true) => Err(Error::refused(
+            format!(
+                "Citus distributes the schema {}, where inboxd cannot create days",
+                table.schema
+            ),
+            "Create the inbox in another schema, and distribute it by a column: see docs/scaling.md",
+        )),
+        _ => Ok(Citus::Installed),
+    }
+}
+
+/// Wraps a statement in `execute`, so that Citus sees it alone.
+pub(super) fn isolate(statement: &Sql) -> Sql {
+    sql!(
+        "do $body$ begin execute {text}; end $body$",
+        text = statement.to_string()
+    )
+}
+
+/// Fails if a shard is unreachable. Citus must send a query for a range of ids to every shard.
+pub(crate) async fn reach_all_shards(
+    session: &mut Session,
+    table: &Parent,
+    now: DateTime<Utc>,
+) -> Result<()> {
+    if !table.is_distributed() {
+        return Ok(());
+    }
+    let query = sql!(
+        "select to_json(count(*)) from {inbox} where {id} >= {from} and {id} < {to}",
+        inbox = table.name,
+        id = table.range_column,
+        from = first_uuid(now),
+        to = first_uuid(now + TimeDelta::milliseconds(1)),
+    );
+    let role = Role::owner_or_login(&table.owner);
+    let count = session
+        .fetch_json::<u64>(&role, query, WORKER_TIMEOUT)
+        .await;
+    count
+        .map(drop)
+        .map_err(|error| error.context("read from every shard"))
+}
+
+/// Returns the statistics of each partition, or an empty list if any worker does not respond.
+pub(super) async fn statistics<T: DeserializeOwned>(
+    session: &mut Session,
+    table: &Parent,
+) -> Vec<T> {
+    let query = sql!(
+        "select json_agg(day) from ({days}) as day",
+        days = sql!(sql_file!("citus/shards"), inbox = table.oid)
+    );
+    let role = Role::owner_or_login(&table.owner);
+    // Errors are ignored here, because `reach_all_shards` reports an unreachable worker.
+    session
+        .fetch_json(&role, query, WORKER_TIMEOUT)
+        .await
+        .unwrap_or_default()
+}

@@ -1,0 +1,129 @@
+//! Client-side timeouts, so that inboxd does not hang on a connection that stops responding.
+//!
+//! Some statements take minutes, so a second connection checks that the server is still executing a
+//! slow one. If the response was lost, inboxd terminates the backend to free its locks.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use sqlx::{AssertSqlSafe, ConnectOptions, postgres::PgConnectOptions};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    postgres::{Sql, sql},
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+
+/// The client waits this much longer than `statement_timeout`, whose error message is clearer.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// A backend must be seen idle twice, because the first time its response may be in transit.
+const MAX_IDLE_CHECKS: u32 = 2;
+const MAX_FAILED_CHECKS: u32 = 8;
+
+/// The time when a task was last active. A session updates it for each statement and while waiting.
+#[derive(Debug, Clone)]
+pub(crate) struct Heartbeat(watch::Sender<Instant>);
+
+impl Default for Heartbeat {
+    fn default() -> Self {
+        Self(watch::Sender::new(Instant::now()))
+    }
+}
+
+impl Heartbeat {
+    pub(crate) fn beat(&self) {
+        self.0.send_replace(Instant::now());
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.0.borrow().elapsed()
+    }
+}
+
+pub(crate) struct Deadline<'a> {
+    pub(crate) options: &'a PgConnectOptions,
+    pub(crate) pid: i32,
+    pub(crate) connected_at: DateTime<Utc>,
+    pub(crate) heartbeat: &'a Heartbeat,
+    /// Whether to cancel the statement if a migration waits for it, as autovacuum does. Inserts
+    /// would queue behind that migration.
+    pub(crate) yields: bool,
+}
+
+impl Deadline<'_> {
+    /// Waits for a statement's response. After an error, the caller must close the connection.
+    pub(crate) async fn wait_for<T>(
+        &self,
+        answer: impl Future<Output = T>,
+        statement_timeout: Duration,
+    ) -> Result<T> {
+        self.heartbeat.beat();
+        let start = Instant::now();
+        tokio::select! {
+            biased;
+            answer = answer => return Ok(answer),
+            _ = timeout(statement_timeout + GRACE, self.silence()) => {}
+        }
+        let message = format!(
+            "no answer from the server for {} s",
+            start.elapsed().as_secs()
+        );
+        // If this fails too, the server's `idle_session_timeout` frees the run lock.
+        let _ = self.query_backend(sql!("pg_terminate_backend(pid)")).await;
+        Err(Error::new(ErrorKind::Unreachable, message))
+    }
+
+    /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
+    async fn silence(&self) {
+        let (mut idle, mut failed) = (0, 0);
+        let is_working = sql!(
+            "case when {yields} and exists (
+               select from pg_locks as waiting
+               where not granted and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock',
+                 'AccessExclusiveLock') and locktype = 'relation'
+                 and pg_stat_activity.pid = any (pg_blocking_pids(waiting.pid))
+             ) then pg_cancel_backend(pid) else state not like 'idle%' end",
+            yields = self.yields
+        );
+        while idle < MAX_IDLE_CHECKS && failed < MAX_FAILED_CHECKS {
+            sleep(CHECK_INTERVAL).await;
+            self.heartbeat.beat();
+            match self.query_backend(is_working.clone()).await {
+                Ok(false) => idle += 1,
+                Err(error) if error.kind == ErrorKind::Unreachable => failed += 1,
+                // Any other error, such as "too many connections", shows that the server is up.
+                Ok(true) | Err(_) => (idle, failed) = (0, 0),
+            }
+        }
+    }
+
+    /// Evaluates a condition on the backend's row in `pg_stat_activity`. False if the row is gone.
+    async fn query_backend(&self, condition: Sql) -> Result<bool> {
+        // After a failover, another session may have the same pid.
+        let query = sql!(
+            "set role none; set search_path = pg_catalog;
+             select from pg_stat_activity where case
+               when pid = {pid} and usename = session_user and backend_start <= {connected_at}
+               then {condition} end",
+            pid = self.pid,
+            connected_at = self.connected_at,
+            condition,
+        );
+        let check = async {
+            let mut connection = self.options.connect().await?;
+            sqlx::raw_sql(AssertSqlSafe(query.to_string()))
+                .fetch_all(&mut connection)
+                .await
+        };
+        let rows = timeout(CHECK_INTERVAL, check)
+            .await
+            .map_err(|_| Error::no_answer(CHECK_INTERVAL))??;
+        Ok(!rows.is_empty())
+    }
+}

@@ -1,0 +1,78 @@
+//! Writes the SQL comments in which inboxd stores an inbox's policy and each partition's state.
+
+use super::{grants, keep_while};
+use crate::service::{
+    inbox::{Identifier, MARKER, Partition, PartitionMarker, QualifiedName, StoredPolicy, marker},
+    inspect::{Inbox, Parent},
+    postgres::{Sql, sql, sql_file},
+};
+
+pub(crate) fn mark(partition: &QualifiedName) -> Sql {
+    sql!(
+        "comment on table {partition} is {MARKER}",
+        partition,
+        MARKER
+    )
+}
+
+pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
+    sql!("comment on table {partition} is null", partition)
+}
+
+/// Stores the policy, grants access to new consumer roles, and compiles the `keep_while` condition.
+pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
+    let (table, policy) = (&inbox.parent, inbox.policy());
+    let mut statements = vec![replace_policy(table, &inbox.stored)];
+    let granted = table.stored_consumer_roles();
+    let roles = policy.consumer_roles.iter();
+    let new_roles = roles.filter(|role| !granted.contains(role));
+    statements.extend(new_roles.map(|role| grants::grant_to_consumer(&table.name, role)));
+    statements.extend(keep_while::compile(inbox));
+    statements
+}
+
+pub(crate) fn replace_policy(table: &Parent, stored: &StoredPolicy) -> Sql {
+    let (column, old) = (table.range_column.as_ref(), table.policy_comment.as_deref());
+    replace_comment(&table.name, column, old, &stored.to_comment(old))
+}
+
+pub(crate) fn remove_policy(table: &Parent) -> Sql {
+    let (column, old) = (table.range_column.as_ref(), table.policy_comment.as_deref());
+    replace_comment(
+        &table.name,
+        column,
+        old,
+        &marker::users_lines(old).join("\n"),
+    )
+}
+
+pub(crate) fn replace_marker(partition: &Partition, new: &PartitionMarker) -> Sql {
+    replace_comment(
+        &partition.name,
+        None,
+        partition.comment.as_deref(),
+        &new.to_comment(),
+    )
+}
+
+fn replace_comment(
+    table: &QualifiedName,
+    column: Option<&Identifier>,
+    old: Option<&str>,
+    new: &str,
+) -> Sql {
+    let object = match column {
+        Some(column) => sql!("column {table}.{column}", table, column),
+        None => sql!("table {table}", table),
+    };
+    let (table_name, column) = (table.quoted(), column.map(|column| &column.0));
+    sql!(
+        sql_file!("partitions/replace_comment"),
+        table,
+        table_name,
+        column,
+        object,
+        old,
+        new
+    )
+}

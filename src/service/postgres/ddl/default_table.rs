@@ -1,0 +1,69 @@
+//! The table that `inboxd init` creates. For other columns, users create a table and adopt it.
+
+use uuid::Uuid;
+
+use super::{alter, comments, partitions, triggers};
+use crate::service::{
+    inbox::{Day, PartitionBy, QualifiedName},
+    inspect::Inbox,
+    postgres::{Role, Script, Sql, guard, sql},
+};
+
+/// Creates the inbox with its policy and with today's partition, in one transaction.
+pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
+    let table = |last_line: Sql| {
+        sql!(
+            "create table {inbox} (
+  message_id   uuid not null,
+  topic        varchar(255) not null,
+  processed_at timestamptz default now(),
+  {last_line}
+) partition by range ({column})",
+            inbox = inbox.name(),
+            column = inbox.parent.range_column,
+            last_line,
+        )
+    };
+    let parent = match inbox.partition_by {
+        PartitionBy::MessageId => vec![table(sql!("primary key (message_id)"))],
+        PartitionBy::InboxDay => [
+            guard::create(inbox, today),
+            vec![
+                table(partitions::day_column(inbox)),
+                alter::replica_identity(inbox.name(), inbox.parent.replica_identity),
+                guard::triggers(inbox),
+            ],
+        ]
+        .concat(),
+    };
+    let statements = [
+        parent,
+        triggers::create_ctid_check(inbox),
+        triggers::create_change_function(inbox),
+        partitions::create_day(inbox, today),
+        comments::store_policy(inbox),
+    ];
+    Script::transaction(Role::owner(&inbox.parent.owner), statements.concat())
+}
+
+/// An example insert for users. Its id is a UUIDv7 from today, which every kind of inbox accepts.
+pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
+    let milliseconds = today.start().timestamp_millis().unsigned_abs();
+    let id: Uuid = uuid::Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
+    let table = if *inbox == QualifiedName::default_inbox() {
+        inbox.short()
+    } else {
+        inbox.quoted()
+    };
+    format!("{};", insert(&table, id, "orders"))
+}
+
+/// The caller must already have quoted `table` as SQL requires.
+pub(crate) fn insert(table: &str, id: Uuid, topic: &str) -> Sql {
+    sql!(
+        "insert into {table} (message_id, topic) values ({id}, {topic}) on conflict do nothing",
+        table = Sql::from_catalog(table),
+        id,
+        topic
+    )
+}

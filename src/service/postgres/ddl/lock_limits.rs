@@ -1,0 +1,93 @@
+//! Takes table locks so that no insert waits longer than 100 ms.
+//!
+//! Inserts queue behind a session that waits for a strong lock, even before it has that lock. So
+//! such a wait is cut off after 80 ms, and the caller tries again.
+
+use std::time::Duration;
+
+use crate::service::{
+    error::Result,
+    inbox::QualifiedName,
+    inspect::Parent,
+    postgres::{
+        Part, Role, Script, Session, Sql,
+        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
+        sql, sql_file,
+    },
+};
+
+/// The longest wait for a lock that blocks inserts. It leaves 20 ms of their 100 ms for the work.
+pub(crate) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
+
+/// Locks a table and its partitions. Inserts wait up to 80 ms, plus the rest of the transaction. A
+/// weaker lock is taken first, which cancels any autovacuum without blocking inserts.
+pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql> {
+    vec![
+        sql!("lock table {table} in share update exclusive mode", table),
+        sql!("set local synchronous_commit = off"),
+        sql!(
+            "set local statement_timeout = {SHORT_LOCK_TIMEOUT}",
+            SHORT_LOCK_TIMEOUT
+        ),
+        sql!(
+            "lock table {table} in {mode} mode",
+            table,
+            mode = sql!(mode)
+        ),
+        sql!("set local statement_timeout = {LOCK_TIMEOUT}", LOCK_TIMEOUT),
+        sql!("set local lock_timeout = '5ms'"),
+    ]
+}
+
+/// Locks a table exclusively, or fails if it is in use. A weaker lock first cancels any autovacuum.
+pub(crate) fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
+    vec![
+        sql!("lock table {table} in share update exclusive mode", table),
+        sql!("lock table {table} in access exclusive mode nowait", table),
+    ]
+}
+
+/// Drops a table, or fails at once if a dump or any other session uses it.
+pub(crate) fn drop_table(table: &QualifiedName) -> Vec<Sql> {
+    [
+        lock_if_unused(table),
+        vec![sql!("drop table {table}", table)],
+    ]
+    .concat()
+}
+
+pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql {
+    sql!(
+        sql_file!("partitions/yield_to_dump"),
+        table = table.quoted(),
+        inbox = inbox.quoted()
+    )
+}
+
+/// Runs statements that change an inbox's partitions, as its owner. The timeout is long, because
+/// checking `keep_while` or reattaching a partition reads all of that partition's rows.
+pub(crate) async fn execute(session: &mut Session, table: &Parent, part: Part) -> Result<()> {
+    // An attach or detach also locks the tables linked by foreign keys and any default partition. A
+    // plain detach locks the inbox too. Other sessions queue behind each lock until the last one is
+    // granted, so the 80 ms limit is divided among the locks.
+    let locks_inbox = table.default_partition().is_some() || needs_plain_detach(table);
+    let lock_timeout = match u32::try_from(table.related_tables.len() + usize::from(locks_inbox)) {
+        Ok(0) | Err(_) => LOCK_TIMEOUT,
+        Ok(locks) => (SHORT_LOCK_TIMEOUT / locks).max(Duration::from_millis(1)),
+    };
+    let script = Script::new(Role::owner(&table.owner), vec![part]);
+    session
+        .execute(&script.with_timeouts(lock_timeout, SCAN_TIMEOUT))
+        .await
+}
+
+/// Whether a detach must lock the whole inbox instead of running concurrently. Citus refuses a
+/// concurrent detach. We also avoid one if a check constraint calls user-defined code, because that
+/// detach cannot be confined to the owner's rights, and the code could gain ours.
+pub(crate) fn needs_plain_detach(table: &Parent) -> bool {
+    table.is_distributed()
+        || table
+            .partitions
+            .iter()
+            .any(|day| day.has_check_with_foreign_code)
+}

@@ -1,0 +1,153 @@
+//! Creates inboxd's schemas, and checks that the names for a new inbox's objects are not taken.
+
+use serde::Deserialize;
+use serde_json::Value;
+use uuid::Uuid;
+
+use super::grants;
+use crate::service::{
+    error::{Error, Result},
+    inbox::{Identifier, Policy, QualifiedName},
+    inspect::Inbox,
+    postgres::{Role, Script, Session, sql, sql_file},
+};
+
+const CHOOSE_ANOTHER: &str = "Choose another one with --partition-schema";
+
+#[derive(Deserialize)]
+struct Rights {
+    database: Identifier,
+    /// Whether the owner may use the schema and create in it. `None` if the schema does not exist.
+    owner_may_use: Option<bool>,
+    owner_may_create: bool,
+    login_may_create: bool,
+}
+
+async fn rights(session: &mut Session, schema: &Identifier, owner: &Identifier) -> Result<Rights> {
+    let query = sql!(
+        "select current_database() as database,
+           (select has_schema_privilege({owner}, oid, 'create')
+              and has_schema_privilege({owner}, oid, 'usage')
+            from pg_namespace where nspname = {schema}) as owner_may_use,
+           has_database_privilege({owner}, current_database(), 'create') as owner_may_create,
+           has_database_privilege(current_database(), 'create') as login_may_create",
+        owner = owner.0,
+        schema = schema.0,
+    );
+    session.fetch_one(&Role::Login, query).await
+}
+
+/// Returns a script that creates the schema for `owner`, or `None` if a usable one exists.
+pub(crate) async fn create(
+    session: &mut Session,
+    schema: &Identifier,
+    owner: &Identifier,
+) -> Result<Option<Script>> {
+    let rights = rights(session, schema, owner).await?;
+    let role = match rights.owner_may_use {
+        Some(true) => return Ok(None),
+        Some(false) => {
+            let message = format!("{owner} may not create objects in the schema {schema}");
+            return Err(Error::refused(message, CHOOSE_ANOTHER));
+        }
+        None if rights.owner_may_create => Role::Owner(owner.clone()),
+        None if rights.login_may_create => Role::Login,
+        None => {
+            let name = rights.database;
+            let grant = sql!("grant create on database {name} to {owner}", name, owner);
+            let message = format!("{owner} may not create the schema {schema}");
+            return Err(Error::refused(message, format!("Run `{grant}`")));
+        }
+    };
+    let create = sql!(
+        "create schema if not exists {schema} authorization {owner}",
+        schema,
+        owner
+    );
+    Ok(Some(Script::transaction(
+        role,
+        vec![create, grants::revoke_all_on_schema(schema)],
+    )))
+}
+
+/// Returns a script that creates the schema for an inbox's partitions, if it is missing.
+pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<Option<Script>> {
+    let schema = Identifier(inbox.object_names().prefix.schema);
+    create(session, &schema, &inbox.parent.owner.name).await
+}
+
+/// Chooses the schema for the partitions of a new inbox, and fails if its names are taken there.
+///
+/// Unless a setting names a schema, it is `inboxd_partitions`. If that has the same names already
+/// or is closed to the owner, the inbox `sales.inbox` gets `inboxd_partitions_sales`. `planned` has
+/// the prefixes of other inboxes that do not exist yet.
+pub(crate) async fn choose(
+    session: &mut Session,
+    inbox: &mut Inbox,
+    planned: &[QualifiedName],
+) -> Result<()> {
+    let is_planned = |inbox: &Inbox| planned.contains(&inbox.object_names().prefix);
+    let schema = Identifier(inbox.object_names().prefix.schema);
+    let is_closed = rights(session, &schema, &inbox.parent.owner.name)
+        .await?
+        .owner_may_use
+        == Some(false);
+    if inbox.settings.partition_schema.is_none()
+        && (is_closed || is_planned(inbox) || user_of_names(session, inbox).await?.is_some())
+    {
+        inbox.stored.policy.partition_schema = own_schema(&inbox.name().schema);
+    }
+    if is_planned(inbox) {
+        let message = format!("another inbox has the same name as {}", inbox.name());
+        return Err(Error::refused(message, CHOOSE_ANOTHER));
+    }
+    require_free_names(session, inbox).await
+}
+
+/// Replaces the table's schema by a hash if the name would be too long, or not a valid setting.
+fn own_schema(of_table: &str) -> Identifier {
+    let mut suffix = of_table.to_owned();
+    if suffix.len() > 45 || suffix.contains(['=', '/']) {
+        suffix = Uuid::new_v5(&Uuid::nil(), suffix.as_bytes())
+            .simple()
+            .to_string();
+    }
+    Identifier(format!("{}_{suffix}", Policy::default().partition_schema.0))
+}
+
+/// Finds another table that uses the names that a new inbox needs.
+async fn user_of_names(session: &mut Session, inbox: &Inbox) -> Result<Option<String>> {
+    let inputs = [
+        ("table", inbox.name().quoted()),
+        ("schema", inbox.object_names().prefix.schema),
+    ];
+    let rows: Vec<Value> = session
+        .read_catalog(sql_file!("catalog/names_in_use"), &inputs)
+        .await?;
+    Ok(rows
+        .first()
+        .and_then(|row| row["name"].as_str())
+        .map(String::from))
+}
+
+async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    let (name, schema) = (inbox.name(), inbox.object_names().prefix.schema);
+    user_of_names(session, inbox)
+        .await?
+        .map_or(Ok(()), |other| {
+            let message =
+                format!("{other} already uses the names that {name} needs in the schema {schema}");
+            Err(Error::refused(message, CHOOSE_ANOTHER))
+        })
+}
+
+/// If somebody has dropped all of inboxd's objects for an inbox, recreates their schema if needed.
+pub(crate) async fn restore(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    if inbox.parent.objects.is_none() {
+        require_free_names(session, inbox).await?;
+        if let Some(create) = create_for(session, inbox).await? {
+            session.execute(&create).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! The triggers besides the guard. The `ctid` check refuses updates and deletes by `ctid` alone.
+//! The change trigger marks a truncated partition or a hand-edited filter table as damaged.
+
+use super::grants;
+use crate::service::{
+    inbox::{ObjectNames, QualifiedName},
+    inspect::{CHECK_CTID, Inbox, NOTE_CHANGE},
+    postgres::{Sql, sql, sql_file},
+};
+
+pub(crate) fn create_change_function(inbox: &Inbox) -> Vec<Sql> {
+    if !inbox.parent.takes_triggers() {
+        return Vec::new();
+    }
+    let function = inbox.object_names().note_change();
+    vec![
+        sql!(NOTE_CHANGE, function),
+        grants::revoke_all_on_function(&function, ""),
+    ]
+}
+
+pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
+    let trigger = || trigger(&inbox.object_names(), day, "truncate");
+    inbox.parent.takes_triggers().then(trigger)
+}
+
+pub(crate) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {
+    trigger(names, filter, "insert or update or delete or truncate")
+}
+
+pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
+    sql!("drop trigger if exists inboxd_change on {day}", day)
+}
+
+/// The trigger is `enable always`, because cleanup scripts often set `session_replication_role`.
+fn trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> Sql {
+    sql!(
+        "create or replace trigger inboxd_change before {events} on {table}
+  execute function {function}();
+alter table {table} enable always trigger inboxd_change",
+        events = sql!(events),
+        table,
+        function = names.note_change(),
+    )
+}
+
+/// Creates the triggers that refuse an update or delete by `ctid` alone, which would hit a row in
+/// every partition. The inbox must be new, or locked by this transaction.
+pub(crate) fn create_ctid_check(inbox: &Inbox) -> Vec<Sql> {
+    if !inbox.parent.takes_triggers() {
+        return Vec::new();
+    }
+    let function = inbox.object_names().check_ctid();
+    vec![
+        sql!(CHECK_CTID, function),
+        grants::revoke_all_on_function(&function, ""),
+        sql!(
+            sql_file!("partitions/ctid_triggers"),
+            inbox = inbox.name(),
+            function
+        ),
+    ]
+}

@@ -1,0 +1,112 @@
+//! SQL expressions that hash an inbox's key, and compare it as its unique index does.
+
+use super::{Sql, ToSql, sql};
+use crate::service::{
+    inbox::Identifier,
+    inspect::{Column, Key},
+};
+
+/// Returns the key's columns as fields of a row variable, such as `new.message_id`.
+pub(crate) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
+    let field = |column: &Column| sql!("{row}.{name}", row = sql!(row), name = column.name);
+    key.columns.iter().map(field).collect()
+}
+
+/// Returns the expression that hashes a key for the filter. The hash is null if any value is null.
+/// Enum columns are left out, because their hashes change after a dump and restore.
+///
+/// Every name is schema-qualified, because the guard runs this with the caller's `search_path`.
+pub(crate) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
+    let mut hash = seed.to_sql();
+    for (column, value) in key.columns.iter().zip(values) {
+        hash = if column.is_enum {
+            unless_null(value, &hash)
+        } else {
+            hash_column(column, value, &hash)
+        };
+    }
+    hash
+}
+
+/// Returns the advisory lock id for a key: its [`hash`], extended by the enum columns.
+pub(crate) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
+    let columns = key.columns.iter().zip(values);
+    let enums = columns.filter(|(column, _)| column.is_enum);
+    enums.fold(hash, |seed, (_, value)| hash_row(value, &seed))
+}
+
+/// Avoids PostgreSQL's own hashes where they collide: they XOR the halves of a 64-bit value, and
+/// ignore a numeric's sign. Keys such as `partition << 32 | offset` would then share locks.
+fn hash_column(column: &Column, value: &Sql, seed: &Sql) -> Sql {
+    let base = &column.base_type;
+    let built_in = (base.schema == "pg_catalog").then_some(base.name.as_str());
+    let hash = |template| sql!(template, value, seed);
+    let fields = match built_in {
+        Some("uuid") => return hash("pg_catalog.uuid_hash_extended({value}, {seed})"),
+        Some("text" | "varchar") => return hash("pg_catalog.hashtextextended({value}, {seed})"),
+        Some("int2" | "int4") => return hash("pg_catalog.hashint8extended({value}, {seed})"),
+        Some("int8") => {
+            return hash(
+                "pg_catalog.hashint8extended({value} operator(pg_catalog.&) 4294967295, \
+                 pg_catalog.hashint8extended({value} operator(pg_catalog.>>) 32, {seed}))",
+            );
+        }
+        Some("timestamp") => "pg_catalog.timestamp_send({value})",
+        Some("timestamptz") => "pg_catalog.timestamptz_send({value})",
+        Some("time") => "pg_catalog.time_send({value})",
+        Some("pg_lsn") => "pg_catalog.pg_lsn_send({value})",
+        Some("xid8") => "pg_catalog.xid8send({value})",
+        Some("numeric") => "{value}, {value} operator(pg_catalog.<) 0",
+        _ => "{value}",
+    };
+    unless_null(value, &hash_row(&sql!(fields, value), seed))
+}
+
+fn hash_row(fields: &Sql, seed: &Sql) -> Sql {
+    sql!(
+        "pg_catalog.hash_record_extended(row({fields}), {seed})",
+        fields,
+        seed
+    )
+}
+
+fn unless_null(value: &Sql, hash: &Sql) -> Sql {
+    sql!("case when {value} is not null then {hash} end", value, hash)
+}
+
+/// Returns the SQL condition that the row aliased `stored` has a key with these values.
+pub(super) fn matches(key: &Key, values: &[Sql]) -> Sql {
+    let conditions = key.columns.iter().zip(values).map(|(column, value)| {
+        let (name, base) = (&column.name, &column.base_type);
+        // An extension type such as citext has its `=` in its own schema. The casts force an exact
+        // match, so that nobody can substitute an overloaded operator there.
+        let template = match (base.schema.as_str(), column.is_enum) {
+            ("pg_catalog", _) => "stored.{name} = {value}",
+            (_, true) => "stored.{name}::{base} = {value}::{base}",
+            (_, false) => "stored.{name}::{base} operator({schema}.=) {value}::{base}",
+        };
+        sql!(
+            template,
+            name,
+            value,
+            base,
+            schema = Identifier(base.schema.clone())
+        )
+    });
+    Sql::join(conditions, " and ")
+}
+
+pub(super) fn literals(key: &Key, texts: &[String]) -> Vec<Sql> {
+    let literal =
+        |(column, text): (&Column, _)| sql!("{text}::{base}", text, base = column.base_type);
+    key.columns.iter().zip(texts).map(literal).collect()
+}
+
+pub(crate) fn constraint(key: &Key) -> Sql {
+    let template = if key.is_nullable() {
+        "add unique ({key})"
+    } else {
+        "add primary key ({key})"
+    };
+    sql!(template, key = key.names())
+}

@@ -1,0 +1,89 @@
+//! Finds or deletes the row of one message, given the values of its key as strings.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use utoipa::ToSchema;
+
+use super::{Role, Session, Sql, key_sql, script::STATEMENT_TIMEOUT, sql};
+use crate::service::{error::Result, inbox::QualifiedName, inspect::Inbox};
+
+/// Longer values are hidden, because they may be payloads that a read-only token must not see.
+const MAX_VALUE_BYTES: u32 = 100;
+
+/// A message that is stored in an inbox.
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
+pub(crate) struct Message {
+    #[schema(value_type = String)]
+    pub(crate) inbox: QualifiedName,
+    #[schema(value_type = String)]
+    pub(crate) partition: QualifiedName,
+    /// The row's columns, except JSON, XML, binary and long values.
+    #[schema(value_type = Object)]
+    pub(crate) row: Map<String, Value>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Deletion {
+    Deleted,
+    NotFound,
+    InProgress,
+}
+
+pub(crate) async fn find(
+    session: &mut Session,
+    inbox: &Inbox,
+    texts: &[String],
+) -> Result<Option<Message>> {
+    let columns = inbox.parent.columns.iter();
+    let shown = columns
+        .filter(|column| !["json", "jsonb", "bytea", "xml"].contains(&&*column.base_type.name));
+    let query = sql!(
+        "select {name} as inbox, stored.tableoid::regclass as partition, (
+           select coalesce(json_object_agg(field.key, field.value), '{}')
+           from json_each(to_json(stored.*)) as field
+           where field.key in ({shown}) and octet_length(field.value::text) <= {MAX_VALUE_BYTES}
+         ) as row
+         from {inbox} as stored where {matches} limit 1",
+        name = inbox.name().quoted(),
+        inbox = inbox.name(),
+        shown = Vec::from_iter(shown.map(|column| &column.name.0)),
+        matches = key_sql::matches(&inbox.key, &key_sql::literals(&inbox.key, texts)),
+        MAX_VALUE_BYTES,
+    );
+    session
+        .fetch_one(&Role::owner_or_login(&inbox.parent.owner), query)
+        .await
+}
+
+/// Deletes a message while holding the guard's lock on its key, and records `event` if it existed.
+pub(crate) async fn delete(
+    session: &mut Session,
+    inbox: &Inbox,
+    texts: &[String],
+    event: Sql,
+) -> Result<Deletion> {
+    let values = key_sql::literals(&inbox.key, texts);
+    let seed = inbox.guard.as_ref().map(|guard| guard.seed);
+    let hash = seed.map(|seed| key_sql::hash(&inbox.key, &values, seed));
+    let statement = sql!(
+        "with lock as materialized (
+           select pg_try_advisory_xact_lock({hash}) is not false as is_ours
+         ), deleted as (
+           delete from {inbox} as stored where {matches} and (select is_ours from lock) returning 1
+         ), event as ({event} where exists (table deleted))
+         select to_json(case
+           when not is_ours then 'in_progress'
+           when exists (select from deleted) then 'deleted'
+           else 'not_found'
+         end) from lock",
+        inbox = inbox.name(),
+        hash = hash.map(|hash| key_sql::lock(&inbox.key, &values, hash)),
+        matches = key_sql::matches(&inbox.key, &values),
+        event,
+    );
+    let role = Role::owner_or_login(&inbox.parent.owner);
+    session
+        .fetch_json(&role, statement, STATEMENT_TIMEOUT)
+        .await
+}

@@ -1,0 +1,161 @@
+//! The SQL that health reports suggest to an operator as a fix. inboxd never executes it.
+
+use std::collections::BTreeSet;
+
+use super::{Sql, ToSql, ddl::comments, key_sql, sql};
+use crate::service::{
+    inbox::{Identifier, Partition, QualifiedName, Stage},
+    inspect::{Column, Defect, Inbox, Key, MissingAccess, SessionSetting, TableObject},
+};
+
+/// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.
+pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
+    match defect {
+        Defect::RenamedDayColumn(name) => vec![sql!(
+            "alter table {inbox} rename {name} to inbox_day",
+            inbox,
+            name
+        )],
+        Defect::MissingKey { key, tables } => tables.iter().map(|day| add_key(day, key)).collect(),
+        Defect::NarrowedKey(keys) => {
+            Vec::from_iter(keys.iter().map(|TableObject { table, name }| {
+                sql!("alter table {table} drop constraint {name}", table, name)
+            }))
+        }
+        Defect::UnmarkedDays(days) => days.iter().map(comments::mark).collect(),
+        Defect::UnloggedDays(days) => Vec::from_iter(
+            days.iter()
+                .map(|day| sql!("alter table {day} set logged", day)),
+        ),
+        Defect::OtherOwner {
+            owner,
+            relations,
+            functions,
+        } => hand_over(owner, relations, functions),
+        Defect::NoAccess(missing) => Vec::from_iter(
+            missing
+                .iter()
+                .filter_map(|(role, access)| grant(role, access, inbox)),
+        ),
+        Defect::ClosedDatabase(name) => vec![sql!(
+            "alter database {name} allow_connections true connection limit -1",
+            name
+        )],
+        Defect::TriggersOff(setting) | Defect::HarmfulSetting(setting) => {
+            Vec::from_iter(reset(setting))
+        }
+        _ => Vec::new(),
+    }
+}
+
+pub(crate) fn grant_create(schema: &str, role: &Identifier) -> Sql {
+    let schema = Identifier(schema.into());
+    sql!("grant create on schema {schema} to {role}", schema, role)
+}
+
+/// Adds the columns that the inbox gained while a partition was detached, so it can be reattached.
+pub(crate) fn add_missing_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
+    // If the partition has a column that the inbox lacks, it may be a rename, so suggest nothing.
+    let is_renamed = day
+        .columns
+        .iter()
+        .any(|name| inbox.parent.column(name).is_none());
+    if is_renamed || !matches!(day.stage, Stage::Detached(_)) {
+        return Vec::new();
+    }
+    let add = |column: &Column| {
+        sql!(
+            "alter table {day} add {name} {declared} default {default}{not_null}",
+            day = day.name,
+            name = column.name,
+            declared = Sql::from_catalog(&column.declared_type),
+            default = column.default.as_deref().map(Sql::from_catalog),
+            not_null = sql!(if column.is_not_null { " not null" } else { "" }),
+        )
+    };
+    let is_missing = |column: &&Column| !column.is_generated && !day.columns.contains(&column.name);
+    Vec::from_iter(inbox.parent.columns.iter().filter(is_missing).map(add))
+}
+
+fn add_key(table: &QualifiedName, key: &Key) -> Sql {
+    sql!(
+        "delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\
+         select tableoid, ctid, row_number() over (partition by {columns} order by ctid) as n \
+         from {table} where row({columns}) is not null) as copies where n > 1); \
+         alter table {table} {add}",
+        table,
+        columns = key.names(),
+        add = key_sql::constraint(key),
+    )
+}
+
+/// Returns objects to the inbox's owner. A run cannot: it acts as that owner, who lacks the right.
+fn hand_over(
+    owner: &Identifier,
+    tables: &[QualifiedName],
+    functions: &[QualifiedName],
+) -> Vec<Sql> {
+    let names = tables.iter().chain(functions);
+    let schemas = BTreeSet::from_iter(names.map(|name| Identifier(name.schema.clone())));
+    let table = |name| sql!("alter table {name} owner to {owner}", name, owner);
+    let function = |name| sql!("alter function {name}() owner to {owner}", name, owner);
+    let mut statements = vec![sql!(
+        "grant usage, create on schema {schemas} to {owner}",
+        schemas,
+        owner
+    )];
+    statements.extend(
+        tables
+            .iter()
+            .map(table)
+            .chain(functions.iter().map(function)),
+    );
+    statements
+}
+
+fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Option<Sql> {
+    let with = |template, name: &dyn ToSql| sql!(template, role, inbox, name);
+    Some(match access {
+        MissingAccess::Existence | MissingAccess::ExemptionFrom(_) => return None,
+        MissingAccess::Login => sql!(
+            "alter role {role} login connection limit -1 valid until 'infinity'",
+            role
+        ),
+        MissingAccess::Membership(of) => {
+            with("alter role {role} inherit; grant {name} to {role}", of)
+        }
+        MissingAccess::Connect(to) => with("grant connect on database {name} to {role}", to),
+        MissingAccess::Usage(schema) => with("grant usage on schema {name} to {role}", schema),
+        MissingAccess::Sequence(name) => with("grant usage on {name} to {role}", name),
+        MissingAccess::InsertAndSelect => with("grant insert, select on {name} to {role}", inbox),
+        MissingAccess::OwnersPrivileges => with("grant all on {name} to {role}", inbox),
+        MissingAccess::InsertPolicy => with(
+            "create policy {name} on {inbox} for insert to {role} with check (true)",
+            &Identifier(format!("inbox_for_{}", role.0)),
+        ),
+    })
+}
+
+/// Resets a setting. `None` for a server-wide one, since `alter system` fails in a transaction.
+fn reset(setting: &SessionSetting) -> Option<Sql> {
+    let SessionSetting {
+        name,
+        role,
+        database,
+        ..
+    } = setting;
+    let scope = match (role, database) {
+        _ if setting.is_server_wide => return None,
+        (Some(_), Some(_)) => "role {role} in database {database}",
+        (Some(_), None) => "role {role}",
+        (None, Some(_)) => "database {database}",
+        (None, None) => "role all",
+    };
+    let scope = sql!(scope, role, database);
+    // The setting may have made the operator's own session read-only too.
+    Some(sql!(
+        "begin read write; alter {scope} reset {name}; commit",
+        scope,
+        name
+    ))
+}

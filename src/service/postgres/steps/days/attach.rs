@@ -1,0 +1,74 @@
+//! Step: reattaches a detached partition that must stay: it is within its retention or on hold, or
+//! maintenance was paused during its removal.
+//!
+//! The step locks only the detached table exclusively, and fails at once if that table is in use.
+
+use crate::service::{
+    error::Result,
+    inbox::Partition,
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        History, Kind, Part, Session, Sql, WaitsFor,
+        ddl::{lock_limits, partitions},
+        sql,
+        steps::repairs::reset_guard,
+    },
+};
+
+pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
+    // If inboxd detached the partition itself, reattaching it is routine and not a repair.
+    let is_ours = |day: &Partition| day.name == target.partition && day.is_removing();
+    let is_routine = inbox.partitions.iter().any(is_ours);
+    Kind {
+        retries: 4,
+        waits_for: WaitsFor::Users,
+        reads_whole_days: false,
+        history: if is_routine {
+            History::Routine
+        } else {
+            History::Repair
+        },
+    }
+}
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    after(
+        session,
+        inbox,
+        day,
+        lock_limits::lock_if_unused(&day.partition),
+    )
+    .await
+}
+
+/// Executes `statements`, and then attaches the partition in the same transaction.
+pub(super) async fn after(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+    mut statements: Vec<Sql>,
+) -> Result<()> {
+    // The filter may lack this partition's messages, so the guard must stop trusting it first.
+    if inbox.filter().is_some_and(|one| one.covers(day.range)) {
+        reset_guard::apply(session, inbox, None).await?;
+    }
+    if let Some(default) = inbox.parent.default_partition() {
+        statements.push(lock_limits::yield_to_dump(&default.name, inbox.name()));
+    }
+    // A check constraint that matches the bounds lets the attach skip its scan of the rows.
+    let (partition, within) = (&day.partition, partitions::within(day.range, inbox));
+    statements.extend([
+        sql!(
+            "alter table {partition} add constraint inboxd_bounds check ({within})",
+            partition,
+            within
+        ),
+        partitions::attach_partition(day, inbox),
+        sql!(
+            "alter table {partition} drop constraint inboxd_bounds",
+            partition
+        ),
+    ]);
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}

@@ -1,0 +1,39 @@
+//! Step: closes past days to inserts, and adds the hashes of their messages to a new filter.
+//!
+//! First the default of `inbox_day` stops choosing those days, and then the guard refuses them.
+//! After each change, the step waits for the writers that may still use the old guard. Otherwise a
+//! late row could be missing from the filter, and its duplicate be accepted. No insert is blocked.
+
+use crate::service::{
+    error::Result,
+    inbox::{Bound, Day, GuardState},
+    inspect::Inbox,
+    postgres::{History, Kind, Queue, Session, WaitsFor, guard::Guard},
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: true,
+    history: History::Summary("built the filter of"),
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Result<()> {
+    let mut guard = Guard::load(session, inbox.name()).await?;
+    guard
+        .change(session, |state| state.move_default_to(day))
+        .await?;
+    guard.wait_for_writers(session).await?;
+    guard.change(session, GuardState::refuse_past_days).await?;
+    guard.wait_for_writers(session).await?;
+    guard.drop_old_filters(session).await?;
+
+    let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
+    // Reload the guard, because somebody may have attached a partition during the waits.
+    let guard = Guard::load(session, inbox.name()).await?;
+    let oldest = inbox
+        .partitions
+        .first()
+        .map_or(Bound::Min, |day| day.range.from);
+    guard.build_filter(session, oldest).await
+}

@@ -1,0 +1,22 @@
+//! Step: creates the partition of a day as a table of its own, and then attaches it.
+//!
+//! `create table … partition of` would lock the inbox against inserts. An attach does not.
+
+use super::attach;
+use crate::service::{
+    error::Result,
+    inspect::Inbox,
+    plan::Target,
+    postgres::{History, Kind, Session, WaitsFor, ddl::partitions},
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 4,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: false,
+    history: History::Summary("created"),
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    attach::after(session, inbox, day, partitions::create(day, inbox)).await
+}

@@ -1,0 +1,105 @@
+//! Steps: detaches an expired day, and finalizes a detach that was interrupted.
+//!
+//! A concurrent detach waits for the transactions that use the inbox, and blocks no insert.
+
+use crate::service::{
+    error::Result,
+    inbox::{QualifiedName, marker},
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        History, Kind, Part, Session, Sql, WaitsFor,
+        advisory_locks::PAUSE_LOCK,
+        citus,
+        ddl::{
+            keep_while,
+            lock_limits::{self, SHORT_LOCK_TIMEOUT},
+        },
+        sql, sql_file,
+        store::partitions,
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    // No retries: a timeout may leave the detach pending, and then only `finalize` can finish it.
+    retries: 0,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+pub(crate) const FINALIZE: Kind = Kind {
+    retries: 1,
+    waits_for: WaitsFor::Snapshots,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    let (partition, parent) = (&day.partition, &inbox.parent);
+    let mut checks = vec![lock_limits::yield_to_dump(partition, &parent.name)];
+    checks.extend(check_removal(partition, inbox, true));
+    checks.push(partitions::begin_removal(inbox, partition));
+    lock_limits::execute(session, parent, Part::Transaction(checks)).await?;
+
+    let part = if lock_limits::needs_plain_detach(parent) {
+        Part::Transaction(
+            [
+                citus::lock_before_detach(parent),
+                vec![detach(inbox, day, "")],
+            ]
+            .concat(),
+        )
+    } else {
+        Part::Standalone(detach(inbox, day, "concurrently"))
+    };
+    lock_limits::execute(session, parent, part).await
+}
+
+/// `finalize` locks the partition, and then waits for all older snapshots. Inserts that still see
+/// the partition would queue behind that lock, so the timeout is 80 ms if any such may exist.
+pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    let limit_wait = sql!(
+        "select set_config('statement_timeout', {timeout}::text, true)
+         from pg_inherits, pg_stat_activity
+         where inhrelid = {partition}::regclass and datname = current_database()
+           and pid <> pg_backend_pid() and backend_xmin is not null
+           and (age(backend_xmin) >= age(pg_inherits.xmin) or {visits_all})",
+        timeout = SHORT_LOCK_TIMEOUT,
+        partition = day.partition.quoted(),
+        // Without a filter, every insert searches all partitions and could be blocked.
+        visits_all = inbox.guard.is_some() && inbox.filter().is_none(),
+    );
+    let mut statements = lock_limits::lock_if_unused(&day.partition);
+    statements.extend([limit_wait, detach(inbox, day, "finalize")]);
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}
+
+fn detach(inbox: &Inbox, day: &Target, mode: &'static str) -> Sql {
+    let (inbox, day, mode) = (inbox.name(), &day.partition, sql!(mode));
+    sql!(
+        "alter table {inbox} detach partition {day} {mode}",
+        inbox,
+        day,
+        mode
+    )
+}
+
+/// Returns statements that fail if a row matches `keep_while`, or if a hold, a pause or a policy
+/// change came after the plan was made. They run before the detach, and again before the drop.
+pub(super) fn check_removal(
+    partition: &QualifiedName,
+    inbox: &Inbox,
+    is_attached: bool,
+) -> Vec<Sql> {
+    let check = sql!(
+        sql_file!("partitions/check_removal"),
+        partition,
+        partition_name = partition.quoted(),
+        inbox_name = inbox.name().quoted(),
+        policy = marker::encode(&inbox.stored),
+        pause_lock = PAUSE_LOCK,
+        is_attached,
+    );
+    [keep_while::check(inbox, partition), vec![check]].concat()
+}

@@ -1,0 +1,59 @@
+//! Steps: drops a detached, expired partition, or stops managing it if `on_expiry = "keep"`.
+//!
+//! Both steps lock only the detached table, and fail at once if any other session uses it.
+
+use super::{attach, detach};
+use crate::service::{
+    error::{ErrorKind, Result},
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        History, Kind, Part, Session, Sql, WaitsFor,
+        ddl::{comments, lock_limits, triggers},
+        store::partitions,
+    },
+};
+
+pub(crate) const DROP: Kind = Kind {
+    retries: 1,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Summary("dropped"),
+};
+
+pub(crate) const KEEP: Kind = Kind {
+    history: History::Summary("detached and kept"),
+    ..DROP
+};
+
+pub(crate) async fn drop_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    let mut statements = lock_limits::drop_table(&day.partition);
+    statements.push(partitions::delete(inbox, &day.partition));
+    check_and_execute(session, inbox, day, statements).await
+}
+
+pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    let table = &day.partition;
+    let mut statements = lock_limits::lock_if_unused(table);
+    statements.extend([triggers::drop_from(table), comments::unmark(table)]);
+    check_and_execute(session, inbox, day, statements).await
+}
+
+async fn check_and_execute(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &Target,
+    statements: Vec<Sql>,
+) -> Result<()> {
+    let all = [
+        detach::check_removal(&day.partition, inbox, false),
+        statements,
+    ]
+    .concat();
+    let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(all)).await;
+    // A row began to match `keep_while` during the detach. Reattach, so that workers can find it.
+    if matches!(&result, Err(error) if error.kind == ErrorKind::UnfinishedWork) {
+        attach::apply(session, inbox, day).await?;
+    }
+    result
+}

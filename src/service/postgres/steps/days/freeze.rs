@@ -1,0 +1,33 @@
+//! Step: freezes the rows of a day. It takes no lock that blocks an insert, an update or a read.
+
+use crate::service::{
+    error::Result,
+    inspect::Inbox,
+    plan::Target,
+    postgres::{
+        History, Kind, Part, Queue, Role, Script, Session, WaitsFor,
+        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
+        sql,
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: true,
+    history: History::Summary("froze"),
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    // Cleaning the index would read all of it, and truncating the file would block inserts.
+    let vacuum = sql!(
+        "vacuum (freeze, index_cleanup off, truncate off) {day}",
+        day = day.partition
+    );
+    let parts = vec![Part::Standalone(vacuum)];
+    let script = Script::new(Role::owner(&inbox.parent.owner), parts);
+    let _turn = session.wait_for_turn_to_scan(Queue::Freeze).await?;
+    session
+        .execute(&script.with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT))
+        .await
+}

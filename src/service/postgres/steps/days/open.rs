@@ -1,0 +1,51 @@
+//! Step: opens new days for inserts, by raising the upper limit of the default of `inbox_day`.
+//!
+//! An insert fails if its session has cached a list of partitions without the new day, which can
+//! happen after several attaches in a row. So the step waits for the sessions that use the inbox,
+//! and then invalidates their caches. It takes no lock that blocks an insert.
+
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    inbox::OpenDays,
+    inspect::Inbox,
+    postgres::{History, Kind, Session, WaitsFor, catalog, guard::Guard, sql},
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+/// Opens the days whose partitions are attached. Then fails if a planned day has no partition.
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDays) -> Result<()> {
+    let today = catalog::today(session).await?;
+    let mut guard = Guard::load(session, inbox.name()).await?;
+    let attached = guard.parent.attached_days();
+    guard
+        .change(session, |state| state.accept_days(&attached))
+        .await?;
+    guard.wait_for_active_sessions(session).await?;
+
+    let days = guard.state.days_to_open(&attached, today);
+    // This no-op `alter table` makes every session reload its cached list of partitions.
+    let mut statements = vec![sql!(
+        "alter table only {inbox} alter inbox_day set statistics -1",
+        inbox = inbox.name()
+    )];
+    guard.state.open = days;
+    statements.extend(guard.save());
+    statements.push(guard.raise_latest_day());
+    session.execute_as(&guard.parent.owner, statements).await?;
+
+    let current = days.current(today);
+    let message = if days.last_day < planned.last_day {
+        format!("there is no partition after {}", days.last_day)
+    } else if !attached.contains(&current) {
+        format!("there is no partition for {current}")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorKind::Refused, message))
+}

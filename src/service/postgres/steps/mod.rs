@@ -1,0 +1,101 @@
+//! Applies the steps of a plan. Each kind of step has a file with its SQL, the locks that it takes,
+//! its retries and its event. ARCHITECTURE.md explains how to add one.
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+mod kind;
+mod store_policy;
+mod days {
+    pub(super) mod attach;
+    pub(super) mod close;
+    pub(super) mod create;
+    pub(super) mod detach;
+    pub(super) mod drop_or_keep;
+    pub(super) mod freeze;
+    pub(super) mod open;
+}
+mod repairs {
+    pub(super) mod match_parent;
+    pub(super) mod repair_guard;
+    pub(super) mod repair_triggers;
+    pub(super) mod reset_guard;
+    pub(super) mod restore_key;
+    pub(super) mod set_privileges;
+}
+
+use std::time::Instant;
+
+use self::{
+    days::{attach, close, create, detach, drop_or_keep, freeze, open},
+    repairs::{
+        match_parent, repair_guard, repair_triggers, reset_guard, restore_key, set_privileges,
+    },
+};
+use super::{Session, retries::Attempts};
+use crate::service::{error::Result, inspect::Inbox, plan::Action};
+
+pub(crate) use self::{
+    kind::{History, Kind},
+    repairs::{repair_guard::guard_repair_script, reset_guard::request_filter},
+};
+
+pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
+    match action {
+        Action::StorePolicy => store_policy::kind(inbox),
+        Action::Create(_) => create::KIND,
+        Action::Attach(day) => attach::kind(inbox, day),
+        Action::Open(_) => open::KIND,
+        Action::Filter { .. } => close::KIND,
+        Action::Detach(_) => detach::KIND,
+        Action::Finalize(_) => detach::FINALIZE,
+        Action::Drop(_) => drop_or_keep::DROP,
+        Action::Keep(_) => drop_or_keep::KEEP,
+        Action::Freeze(_) => freeze::KIND,
+        Action::SetPrivileges => set_privileges::KIND,
+        Action::Adjust { .. } => match_parent::KIND,
+        Action::RepairGuard => repair_guard::KIND,
+        Action::Reset { .. } => reset_guard::KIND,
+        Action::RepairChangeTrigger | Action::RepairCtidCheck => repair_triggers::KIND,
+        Action::RestoreKey(_) => restore_key::KIND,
+    }
+}
+
+pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
+    let Kind {
+        retries, waits_for, ..
+    } = kind(action, inbox);
+    let mut attempts = Attempts {
+        parent: &inbox.parent,
+        retries_left: retries,
+        waits_for,
+    };
+    loop {
+        let start = Instant::now();
+        match attempt(session, action, inbox).await {
+            Ok(()) => return Ok(()),
+            Err(error) => attempts.wait_after(session, start, error).await?,
+        }
+    }
+}
+
+async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
+    match action {
+        Action::StorePolicy => store_policy::apply(session, inbox).await,
+        Action::Create(day) => create::apply(session, inbox, day).await,
+        Action::Attach(day) => attach::apply(session, inbox, day).await,
+        Action::Open(days) => open::apply(session, inbox, *days).await,
+        Action::Filter { until } => close::apply(session, inbox, *until).await,
+        Action::Detach(day) => detach::apply(session, inbox, day).await,
+        Action::Finalize(day) => detach::finalize(session, inbox, day).await,
+        Action::Drop(day) => drop_or_keep::drop_day(session, inbox, day).await,
+        Action::Keep(day) => drop_or_keep::keep_day(session, inbox, day).await,
+        Action::Freeze(day) => freeze::apply(session, inbox, day).await,
+        Action::SetPrivileges => set_privileges::apply(session, inbox).await,
+        Action::Adjust { table } => match_parent::apply(session, inbox, table).await,
+        Action::RepairGuard => repair_guard::apply(session, inbox).await,
+        Action::Reset { reopen } => reset_guard::apply(session, inbox, *reopen).await,
+        Action::RepairChangeTrigger => repair_triggers::on_days(session, inbox).await,
+        Action::RepairCtidCheck => repair_triggers::on_parent(session, inbox).await,
+        Action::RestoreKey(day) => restore_key::apply(session, inbox, day).await,
+    }
+}

@@ -1,0 +1,43 @@
+//! Step: corrects one table's row-level security and replica identity to suit its inbox.
+//!
+//! The step blocks inserts for up to 100 ms, and fails at once if a dump is reading the table.
+
+use crate::service::{
+    error::Result,
+    inbox::QualifiedName,
+    inspect::Inbox,
+    postgres::{
+        History, Kind, Part, Session, WaitsFor,
+        ddl::{alter, lock_limits},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 4,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+pub(crate) async fn apply(
+    session: &mut Session,
+    inbox: &Inbox,
+    table: &QualifiedName,
+) -> Result<()> {
+    let mut statements = vec![lock_limits::yield_to_dump(table, inbox.name())];
+    statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
+    let adjustments = inbox.parent.adjustments();
+    for change in adjustments.iter().filter(|one| one.table == *table) {
+        statements.extend(
+            change
+                .row_security
+                .map(|is_on| alter::row_security(table, is_on)),
+        );
+        statements.extend(
+            change
+                .replica_identity
+                .map(|to| alter::replica_identity(table, to)),
+        );
+    }
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}

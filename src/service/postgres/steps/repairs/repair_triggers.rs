@@ -1,0 +1,37 @@
+//! Steps: restores the trigger on each partition that detects `truncate`, and the inbox's triggers
+//! that refuse changes by `ctid` alone. Inserts wait for up to 100 ms for each table.
+
+use crate::service::{
+    error::Result,
+    inspect::Inbox,
+    postgres::{
+        History, Kind, Part, Session, WaitsFor,
+        ddl::{lock_limits, schemas, triggers},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 4,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: false,
+    history: History::Repair,
+};
+
+pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    schemas::restore(session, inbox).await?;
+    let function = Part::Transaction(triggers::create_change_function(inbox));
+    lock_limits::execute(session, &inbox.parent, function).await?;
+    for day in inbox.days_without_change_trigger().unwrap_or_default() {
+        let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
+        statements.extend(triggers::create_on_day(inbox, day));
+        lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn on_parent(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    schemas::restore(session, inbox).await?;
+    let mut statements = lock_limits::lock_briefly(inbox.name(), "share row exclusive");
+    statements.extend(triggers::create_ctid_check(inbox));
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}

@@ -1,0 +1,53 @@
+//! Step: makes the guard search all partitions for duplicates, until a new filter is built.
+//!
+//! The step waits for the writers that may still trust the old filter. It blocks no insert.
+
+use crate::service::{
+    error::Result,
+    inbox::{Day, GuardState, QualifiedName},
+    inspect::Inbox,
+    postgres::{History, Kind, Session, WaitsFor, guard::Guard, sql},
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: false,
+    history: History::Routine,
+};
+
+/// Resets the guard. If a wrong clock has closed today to inserts too early, `reopen` is today's
+/// date, and the guard accepts rows for that day again.
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<Day>) -> Result<()> {
+    let mut guard = Guard::load(session, inbox.name()).await?;
+    let attached = guard.parent.attached_days();
+    let search_all_days = |state: &mut GuardState| {
+        state.filter = None;
+        state.accept_days(&attached);
+    };
+    guard.change(session, search_all_days).await?;
+    guard.wait_for_writers(session).await?;
+    if let Some(today) = reopen {
+        guard
+            .change(session, |state| state.accept_from(today))
+            .await?;
+        guard.wait_for_writers(session).await?;
+        (guard.state.open.first_open, guard.state.open.last_day) = (today, today);
+    }
+    // Lowering the sequence is safe, because no transaction relies on it now. The next filter build
+    // waits for those that saw the old value, and raises it to the latest day that has rows.
+    let lower = sql!(
+        "select setval({sequence}, {day})",
+        sequence = guard.names.sequence().quoted(),
+        day = guard.state.closed_before.number()
+    );
+    let statements = [guard.save(), vec![lower]].concat();
+    session.execute_as(&guard.parent.owner, statements).await
+}
+
+/// Lets the next run build a filter, even if maintenance is paused.
+pub(crate) async fn request_filter(session: &mut Session, inbox: &QualifiedName) -> Result<()> {
+    let request = |state: &mut GuardState| state.is_filter_requested = true;
+    let mut guard = Guard::load(session, inbox).await?;
+    guard.change(session, request).await
+}

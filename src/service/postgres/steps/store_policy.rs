@@ -1,0 +1,38 @@
+//! Step: stores the policy in the comment on the partition column, grants access to consumer roles,
+//! and compiles the `keep_while` condition. It takes no lock that blocks an insert.
+
+use super::{History, Kind};
+use crate::service::{
+    error::Result,
+    inbox::StoredPolicy,
+    inspect::Inbox,
+    postgres::{
+        Part, Session, WaitsFor,
+        ddl::{comments, lock_limits},
+    },
+};
+
+pub(super) fn kind(inbox: &Inbox) -> Kind {
+    // The stored policy includes bookkeeping, such as removed days. A change to that gets no event.
+    let is_same = |old: StoredPolicy| old.policy == *inbox.policy() && old.table == *inbox.name();
+    let is_routine = inbox.parent.stored_policy().is_some_and(is_same);
+    Kind {
+        retries: 1,
+        waits_for: WaitsFor::Users,
+        reads_whole_days: false,
+        history: if is_routine {
+            History::Routine
+        } else {
+            History::Policy
+        },
+    }
+}
+
+pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    lock_limits::execute(
+        session,
+        &inbox.parent,
+        Part::Transaction(comments::store_policy(inbox)),
+    )
+    .await
+}

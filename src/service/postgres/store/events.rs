@@ -1,0 +1,153 @@
+//! `inboxd.events`: the history of problems, repairs, runs, policies and operators' commands.
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+use strum::Display;
+use utoipa::ToSchema;
+
+use crate::service::{
+    error::Result,
+    inbox::QualifiedName,
+    postgres::{Sql, Store, sql},
+};
+
+const HISTORY_DAYS: u32 = 90;
+
+/// An entry in the history, such as a problem, a repair or an operator's command.
+#[derive(Debug, Clone, Default, Deserialize, Serialize, ToSchema)]
+pub(crate) struct Event {
+    pub(crate) id: i64,
+    pub(crate) at: DateTime<Utc>,
+    pub(crate) kind: EventKind,
+    pub(crate) level: Level,
+    /// The inboxes concerned. Empty if the event is about the whole database.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) inboxes: Vec<QualifiedName>,
+    /// A one-line summary of the event.
+    pub(crate) description: String,
+    pub(crate) detail: Option<String>,
+    /// The author of the event: a person, the name of an API token, or `inboxd`.
+    pub(crate) actor: String,
+    /// The reason that the actor gave.
+    pub(crate) reason: Option<String>,
+    /// The id of the maintenance run that caused the event.
+    pub(crate) run: Option<i64>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum EventKind {
+    ProblemBegan,
+    ProblemEnded,
+    Repair,
+    /// The end of a period in which messages may have been processed twice.
+    Exposure,
+    Run,
+    Policy,
+    #[default]
+    Command,
+}
+
+/// The log level of an event.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Level {
+    #[default]
+    Info,
+    Warning,
+    Error,
+}
+
+/// The author of a change and the reason for it, as the history records them.
+#[derive(Debug, Clone)]
+pub(crate) struct Audit {
+    /// The name of a person or of an API token.
+    pub(crate) actor: String,
+    pub(crate) reason: String,
+}
+
+/// By default, a change is attributed to inboxd itself.
+impl Default for Audit {
+    fn default() -> Self {
+        Self {
+            actor: "inboxd".into(),
+            reason: String::new(),
+        }
+    }
+}
+
+impl Store<'_> {
+    /// Returns events, newest first. A filter by inbox also keeps the database-wide events.
+    pub(crate) async fn events(
+        &mut self,
+        inbox: Option<&QualifiedName>,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<Event>> {
+        self.read(sql!(
+            "select id, at, kind, level, inboxes, description, detail, actor, reason, run
+             from inboxd.events
+             where id < {before} and (cardinality(inboxes) = 0 or {inbox} = any (inboxes))
+               is not false
+             order by id desc limit {limit}",
+            before = before.unwrap_or(i64::MAX),
+            inbox = inbox.map(ToString::to_string),
+            limit,
+        ))
+        .await
+    }
+}
+
+impl Event {
+    /// Creates an event by inboxd itself. Storing it assigns the id, and the time if `at` is unset.
+    pub(crate) fn new(kind: EventKind, inbox: Option<&QualifiedName>, description: String) -> Self {
+        Self {
+            kind,
+            level: match kind {
+                EventKind::Exposure => Level::Error,
+                EventKind::Repair => Level::Warning,
+                _ => Level::Info,
+            },
+            inboxes: Vec::from_iter(inbox.cloned()),
+            description,
+            actor: Audit::default().actor,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn by(mut self, audit: &Audit) -> Self {
+        self.actor.clone_from(&audit.actor);
+        self.reason = Some(audit.reason.clone()).filter(|reason| !reason.is_empty());
+        self
+    }
+
+    /// Returns the `insert` for this event. Append a `where` clause to make it conditional.
+    pub(crate) fn insert(&self) -> Sql {
+        sql!(
+            "insert into inboxd.events (at, {columns})
+             select coalesce(nullif(at, 'epoch'), clock_timestamp()), {columns}
+             from json_populate_record(null::inboxd.events, {event})",
+            columns = sql!("kind, level, inboxes, description, detail, actor, reason, run"),
+            event = Sql::json(self),
+        )
+    }
+
+    /// Returns text such as `by alice: “audit”`, or `None` if inboxd acted by itself.
+    pub(crate) fn attribution(&self) -> Option<String> {
+        match &self.reason {
+            Some(reason) => Some(format!("by {}: “{reason}”", self.actor)),
+            None => (self.actor != Audit::default().actor).then(|| format!("by {}", self.actor)),
+        }
+    }
+}
+
+pub(crate) fn prune() -> Sql {
+    sql!(
+        "delete from inboxd.events where at < now() - {HISTORY_DAYS} * interval '1 day';
+         delete from inboxd.runs where started_at < now() - {HISTORY_DAYS} * interval '1 day'
+           and id < (select max(id) from inboxd.runs)",
+        HISTORY_DAYS
+    )
+}

@@ -1,0 +1,41 @@
+//! `inboxd.pause`: holds one row while an operator has paused maintenance.
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::service::{
+    error::Result,
+    postgres::{Sql, Store, advisory_locks::PAUSE_LOCK, sql},
+};
+
+/// A pause of the maintenance.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub(crate) struct Pause {
+    /// The time at which maintenance resumes automatically.
+    pub(crate) until: DateTime<Utc>,
+    pub(crate) reason: String,
+}
+
+impl Store<'_> {
+    pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {
+        let query = sql!("select until, reason from inboxd.pause where until > now()");
+        Ok(self.read(query).await?.pop())
+    }
+}
+
+/// Stores the pause, after waiting for any partition drop in progress. Later drops see the pause.
+pub(crate) fn save(Pause { until, reason }: &Pause) -> Sql {
+    sql!(
+        "insert into inboxd.pause (until, reason)
+         select {until}, {reason} from pg_advisory_xact_lock({PAUSE_LOCK})
+         on conflict (only_row) do update set until = excluded.until, reason = excluded.reason",
+        until,
+        reason,
+        PAUSE_LOCK,
+    )
+}
+
+pub(crate) fn delete() -> Sql {
+    sql!("delete from inboxd.pause")
+}

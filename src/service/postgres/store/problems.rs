@@ -1,0 +1,101 @@
+//! `inboxd.problems`: the open problems, and open exposures (periods when duplicates can get in).
+//!
+//! An event is inserted only by the statement that changes a row here, so two inboxd processes that
+//! see the same change record it once.
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+
+use crate::service::{
+    error::Result,
+    inbox::QualifiedName,
+    inspect::Inbox,
+    postgres::{Event, Level, Sql, Store, sql},
+};
+
+const EXPOSURE: &str = "exposure/";
+
+/// The start time of an exposure, if it is unknown since when duplicates could get in.
+pub(crate) const UNKNOWN_TIME: DateTime<Utc> = DateTime::UNIX_EPOCH;
+
+/// An unresolved problem, or an exposure: a period in which an inbox may accept duplicates.
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
+pub(crate) struct OpenProblem {
+    pub(crate) key: String,
+    pub(crate) inbox: Option<QualifiedName>,
+    /// The problem in one line without the name of the inbox, or the cause of the exposure.
+    pub(crate) title: String,
+    pub(crate) since: DateTime<Utc>,
+    /// The log level of the event that reports the start of the problem.
+    #[serde(skip)]
+    pub(crate) level: Level,
+    /// The problem's consequence and remedy, for the event that reports its start.
+    #[serde(skip)]
+    pub(crate) detail: String,
+}
+
+impl OpenProblem {
+    pub(crate) fn exposure(inbox: &Inbox, cause: String, since: DateTime<Utc>) -> Self {
+        Self {
+            key: exposure_key(inbox),
+            inbox: Some(inbox.name().clone()),
+            title: cause,
+            since,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_exposure(&self) -> bool {
+        self.key.starts_with(EXPOSURE)
+    }
+
+    /// Whether two rows describe the same problem in different inboxes. Never true for exposures.
+    pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
+        (self.since, &self.title, &self.detail) == (other.since, &other.title, &other.detail)
+            && !self.is_exposure()
+    }
+}
+
+/// The key contains the inbox's id and not its name, so that renaming the inbox keeps the row.
+pub(crate) fn exposure_key(inbox: &Inbox) -> String {
+    format!("{EXPOSURE}{}", inbox.stored.id)
+}
+
+impl Store<'_> {
+    pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>> {
+        self.read(sql!(
+            "select key, inbox, title, since from inboxd.problems order by since, title"
+        ))
+        .await
+    }
+}
+
+pub(crate) fn begin(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
+    let insert = sql!(
+        "insert into inboxd.problems (key, inbox, title, since)
+         select key, inbox, title, since from json_populate_recordset(null::inboxd.problems, {rows})
+         on conflict do nothing",
+        rows = Sql::json(&problems),
+    );
+    with_event(insert, event)
+}
+
+pub(crate) fn end(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
+    let keys = Vec::from_iter(problems.iter().map(|problem| &problem.key));
+    with_event(
+        sql!("delete from inboxd.problems where key in ({keys})", keys),
+        event,
+    )
+}
+
+/// Extends a statement so that it also inserts the event, but only if it changed a row.
+fn with_event(change: Sql, event: Option<&Event>) -> Sql {
+    let Some(event) = event.map(Event::insert) else {
+        return change;
+    };
+    sql!(
+        "with changed as ({change} returning 1) {event} where exists (table changed)",
+        change,
+        event
+    )
+}

@@ -1,0 +1,136 @@
+//! `inboxd.runs`: the steps of each maintenance run. Rows are kept for 90 days, like events.
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::service::{
+    error::{Error, Result},
+    inbox::Wraparound,
+    plan::Step,
+    postgres::{Sql, Store, sql},
+};
+
+const COLUMNS: &str = "id, started_at, finished_at, steps, error, case
+    when error is not null then 'failed' when finished_at is null then 'running' else 'finished'
+  end as state";
+
+/// A run of the maintenance.
+#[derive(Debug, Clone, Default, Deserialize, Serialize, ToSchema)]
+pub(crate) struct RunRecord {
+    pub(crate) id: i64,
+    /// `running`, `finished` or `failed`. A run that was killed stays `running`. A run has finished
+    /// even if some of its steps have failed.
+    pub(crate) state: String,
+    pub(crate) started_at: DateTime<Utc>,
+    /// When the run ended. `None` while it is running, or if it was killed.
+    pub(crate) finished_at: Option<DateTime<Utc>>,
+    /// The steps, each with its outcome.
+    #[schema(value_type = Vec<Object>)]
+    pub(crate) steps: Vec<StepRecord>,
+    /// The error that ended the run early.
+    #[schema(value_type = Option<Object>)]
+    pub(crate) error: Option<Error>,
+}
+
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct StepRecord {
+    #[serde(flatten)]
+    pub(crate) step: Step,
+    pub(crate) outcome: StepOutcome,
+    /// The retry schedule. Set only if the step failed and is too costly to retry at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retry: Option<Retry>,
+}
+
+/// When the service tries a failed step again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Retry {
+    /// The number of attempts that have failed in a row.
+    pub(crate) failures: u32,
+    pub(crate) at: DateTime<Utc>,
+}
+
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum StepOutcome {
+    Done,
+    /// The step failed, and a later run tries it again.
+    Failed(Error),
+    /// The day was not removed, because a row matches `keep_while`. A later run checks again.
+    Kept(Error),
+}
+
+impl StepRecord {
+    pub(crate) fn error(&self) -> Option<&Error> {
+        match &self.outcome {
+            StepOutcome::Done => None,
+            StepOutcome::Failed(error) | StepOutcome::Kept(error) => Some(error),
+        }
+    }
+}
+
+impl Store<'_> {
+    pub(crate) async fn begin_run(&mut self) -> Result<i64> {
+        let insert = sql!("insert into inboxd.runs default values returning id");
+        self.session.fetch_value(&self.role, insert).await
+    }
+
+    pub(crate) async fn finish_run(
+        &mut self,
+        id: i64,
+        steps: &[StepRecord],
+        error: Option<&Error>,
+    ) -> Result<RunRecord> {
+        let update = sql!(
+            "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps},
+             error = {error}
+             where id = {id} returning {columns}",
+            columns = sql!(COLUMNS),
+            id,
+            steps = Sql::json(&steps),
+            error = error.map(Sql::json),
+        );
+        self.session.fetch_one(&self.role, update).await
+    }
+
+    pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>> {
+        Ok(self.runs_where(sql!("id = {id}", id), 1).await?.pop())
+    }
+
+    pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>> {
+        let finished = sql!("finished_at is not null");
+        Ok(self.runs_where(finished, 1).await?.pop())
+    }
+
+    /// The latest runs, newest first, without those that had nothing to do.
+    pub(crate) async fn runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
+        let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
+        self.runs_where(had_work, limit).await
+    }
+
+    /// Measures the server's rate of transactions from the ids that earlier runs have used. It takes
+    /// the busiest period that ends now, and lasts from about a day to a week.
+    pub(crate) async fn wraparound(&mut self) -> Result<Option<Wraparound>> {
+        let query = sql!(
+            "select current_setting('autovacuum_freeze_max_age')::bigint as max_age,
+               (age(xmin) * 86400.0 / seconds)::bigint as transactions_per_day,
+               seconds::bigint as measured_seconds
+             from inboxd.runs, extract(epoch from now() - finished_at) as seconds
+             where finished_at between now() - interval '7 days' and now() - interval '20 hours'
+               and xmin::text::bigint > 2  -- lower ids are special, and have no age
+             order by 2 desc limit 1"
+        );
+        Ok(self.read(query).await?.pop())
+    }
+
+    async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>> {
+        self.read(sql!(
+            "select {columns} from inboxd.runs where {condition} order by id desc limit {limit}",
+            columns = sql!(COLUMNS),
+            condition,
+            limit,
+        ))
+        .await
+    }
+}

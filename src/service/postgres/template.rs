@@ -1,0 +1,180 @@
+//! Builds SQL text from a constant template, and quotes each value according to its type.
+//!
+//! To prevent SQL injection, a string always becomes a literal. Only name types become identifiers.
+
+use std::{collections::BTreeSet, fmt, time::Duration};
+
+use chrono::{DateTime, Utc};
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::name::quote;
+use crate::service::inbox::{Day, Identifier, QualifiedName};
+
+/// The dollar quote of all templates. It is made longer if a value contains it.
+const DOLLAR_QUOTE: &str = "$body$";
+
+/// An SQL statement or fragment in which all values are already quoted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
+pub(crate) struct Sql(String);
+
+/// Fills in a template: `sql!("drop table {table}", table)`, or with `table = expression`.
+macro_rules! sql {
+    (@value $name:ident) => { $name };
+    (@value $name:ident $value:expr) => { $value };
+    ($template:expr $(, $name:ident $(= $value:expr)?)* $(,)?) => {
+        $crate::service::postgres::Sql::render($template, &[$((
+            stringify!($name),
+            $crate::service::postgres::ToSql::to_sql(&$crate::service::postgres::sql!(@value $name $($value)?)),
+        )),*])
+    };
+}
+
+macro_rules! sql_file {
+    ($path:literal) => {
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/sql/", $path, ".sql"))
+    };
+}
+
+pub(crate) use {sql, sql_file};
+
+impl Sql {
+    /// Replaces each `{name}` in one pass, so that a value is never taken for a placeholder.
+    pub(crate) fn render(template: &'static str, values: &[(&str, Self)]) -> Self {
+        let mut dollar_quote = DOLLAR_QUOTE.to_owned();
+        while values
+            .iter()
+            .any(|(_, value)| value.0.contains(&dollar_quote))
+        {
+            dollar_quote.insert(1, '_');
+        }
+        let template = template.trim_end().replace(DOLLAR_QUOTE, &dollar_quote);
+        let mut parts = template.split('{');
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let placeholder = part.split_once('}').and_then(|(name, rest)| {
+                let (_, value) = values.iter().find(|(known, _)| *known == name)?;
+                Some([value.0.as_str(), rest])
+            });
+            text.extend(placeholder.unwrap_or(["{", part]));
+        }
+        Self(text)
+    }
+
+    pub(crate) fn join(
+        parts: impl IntoIterator<Item = impl ToSql>,
+        separator: &'static str,
+    ) -> Self {
+        let parts: Vec<String> = parts.into_iter().map(|part| part.to_sql().0).collect();
+        Self(parts.join(separator))
+    }
+
+    /// Statements that set `inboxd.<name>` for the rest of the transaction.
+    pub(crate) fn settings(values: &[(&str, String)]) -> Self {
+        let set = |(name, value): &(&str, String)| {
+            sql!(
+                "set local inboxd.{name} = {value};",
+                name = Identifier((*name).into()),
+                value
+            )
+        };
+        Self::join(values.iter().map(set), "\n")
+    }
+
+    /// Formats numbers as a PostgreSQL array, such as `{1, 2}`.
+    pub(crate) fn array(numbers: Vec<impl ToSql>) -> String {
+        format!("{{{}}}", numbers.to_sql())
+    }
+
+    pub(crate) fn json(value: &impl Serialize) -> Self {
+        serde_json::json!(value).to_string().to_sql()
+    }
+
+    /// Takes SQL text without quoting it. Only for trusted text, such as `pg_get_indexdef` returns.
+    pub(crate) fn from_catalog(definition: &str) -> Self {
+        Self(definition.to_owned())
+    }
+}
+
+impl fmt::Display for Sql {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub(crate) trait ToSql {
+    fn to_sql(&self) -> Sql;
+}
+
+impl ToSql for str {
+    /// Quotes safely with any `standard_conforming_strings`. An escaped NUL makes the server fail.
+    fn to_sql(&self) -> Sql {
+        let escaped = self
+            .replace('\\', r"\\")
+            .replace('\0', r"\000")
+            .replace('\'', "''");
+        let prefix = if escaped.contains('\\') { "E" } else { "" };
+        Sql(format!("{prefix}'{escaped}'"))
+    }
+}
+
+macro_rules! to_sql {
+    ($($($type:ty),+ => |$value:ident| $sql:expr;)+) => {$($(
+        impl ToSql for $type {
+            fn to_sql(&self) -> Sql {
+                let $value = self;
+                $sql
+            }
+        }
+    )+)+};
+}
+
+to_sql! {
+    Sql => |sql| sql.clone();
+    Identifier => |name| Sql(quote(&name.0));
+    QualifiedName => |name| Sql(name.quoted());
+    bool, i32, i64, u32 => |number| Sql(number.to_string());
+    // A duration is written in milliseconds, the unit of PostgreSQL's timeout settings.
+    Duration => |duration| Sql(duration.as_millis().to_string());
+    String, Uuid => |text| text.to_string().as_str().to_sql();
+    DateTime<Utc> => |instant| instant.to_rfc3339().to_sql();
+    Day => |day| Sql(format!("'{day}'::pg_catalog.date"));
+}
+
+impl<T: ToSql + ?Sized> ToSql for &T {
+    fn to_sql(&self) -> Sql {
+        (**self).to_sql()
+    }
+}
+
+impl<T: ToSql> ToSql for Option<T> {
+    fn to_sql(&self) -> Sql {
+        self.as_ref().map_or_else(|| sql!("null"), T::to_sql)
+    }
+}
+
+impl<T: ToSql> ToSql for Vec<T> {
+    fn to_sql(&self) -> Sql {
+        Sql::join(self, ", ")
+    }
+}
+
+impl<T: ToSql> ToSql for BTreeSet<T> {
+    fn to_sql(&self) -> Sql {
+        Sql::join(self, ", ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_ends_no_quote_and_is_no_placeholder() {
+        let (name, text) = (Identifier(r#"a"{text}$body$"#.into()), r"b'\{name}");
+        assert_eq!(
+            sql!("do $body$ {name} {text} '{}' $body$", name, text).to_string(),
+            r#"do $_body$ "a""{text}$body$" E'b''\\{name}' '{}' $_body$"#
+        );
+    }
+}

@@ -1,0 +1,67 @@
+//! Exponential backoff for maintenance steps whose failed attempts are expensive.
+//!
+//! Without it, a filter table that does not fit on the disk would fill the disk every minute. Retry
+//! times are stored with the run, so they survive a restart. Manual runs ignore them.
+
+use std::time::Duration;
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use crate::service::{
+    error::{Error, ErrorKind},
+    plan::Step,
+    postgres::{Kind, StepRecord, store::runs::Retry},
+};
+
+const FIRST_PAUSE: TimeDelta = TimeDelta::minutes(2);
+const LONGEST_PAUSE: TimeDelta = TimeDelta::hours(2);
+
+/// The longest backoff for steps that scan no partitions. Inserts may need them, as with an attach.
+const LONGEST_URGENT_PAUSE: TimeDelta = TimeDelta::minutes(8);
+
+/// A step that timed out faster than this only waited for a lock, so it gets no backoff.
+const LONG_ATTEMPT: Duration = Duration::from_secs(60);
+
+/// When to retry a failed step. `None` if the attempt was cheap, so the next run may retry it.
+pub(crate) fn after_failure(
+    step: &Step,
+    kind: &Kind,
+    error: &Error,
+    took: Duration,
+    last_run: &[StepRecord],
+    now: DateTime<Utc>,
+) -> Option<Retry> {
+    let longest = if kind.reads_whole_days {
+        LONGEST_PAUSE
+    } else {
+        LONGEST_URGENT_PAUSE
+    };
+    let is_costly = match error.kind {
+        ErrorKind::Busy => took >= LONG_ATTEMPT,
+        ErrorKind::InvalidData => true,
+        _ => kind.reads_whole_days,
+    };
+    let earlier = find(step, last_run).map_or(0, |(_, retry)| retry.failures);
+    let pause = (FIRST_PAUSE * 2_i32.pow(earlier.min(10))).min(longest);
+    is_costly.then(|| Retry {
+        failures: earlier.saturating_add(1),
+        at: now + pause,
+    })
+}
+
+/// Returns the step's last failure if its backoff has not ended yet.
+pub(crate) fn postponed<'a>(
+    step: &Step,
+    last_run: &'a [StepRecord],
+    now: DateTime<Utc>,
+) -> Option<&'a StepRecord> {
+    let (record, retry) = find(step, last_run)?;
+    // Ignore a retry time beyond the longest backoff: it was set by a clock that was ahead.
+    (now < retry.at && retry.at <= now + LONGEST_PAUSE).then_some(record)
+}
+
+fn find<'a>(step: &Step, records: &'a [StepRecord]) -> Option<(&'a StepRecord, Retry)> {
+    let is_same = |other: &Step| other.inbox == step.inbox && other.action == step.action;
+    let mut same = records.iter().filter(|record| is_same(&record.step));
+    same.find_map(|record| Some((record, record.retry?)))
+}

@@ -1,0 +1,65 @@
+//! The connection settings, scope and state that runs and commands share for one database.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use chrono::{DateTime, Utc};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use crate::service::{
+    inbox::{QualifiedName, Scope},
+    postgres::{Audit, Database, Event, EventKind, Sql},
+};
+
+/// A database that this process maintains. Clones share the same in-memory state.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) database: Database,
+    pub(crate) scope: Scope,
+    pub(crate) audit: Audit,
+    /// Cancelled on shutdown. A run then starts no further step.
+    pub(crate) stop: CancellationToken,
+    memory: Arc<Mutex<Memory>>,
+}
+
+/// State that this process keeps in memory only, by inbox id.
+#[derive(Default)]
+pub(super) struct Memory {
+    /// The inboxes whose stored policy this process has already updated with its own settings.
+    pub(super) configured: HashSet<Uuid>,
+    /// When each inbox was last seen to refuse all duplicates. The service checks every few
+    /// seconds, so this is more recent than the time that the last run stored.
+    pub(super) exact_at: HashMap<Uuid, DateTime<Utc>>,
+}
+
+impl Context {
+    pub(crate) fn new(database: Database, scope: Scope, stop: CancellationToken) -> Self {
+        Self {
+            database,
+            scope,
+            audit: Audit::default(),
+            stop,
+            memory: Arc::default(),
+        }
+    }
+
+    /// Limits the context to one inbox. `None` selects all inboxes.
+    pub(crate) fn limited_to(mut self, inbox: Option<QualifiedName>) -> Self {
+        self.scope.only = inbox;
+        self
+    }
+
+    /// The statement that records a command in the history, with its author and reason.
+    pub(crate) fn event(&self, inbox: Option<&QualifiedName>, description: String) -> Sql {
+        Event::new(EventKind::Command, inbox, description)
+            .by(&self.audit)
+            .insert()
+    }
+
+    pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,40 @@
+//! Recreates the schema `inboxd` if it was lost, so that existing inboxes keep getting partitions.
+
+use tokio_util::sync::CancellationToken;
+
+use crate::service::{
+    error::{ErrorKind, Result},
+    inspect::Parent,
+    postgres::{Session, Store, advisory_locks, catalog},
+};
+
+/// Creates or upgrades the schema `inboxd`, but only if the database already has an inbox.
+pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> Result<()> {
+    match Store::open(session).await {
+        Err(error) if error.kind == ErrorKind::NotInitialized => {}
+        store => return store.map(drop),
+    }
+    let tables = own_inboxes(session).await?;
+    if !tables.is_empty() && advisory_locks::acquire_run_lock_unless(session, stop).await? {
+        Store::install(session, &Vec::from_iter(&tables)).await?;
+    }
+    Ok(())
+}
+
+/// The inbox tables whose owner this session can `set role` to, the oldest first.
+pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
+    let mut tables = catalog::tables(session, &[]).await?.tables;
+    // Any role can put inboxd's comment on its own table. That must not trick a superuser's inboxd
+    // into creating the schema `inboxd` for an unprivileged role.
+    let is_superuser = session.backend.login.is_superuser;
+    let is_trusted = |table: &Parent| {
+        !is_superuser || table.owner_may_create_schemas || table.owner_may_use_control_schema
+    };
+    tables.retain(|table| {
+        table.is_managed()
+            && table.partition_by().is_some()
+            && table.owner.is_available
+            && is_trusted(table)
+    });
+    Ok(tables)
+}

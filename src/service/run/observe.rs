@@ -1,0 +1,167 @@
+//! Reads everything that planning and health checks need. It changes nothing in the database.
+
+use std::collections::HashSet;
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use super::Context;
+use crate::service::{
+    error::{Error, Result},
+    inbox::{Advice, Scope, Wraparound},
+    inspect::{Candidates, Inbox, Parent, Remembered, UnusableTable, discover},
+    plan::{self, Conditions},
+    postgres::{
+        Pause, Session, Store,
+        catalog::{self, ServerState},
+    },
+};
+
+/// No partition is removed while the host's and the database's clocks differ by more than this.
+const CLOCK_TOLERANCE: TimeDelta = TimeDelta::minutes(5);
+
+/// The state of the server and of its inboxes at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Observation {
+    /// The time of the observation, by the database's clock.
+    pub(crate) now: DateTime<Utc>,
+    pub(crate) server: ServerState,
+    /// `None` until the history of runs covers a day.
+    pub(crate) wraparound: Option<Wraparound>,
+    pub(crate) pause: Option<Pause>,
+    pub(crate) inboxes: Vec<Inbox>,
+    pub(crate) unusable_tables: Vec<UnusableTable>,
+}
+
+/// The catalog facts and the rows of the schema `inboxd`. They are expensive to read and change
+/// only with DDL, a run or a command, so health checks cache them.
+#[derive(Clone)]
+pub(crate) struct Metadata {
+    candidates: Candidates,
+    remembered: Remembered,
+    wraparound: Option<Wraparound>,
+}
+
+impl Context {
+    pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
+        let server = catalog::server_state(session).await?;
+        let metadata = Metadata::read(session, &self.scope).await?;
+        metadata.observe(session, self, server).await
+    }
+
+    /// Connects, and returns the inbox that the command names, or else the database's only inbox.
+    pub(crate) async fn open_inbox(&self) -> Result<(Session, Inbox)> {
+        let mut session = self.database.connect().await?;
+        let inbox = self.observe(&mut session).await?.only_inbox(&self.scope)?;
+        Ok((session, inbox))
+    }
+}
+
+impl Metadata {
+    pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
+        let mut store = Store::open(session).await?;
+        let mut remembered = Remembered {
+            inboxes: store.inboxes().await?,
+            partitions: store.partitions().await?,
+            configured: HashSet::new(),
+        };
+        let wraparound = store.wraparound().await?;
+        let mut names = scope.named_tables();
+        names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
+        let candidates = catalog::tables(session, &names).await?;
+        // An undo may have removed an empty day between the two reads. That day is not lost.
+        let mut guards = candidates.tables.iter().filter_map(Parent::guard_state);
+        if guards.any(|guard| guard.is_pinned) {
+            remembered.partitions = Store::open(session).await?.partitions().await?;
+        }
+        Ok(Self {
+            candidates,
+            remembered,
+            wraparound,
+        })
+    }
+
+    /// Read `server` before the metadata, so the observation is not dated later than its facts.
+    pub(crate) async fn observe(
+        mut self,
+        session: &mut Session,
+        context: &Context,
+        server: ServerState,
+    ) -> Result<Observation> {
+        let now = server.now;
+        self.remembered.configured = context.memory().configured.clone();
+        let (inboxes, unusable_tables) =
+            discover(self.candidates, self.remembered, &context.scope, now);
+        let mut observation = Observation {
+            now,
+            server,
+            wraparound: self.wraparound,
+            pause: Store::open(session).await?.pause().await?,
+            inboxes,
+            unusable_tables,
+        };
+        let conditions = observation.conditions();
+        for inbox in &mut observation.inboxes {
+            inbox.stored.removed_until = plan::removed_until(inbox, conditions);
+            if inbox.exposure(now).is_none() {
+                context.memory().exact_at.insert(inbox.stored.id, now);
+            }
+        }
+        Ok(observation)
+    }
+}
+
+impl Observation {
+    /// The difference between the clocks of database and host, if it is beyond the tolerance.
+    pub(crate) fn clock_difference(&self) -> Option<TimeDelta> {
+        Some((self.server.now - self.server.host_time).abs()).filter(|by| *by > CLOCK_TOLERANCE)
+    }
+
+    pub(crate) fn conditions(&self) -> Conditions {
+        Conditions {
+            is_paused: self.pause.is_some(),
+            ..self.conditions_without_pause()
+        }
+    }
+
+    /// Ignores a pause, so that health checks and `inboxd plan` still show the steps that are due.
+    pub(crate) fn conditions_without_pause(&self) -> Conditions {
+        Conditions {
+            clocks_agree: self.clock_difference().is_none(),
+            // Without the server's statistics, a run could not tell which days it has frozen.
+            wraparound: self.wraparound.filter(|_| self.server.counts_rows),
+            ..Conditions::at(self.now)
+        }
+    }
+
+    pub(crate) fn advice(&self) -> Vec<Advice> {
+        // The days of a distributed inbox age with the transactions of other servers.
+        let local = self
+            .inboxes
+            .iter()
+            .filter(|one| !one.parent.is_distributed());
+        let policies = local.map(|inbox| (inbox.name(), inbox.policy()));
+        self.wraparound
+            .map_or(Vec::new(), |server| server.advise(policies))
+    }
+
+    /// Fails unless exactly one inbox was observed within the scope.
+    pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox> {
+        if self.inboxes.len() > 1 {
+            let names = Vec::from_iter(self.inboxes.iter().map(|inbox| inbox.name().to_string()));
+            let text = format!(
+                "there are several inboxes: add --inbox with one of {}",
+                names.join(", ")
+            );
+            return Err(Error::invalid(text));
+        }
+        self.inboxes.pop().ok_or_else(|| {
+            Error::not_found(match (self.unusable_tables.first(), &scope.only) {
+                (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
+                (None, Some(name)) => format!("{name} is not an inbox; `inboxd status` lists them"),
+                (None, None) => {
+                    "this database has no inbox; run `inboxd init` or `inboxd adopt`".into()
+                }
+            })
+        })
+    }
+}

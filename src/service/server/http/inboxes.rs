@@ -1,0 +1,203 @@
+//! The HTTP endpoints that show and change inboxes and their partitions.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{Extension, Json, http::StatusCode};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{
+    access::Authorized,
+    error::{Answer, ApiError},
+    extract::{Body, Path, Query, ReasonQuery},
+};
+use crate::service::{
+    commands::{acknowledge, hold, policy, unmanage},
+    health::{InboxView, PartitionView, Snapshot, Status},
+    inbox::{Day, Identifier, Policy, QualifiedName, Settings},
+    server::managed_database::{Databases, snapshots},
+};
+
+/// A response that contains a list of results.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Items<T> {
+    pub(super) items: Vec<T>,
+}
+
+/// The operator's reason for a change. It is recorded in the history.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub(super) struct Reason {
+    reason: String,
+}
+
+/// Returns the latest health check: the overall status, the problems and all inboxes.
+#[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
+pub(super) async fn status(database: Authorized) -> Answer<Json<Arc<Snapshot>>> {
+    Ok(Json(database.snapshot().await?))
+}
+
+/// The state of all databases.
+#[derive(Serialize, ToSchema)]
+pub(super) struct StatusOfAll {
+    /// The worst status of any database.
+    status: Status,
+    /// The latest health check of each database, by its name.
+    #[schema(value_type = BTreeMap<String, Snapshot>)]
+    databases: BTreeMap<String, Arc<Snapshot>>,
+}
+
+/// Returns the latest health check of each database.
+#[utoipa::path(get, path = "/v1/status", responses((status = 200, body = StatusOfAll)))]
+pub(super) async fn status_of_all(all: Extension<Databases>) -> Answer<Json<StatusOfAll>> {
+    let databases = snapshots(&all).await?;
+    let status = Status::of(databases.values().flat_map(|snapshot| &snapshot.problems));
+    Ok(Json(StatusOfAll { status, databases }))
+}
+
+/// Lists all inboxes.
+#[utoipa::path(get, path = "/v1/inboxes", responses((status = 200, body = Items<InboxView>)))]
+pub(super) async fn list(database: Authorized) -> Answer<Json<Items<InboxView>>> {
+    let items = database.snapshot().await?.inboxes.clone();
+    Ok(Json(Items { items }))
+}
+
+/// Returns one inbox with its health, settings and partitions.
+#[utoipa::path(
+    get, path = "/v1/inboxes/{name}", params(("name" = String, Path)),
+    responses((status = 200, body = InboxView))
+)]
+pub(super) async fn read(
+    database: Authorized,
+    Path(name): Path<QualifiedName>,
+) -> Answer<Json<InboxView>> {
+    let snapshot = database.snapshot().await?;
+    let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == name);
+    let missing = || ApiError::not_found(format!("There is no inbox {name}"));
+    inbox.cloned().map(Json).ok_or_else(missing)
+}
+
+/// Lists the partitions of an inbox, including those that are missing.
+#[utoipa::path(
+    get, path = "/v1/inboxes/{name}/partitions", params(("name" = String, Path)),
+    responses((status = 200, body = Items<PartitionView>))
+)]
+pub(super) async fn partitions(
+    database: Authorized,
+    name: Path<QualifiedName>,
+) -> Answer<Json<Items<PartitionView>>> {
+    let items = read(database, name).await?.0.partitions;
+    Ok(Json(Items { items }))
+}
+
+/// Puts a day's partition on hold, so that it is not removed when it expires.
+#[utoipa::path(
+    put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
+    params(("name" = String, Path), ("day" = String, Path)),
+    request_body = Reason, responses((status = 200, body = Reason))
+)]
+pub(super) async fn hold_day(
+    database: Authorized,
+    Path((name, day)): Path<(QualifiedName, Day)>,
+    Body(body): Body<Reason>,
+) -> Answer<Json<Reason>> {
+    let context = database.context(Some(name), &body.reason);
+    database.change(hold::hold(&context, day)).await?;
+    Ok(Json(body))
+}
+
+/// Releases the hold on a day's partition, so that it is removed when it expires.
+#[utoipa::path(
+    delete, path = "/v1/inboxes/{name}/partitions/{day}/hold",
+    params(("name" = String, Path), ("day" = String, Path), ReasonQuery), responses((status = 204))
+)]
+pub(super) async fn release_day(
+    database: Authorized,
+    Path((name, day)): Path<(QualifiedName, Day)>,
+    Query(query): Query<ReasonQuery>,
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), query.reason);
+    database.change(hold::release(&context, day)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Acknowledges that a day's messages are lost, so that the loss is no longer reported.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/partitions/{day}/acknowledge",
+    params(("name" = String, Path), ("day" = String, Path)),
+    request_body = Reason, responses((status = 204))
+)]
+pub(super) async fn acknowledge_day(
+    database: Authorized,
+    Path((name, day)): Path<(QualifiedName, Day)>,
+    Body(body): Body<Reason>,
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), body.reason);
+    database
+        .change(acknowledge::lost_days(&context, &[day]))
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Ends the warning about a publication, by confirming that its readers can handle the inbox.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
+    params(("name" = String, Path), ("publication" = String, Path)),
+    request_body = Reason, responses((status = 204))
+)]
+pub(super) async fn acknowledge_publication(
+    database: Authorized,
+    Path((name, publication)): Path<(QualifiedName, Identifier)>,
+    Body(body): Body<Reason>,
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), body.reason);
+    database
+        .change(acknowledge::publication(&context, &publication))
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Changes the settings given in the body, such as `{"retention": "30d"}`. Returns the new policy.
+#[utoipa::path(
+    patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
+    request_body = Object, responses((status = 200, body = Object))
+)]
+pub(super) async fn change_policy(
+    database: Authorized,
+    Path(name): Path<QualifiedName>,
+    Query(query): Query<ReasonQuery>,
+    Body(settings): Body<Settings>,
+) -> Answer<Json<Policy>> {
+    // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
+    if settings.keep_while.iter().any(|sql| !sql.is_empty()) {
+        return Err(ApiError::invalid(
+            "keep_while is SQL: set it with `inboxd run --keep-while`",
+        ));
+    }
+    if settings.table.is_some()
+        || settings.partition_by.is_some()
+        || settings.partition_schema.is_some()
+    {
+        return Err(ApiError::invalid(
+            "table, partition_by and partition_schema cannot be changed",
+        ));
+    }
+    let context = database.context(Some(name), query.reason);
+    Ok(Json(
+        database.change(policy::change(&context, settings)).await?,
+    ))
+}
+
+/// Stops maintaining an inbox. The table, its messages and its duplicate detection remain.
+#[utoipa::path(
+    delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), ReasonQuery),
+    responses((status = 204))
+)]
+pub(super) async fn unmanage_inbox(
+    database: Authorized,
+    Path(name): Path<QualifiedName>,
+    Query(query): Query<ReasonQuery>,
+) -> Answer<StatusCode> {
+    let context = database.context(Some(name), query.reason);
+    database.change(unmanage::unmanage(&context)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

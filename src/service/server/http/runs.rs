@@ -1,0 +1,173 @@
+//! The endpoints for the plan, the runs, repairs, the pause and the history.
+
+use axum::{
+    Json,
+    http::{HeaderName, StatusCode, header},
+};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{
+    access::Authorized,
+    error::{Answer, ApiError},
+    extract::{Body, Path, Query, ReasonQuery},
+    inboxes::Items,
+};
+use crate::service::{
+    commands::{
+        history, pause,
+        preview::{self, PlannedStep},
+        repair,
+    },
+    inbox::QualifiedName,
+    plan::MAX_FORECAST_DAYS,
+    postgres::{Event, Pause, RunRecord},
+};
+
+const EVENTS_PER_PAGE: u8 = 100;
+
+/// The steps that upcoming maintenance runs will take.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Plan {
+    #[schema(value_type = Vec<Object>)]
+    steps: Vec<PlannedStep>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Horizon {
+    /// How many days to look ahead, up to 366.
+    #[serde(default)]
+    days: u16,
+}
+
+/// Lists the steps that maintenance would take now, or within the next `days` days.
+#[utoipa::path(get, path = "/v1/plan", params(Horizon), responses((status = 200, body = Plan)))]
+pub(super) async fn plan(
+    database: Authorized,
+    Query(Horizon { days }): Query<Horizon>,
+) -> Answer<Json<Plan>> {
+    if days > MAX_FORECAST_DAYS {
+        return Err(ApiError::invalid(format!(
+            "days: use 0 to {MAX_FORECAST_DAYS}"
+        )));
+    }
+    let steps = database
+        .request(preview::preview(&database.context, days))
+        .await?;
+    Ok(Json(Plan { steps }))
+}
+
+/// Lists the last 50 maintenance runs that had something to do, newest first.
+#[utoipa::path(get, path = "/v1/runs", responses((status = 200, body = Items<RunRecord>)))]
+pub(super) async fn runs(database: Authorized) -> Answer<Json<Items<RunRecord>>> {
+    let items = database.request(history::runs(&database.context)).await?;
+    Ok(Json(Items { items }))
+}
+
+/// Starts a maintenance run, unless one is in progress. The `Location` header points to the run.
+#[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
+pub(super) async fn start_run(database: Authorized) -> Answer<Started> {
+    let id = database.runs.request().await?;
+    let context = database.context(None, "");
+    database
+        .request(history::record(&context, format!("start run {id}")))
+        .await?;
+    Ok(started(&database, id))
+}
+
+/// Reinstalls an inbox's guard trigger, and starts a run that rebuilds its duplicate filter.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/repair", params(("name" = String, Path), ReasonQuery),
+    responses((status = 202, headers(("location" = String))))
+)]
+pub(super) async fn repair(
+    database: Authorized,
+    Path(name): Path<QualifiedName>,
+    Query(query): Query<ReasonQuery>,
+) -> Answer<Started> {
+    let context = database.context(Some(name), query.reason);
+    database.request(repair::repair(&context)).await?;
+    Ok(started(&database, database.runs.request().await?))
+}
+
+type Started = (StatusCode, [(HeaderName, String); 1]);
+
+fn started(database: &Authorized, run: i64) -> Started {
+    let location = format!("{}/v1/runs/{run}", database.path());
+    (StatusCode::ACCEPTED, [(header::LOCATION, location)])
+}
+
+/// Returns one maintenance run with its steps.
+#[utoipa::path(
+    get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
+    responses((status = 200, body = RunRecord))
+)]
+pub(super) async fn read_run(database: Authorized, Path(id): Path<i64>) -> Answer<Json<RunRecord>> {
+    Ok(Json(
+        database
+            .request(history::run(&database.context, id))
+            .await?,
+    ))
+}
+
+/// Pauses the maintenance of all inboxes. Inserts are not affected.
+#[utoipa::path(
+    put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Pause))
+)]
+pub(super) async fn pause(database: Authorized, Body(pause): Body<Pause>) -> Answer<Json<Pause>> {
+    let context = database.context(None, &pause.reason);
+    database
+        .change(pause::pause(&context, |_| pause.until))
+        .await?;
+    Ok(Json(pause))
+}
+
+/// Resumes maintenance after a pause.
+#[utoipa::path(delete, path = "/v1/pause", params(ReasonQuery), responses((status = 204)))]
+pub(super) async fn resume(
+    database: Authorized,
+    Query(query): Query<ReasonQuery>,
+) -> Answer<StatusCode> {
+    let context = database.context(None, query.reason);
+    if !database.change(pause::resume(&context)).await? {
+        return Err(ApiError::not_found("Maintenance is not paused"));
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// One page of history events.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Events {
+    pub(super) items: Vec<Event>,
+    /// Pass this as `before` to get the next page. `None` on the last page.
+    pub(super) next_cursor: Option<i64>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct EventQuery {
+    /// Return only the events of this inbox, and those that concern the whole database.
+    #[param(value_type = Option<String>)]
+    pub(super) inbox: Option<QualifiedName>,
+    /// Return only events whose id is smaller than this.
+    before: Option<i64>,
+}
+
+/// The history of problems, repairs, runs, policies and commands, newest first.
+#[utoipa::path(
+    get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events))
+)]
+pub(super) async fn events(
+    database: Authorized,
+    Query(EventQuery { inbox, before }): Query<EventQuery>,
+) -> Answer<Json<Events>> {
+    let context = database.context(inbox, "");
+    let items = database
+        .request(history::events(&context, before, EVENTS_PER_PAGE.into()))
+        .await?;
+    let next_cursor = items
+        .get(usize::from(EVENTS_PER_PAGE) - 1)
+        .map(|event| event.id);
+    Ok(Json(Events { items, next_cursor }))
+}

@@ -1,0 +1,118 @@
+//! Writes the start and end of each problem to the history, and each history event to the log.
+//!
+//! Problems are logged at once, because the database may be down. Other events are read from the
+//! history table, so the log also shows commands that other processes have run.
+
+use std::collections::{HashSet, VecDeque};
+
+use chrono::{DateTime, Utc};
+
+use crate::clock;
+use crate::service::{
+    error::Result,
+    health::Snapshot,
+    history::{Change, Findings},
+    inbox::Scope,
+    postgres::{Event, EventKind, Level, OpenProblem, Session, Store},
+};
+
+/// While the history cannot be written, up to this many changes of health are queued in memory.
+const MAX_UNRECORDED: usize = 100;
+
+/// The maximum number of history events that are read and logged after one health check.
+const MAX_NEW_EVENTS: u32 = 1_000;
+
+pub(super) struct Recorder {
+    started: DateTime<Utc>,
+    /// The problems that were logged as begun and have not ended. `None` before the first check.
+    open: Option<Vec<OpenProblem>>,
+    unrecorded: VecDeque<Findings>,
+    /// The id and time of events already logged. Ids restart if the schema `inboxd` is recreated.
+    seen: Option<HashSet<(i64, DateTime<Utc>)>>,
+}
+
+impl Recorder {
+    pub(super) fn new() -> Self {
+        Self {
+            started: clock::now(),
+            open: None,
+            unrecorded: VecDeque::new(),
+            seen: None,
+        }
+    }
+
+    /// Logs the problems that have begun or ended, and sets when each problem was first seen.
+    pub(super) fn note(&mut self, snapshot: &mut Snapshot) {
+        let is_first = self.open.is_none();
+        let open = self.open.get_or_insert_default();
+        for problem in &mut snapshot.problems {
+            problem.backdate(open);
+        }
+        let findings = snapshot.findings(Scope::default());
+        let changes = findings.changes(open);
+        // Write only when this process's own findings change. Two inboxd processes may disagree,
+        // for example about the clock, and would otherwise close and reopen a problem for ever.
+        if is_first || !changes.is_empty() {
+            self.unrecorded.truncate(MAX_UNRECORDED);
+            self.unrecorded.push_back(findings);
+        }
+        for Change {
+            has_begun,
+            rows,
+            event,
+        } in changes
+        {
+            event.iter().for_each(log);
+            if has_begun {
+                open.extend(rows);
+            } else {
+                open.retain(|known| rows.iter().all(|row| row.key != known.key));
+            }
+        }
+    }
+
+    /// Writes queued changes to the history, logs new events, and puts the latest in the snapshot.
+    pub(super) async fn flush(
+        &mut self,
+        session: &mut Session,
+        snapshot: &mut Snapshot,
+    ) -> Result<()> {
+        let has_news = !self.unrecorded.is_empty()
+            || self.seen.is_none()
+            || snapshot.events.iter().any(|event| self.is_new(event));
+        while let Some(findings) = self.unrecorded.front() {
+            findings.record(session).await?;
+            self.unrecorded.pop_front();
+        }
+        if !has_news {
+            return Ok(());
+        }
+        let mut store = Store::open(session).await?;
+        let mut events = store.events(None, None, MAX_NEW_EVENTS).await?;
+        let is_problem = |kind| matches!(kind, EventKind::ProblemBegan | EventKind::ProblemEnded);
+        let new = events.iter().rev().filter(|event| self.is_new(event));
+        new.filter(|event| !is_problem(event.kind)).for_each(log);
+        self.seen = Some(events.iter().map(|event| (event.id, event.at)).collect());
+        events.truncate(Snapshot::EVENTS.into());
+        snapshot.events = events;
+        Ok(())
+    }
+
+    fn is_new(&self, event: &Event) -> bool {
+        match &self.seen {
+            Some(seen) => !seen.contains(&(event.id, event.at)),
+            None => event.at >= self.started,
+        }
+    }
+}
+
+fn log(event: &Event) {
+    let (actor, reason, detail, run) = (&event.actor, &event.reason, &event.detail, event.run);
+    // An event may quote a message's key, whose line breaks could forge lines in the log.
+    let (kind, text) = (event.kind, event.description.replace(char::is_control, " "));
+    match event.level {
+        Level::Info => tracing::info!(event = %kind, actor, reason, detail, run, "{text}"),
+        Level::Warning => tracing::warn!(event = %kind, actor, reason, detail, run, "{text}"),
+        Level::Error => tracing::error!(event = %kind, actor, reason, detail, run, "{text}"),
+    }
+}
