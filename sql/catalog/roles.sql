@@ -1,5 +1,5 @@
 -- roles: for each table that is partitioned like an inbox, the roles that can insert into it or
--- that its inboxd policy names. src/service/inspect/facts/role.rs describes the fields.
+-- that its inboxd policy names. src/service/inbox/facts/role.rs describes the fields.
 with parent as materialized (
   select pg_class.*, array(
     select oid from pg_roles

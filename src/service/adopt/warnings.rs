@@ -9,7 +9,7 @@ use super::{
 use crate::service::{
     format,
     inbox::{OnExpiry, PartitionBy},
-    inspect::Inbox,
+    inspect::{Inbox, risky_publications},
     postgres::catalog::ServerState,
 };
 
@@ -76,7 +76,7 @@ pub(super) fn of_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
              `create!` with a rescue of `RecordNotUnique`: see docs/orms.md",
         ));
     }
-    for (name, risk) in inbox.risky_publications() {
+    for (name, risk) in risky_publications(inbox) {
         let mut refused = source.memberships.iter().filter(|one| !one.is_via_root);
         if refused.all(|membership| membership.publication != *name) {
             found.push(Warning.finding(

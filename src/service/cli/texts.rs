@@ -12,6 +12,7 @@ use crate::service::{
     format::{self, date, list, rounded, time},
     health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
+    inspect,
     postgres::{
         Event, RunRecord, StepRecord, ddl::default_table::example_insert, messages::Message,
         store::runs::StepOutcome,
@@ -47,7 +48,7 @@ pub(super) fn setups(setups: &[Setup]) -> String {
     let mut text = comment("After this, `inboxd run` creates the schema inboxd and the next days.");
     for setup in setups {
         text += &comment(&format!("\n{}", setup.inbox.name()));
-        for (name, risk) in setup.inbox.risky_publications() {
+        for (name, risk) in inspect::risky_publications(&setup.inbox) {
             text += &comment(&format!(
                 "WARNING: a subscriber cannot follow the publication {name}. {risk}."
             ));

@@ -10,7 +10,7 @@ use crate::service::{
     error::{Error, ErrorKind},
     format,
     inbox::QualifiedName,
-    inspect::{Defect, Inbox},
+    inspect::{Defect, Inbox, risky_publications},
     plan::Phase,
     postgres::{RunRecord, catalog::blockers::Blocker},
     run::Observation,
@@ -106,7 +106,7 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
     found.extend(lost_days::problems(inbox, observation, &due));
     let stall = || evidence.stalls.get(&inbox.parent.oid).cloned();
     found.extend(waiting_inserts(inbox, evidence).or_else(stall));
-    for (name, risk) in inbox.risky_publications() {
+    for (name, risk) in risky_publications(inbox) {
         found.push(remedies::of_publication(inbox, name, risk));
     }
     let has_setting = found

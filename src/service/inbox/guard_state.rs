@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Bound, Day, Range, marker};
+use super::{Bound, Day, Range, Relation, marker};
 
 /// The guard's sequence normally holds the latest day with inserts. It is set to this value, later
 /// than any real day, when rows were inserted without the check for duplicates.
@@ -175,6 +175,22 @@ impl Filter {
     /// Whether the range includes closed days, whose keys the guard looks up in this filter.
     pub(crate) fn covers(&self, range: Range) -> bool {
         range.from < Bound::At(self.until.start())
+    }
+
+    /// Whether all partitions were attached after the filter was built, as after a restore or
+    /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
+    pub(crate) fn is_restored(&self, partitions: &[Relation]) -> bool {
+        !partitions.iter().any(|partition| {
+            let prefix = format!("{}/", partition.attach_version);
+            self.attachments.iter().any(|old| old.starts_with(&prefix))
+        })
+    }
+
+    /// Whether a partition may have rows that bypassed the guard since this filter was built.
+    pub(crate) fn misses(&self, partition: &Relation) -> bool {
+        !self.attachments.contains(&partition.attachment())
+            && !partition.is_detach_pending
+            && partition.range().is_none_or(|range| self.covers(range))
     }
 }
 

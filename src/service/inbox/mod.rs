@@ -1,7 +1,13 @@
-//! The values that describe an inbox. Nothing here reads a clock or a database.
+//! What an inbox is: its catalog facts, key, policy, partitions, guard and defects. Nothing here
+//! reads a clock or a database.
 
 mod day;
+mod defect;
+mod facts;
 mod guard_state;
+#[expect(clippy::module_inception, reason = "a type is in the file of its name")]
+mod inbox;
+mod key;
 pub(crate) mod marker;
 mod object_names;
 mod partition;
@@ -13,7 +19,14 @@ mod wraparound;
 
 pub(crate) use self::{
     day::Day,
+    defect::{Defect, GuardDefect, MissingAccess},
+    facts::{
+        Citus, Column, DAY_COLUMN, Descendant, Function, Grant, Index, OwnObjects, Owner, Parent,
+        Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
+    },
     guard_state::{BYPASSED, Filter, GuardState, OpenDays},
+    inbox::Inbox,
+    key::Key,
     marker::{MARKER, PartitionMarker},
     object_names::ObjectNames,
     partition::{DetachedBy, Expiry, Partition, PartitionRow, Stage},

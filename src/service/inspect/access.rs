@@ -4,30 +4,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Parent, RoleFacts, SessionSetting};
 use crate::service::{
     duration,
-    inbox::{Identifier, QualifiedName, StoredPolicy},
+    inbox::{Identifier, MissingAccess, Parent, RoleFacts, SessionSetting, StoredPolicy},
 };
 
 /// A shorter timeout can cancel a session's first insert, which has to compile the guard trigger.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
-
-/// A requirement for inserts that a role does not meet.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum MissingAccess {
-    Existence,
-    Login,
-    Membership(Identifier),
-    Connect(Identifier),
-    Usage(Identifier),
-    InsertAndSelect,
-    Sequence(QualifiedName),
-    OwnersPrivileges,
-    InsertPolicy,
-    /// The named restrictive row-level security policy rejects every row that the role inserts.
-    ExemptionFrom(Identifier),
-}
 
 /// Maps each consumer role to a member that can log in, or else to the last member that could. A
 /// role that never had such a member is left out, so it is not reported as a defect.

@@ -3,98 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    Adjustment, GuardDefect, Key, MissingAccess, Parent, Relation, SessionSetting, TableObject,
-    Trigger, access, guard_defects,
+use super::{Adjustment, access, adjustments, guard_defects};
+use crate::service::inbox::{
+    Day, Defect, Key, Parent, PartitionBy, QualifiedName, Relation, StoredPolicy, TableObject,
+    Trigger, marker,
 };
-use crate::service::inbox::{Day, Identifier, PartitionBy, QualifiedName, StoredPolicy, marker};
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Defect {
-    // With one of these defects, the table cannot be used as an inbox, and inboxd leaves it alone.
-    #[error("the table does not exist")]
-    NoTable,
-    #[error("the table is not an inbox")]
-    NotManaged,
-    #[error("a newer inboxd has installed its guard")]
-    NewerVersion,
-    #[error("the table is not partitioned by {0}")]
-    OtherPartitionKey(PartitionBy),
-    #[error("the column inbox_day was renamed")]
-    RenamedDayColumn(Identifier),
-    #[error("the columns of the key are unknown or gone")]
-    UnknownKey,
-
-    // The next maintenance run repairs the following defects.
-    #[error(transparent)]
-    Guard(GuardDefect),
-    #[error("the trigger that detects a truncated partition is missing or was changed")]
-    MissingChangeTrigger(Vec<QualifiedName>),
-    #[error("a delete by ctid would also hit other days")]
-    MissingCtidCheck,
-    #[error("row-level security does not hold for some partitions")]
-    UnprotectedDays(Vec<QualifiedName>),
-    #[error("the replica identity does not suit its publication")]
-    WrongIdentity(Vec<QualifiedName>),
-    #[error("a partition has no unique index on the key")]
-    MissingKey {
-        key: Key,
-        tables: Vec<QualifiedName>,
-    },
-
-    // An operator has to repair the following defects by hand.
-    #[error("its stored policy cannot be read")]
-    UnreadablePolicy,
-    #[error("inboxd 0.3 has given days a key on the id alone")]
-    NarrowedKey(Vec<TableObject>),
-    #[error("a further unique index drops new messages")]
-    OtherUniqueIndexes(Vec<TableObject>),
-    #[error("a trigger can drop or change messages")]
-    BeforeTriggers(Vec<TableObject>),
-    #[error("a trigger fires for duplicates")]
-    AfterTriggers(Vec<TableObject>),
-    #[error("a rule rewrites inserts or updates")]
-    Rules(Vec<TableObject>),
-    #[error("a day has a constraint that the inbox does not have")]
-    DayConstraints(Vec<TableObject>),
-    #[error("our comment on a day was replaced")]
-    UnmarkedDays(Vec<QualifiedName>),
-    #[error("a sequence has reached its maximum")]
-    ExhaustedSequences(Vec<QualifiedName>),
-    #[error("a day is unlogged")]
-    UnloggedDays(Vec<QualifiedName>),
-    #[error("forced row-level security hides messages from the guard")]
-    ForcedRowSecurity,
-    #[error("a default partition keeps expired days from being removed")]
-    DefaultPartition(QualifiedName),
-    #[error("some of its objects have another owner")]
-    OtherOwner {
-        owner: Identifier,
-        relations: Vec<QualifiedName>,
-        functions: Vec<QualifiedName>,
-    },
-    #[error("a role has lost the access that inserts need")]
-    NoAccess(Vec<(Identifier, MissingAccess)>),
-    #[error("the database accepts no connections")]
-    ClosedDatabase(Identifier),
-    #[error("session_replication_role switches the guard off")]
-    TriggersOff(SessionSetting),
-    #[error("a setting of a role or of the database makes inserts fail")]
-    HarmfulSetting(SessionSetting),
-}
-
-impl Defect {
-    pub(crate) fn can_double_messages(&self) -> bool {
-        match self {
-            Self::Guard(damage) => damage.can_double_messages(),
-            Self::MissingKey { .. }
-            | Self::BeforeTriggers(_)
-            | Self::Rules(_)
-            | Self::TriggersOff(_) => true,
-            _ => false,
-        }
-    }
-}
 
 /// Checks that a table is partitioned and keyed as an inbox must be, and returns its key.
 pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
@@ -263,7 +176,7 @@ fn days_where(table: &Parent, matches: impl Fn(&Relation) -> bool) -> Option<Vec
 }
 
 fn days_to_adjust(table: &Parent, matches: fn(&Adjustment) -> bool) -> Option<Vec<QualifiedName>> {
-    let adjustments = table.adjustments().into_iter().filter(matches);
+    let adjustments = adjustments(table).into_iter().filter(matches);
     non_empty(adjustments.map(|one| one.table))
 }
 

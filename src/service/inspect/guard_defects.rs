@@ -2,9 +2,12 @@
 
 use sha2::{Digest, Sha256};
 
-use super::{Key, OwnObjects, Parent, Relation, Trigger};
-use crate::service::inbox::{
-    BYPASSED, Filter, GuardState, OpenDays, PartitionMarker, QualifiedName,
+use crate::service::{
+    format,
+    inbox::{
+        BYPASSED, GuardDefect, GuardState, Key, OpenDays, OwnObjects, Parent, PartitionMarker,
+        QualifiedName, Relation, Trigger,
+    },
 };
 
 pub(crate) const CHECK_CTID: &str = include_str!("../../../sql/partitions/check_ctid.sql");
@@ -24,78 +27,6 @@ const OF_DAY: &str = "stable";
 const OF_GUARD: &str = "volatile definer";
 const OF_NOTE_CHANGE: &str = "volatile definer search_path=pg_catalog, pg_temp";
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum GuardDefect {
-    #[error("the guard is missing or disabled")]
-    Triggers,
-    #[error("the default of inbox_day is missing or was changed")]
-    Default,
-    #[error("the function {0} is missing or was changed")]
-    Function(QualifiedName),
-    #[error("a name or a key type has changed since the guard was installed")]
-    Renamed,
-    #[error("a privilege that the guard needs was revoked")]
-    Privileges,
-    #[error("the sequence of the guard is missing or was changed")]
-    Sequence,
-    #[error("the filter of the guard is missing or was changed")]
-    Filter,
-    #[error("a past day was attached by hand, or its guard was disabled for a while")]
-    UnknownRows,
-    #[error("rows have bypassed the guard, as in a restore or with session_replication_role")]
-    Bypassed,
-    #[error("an older inboxd has installed the guard")]
-    Outdated,
-}
-
-impl GuardDefect {
-    /// Whether the defect lets duplicates in. A rename or a revoked privilege only makes inserts
-    /// fail, and an older guard still works.
-    pub(crate) fn can_double_messages(&self) -> bool {
-        !matches!(self, Self::Renamed | Self::Privileges | Self::Outdated)
-    }
-}
-
-impl Parent {
-    /// Whether the default of `inbox_day` allows a different range of days than the stored state.
-    pub(crate) fn has_other_day_function(&self) -> bool {
-        let objects = self.objects.as_ref();
-        let function = objects.and_then(|ours| ours.function(&ours.names.day_function()));
-        let both = function.zip(self.guard_state());
-        both.is_some_and(|(function, state)| function.checksum != day_checksum(state.open))
-    }
-}
-
-impl GuardState {
-    pub(crate) fn signature(table: &Parent, key: &Key, schema: &str) -> String {
-        let types = Vec::from_iter(key.columns.iter().map(|column| &column.base_type));
-        format!(
-            "{} {key} of {} in {schema}",
-            table.name,
-            crate::service::format::tuple(&types)
-        )
-    }
-}
-
-impl Filter {
-    /// Whether all partitions were attached after the filter was built, as after a restore or
-    /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
-    pub(crate) fn is_restored(&self, table: &Parent) -> bool {
-        let is_known = |day: &Relation| {
-            let prefix = format!("{}/", day.attach_version);
-            self.attachments.iter().any(|old| old.starts_with(&prefix))
-        };
-        !table.partitions.iter().any(is_known)
-    }
-
-    /// Whether a partition may have rows that bypassed the guard since this filter was built.
-    pub(crate) fn misses(&self, partition: &Relation) -> bool {
-        !self.attachments.contains(&partition.attachment())
-            && !partition.is_detach_pending
-            && partition.range().is_none_or(|range| self.covers(range))
-    }
-}
-
 /// Lists the guard's defects, for a table that is partitioned by `inbox_day`.
 pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
@@ -110,8 +41,11 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
         let is_intact = has_function(objects, &name, checksum, attributes);
         (is_intact, GuardDefect::Function(name))
     };
-    let signature = GuardState::signature(table, key, &names.prefix.schema);
-    let filter = state.filter.as_ref().filter(|one| !one.is_restored(table));
+    let signature = guard_signature(table, key, &names.prefix.schema);
+    let filter = state
+        .filter
+        .as_ref()
+        .filter(|one| !one.is_restored(&table.partitions));
     let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
     // A guard from inboxd 0.3 lacks the newer triggers, but still refuses all duplicates.
@@ -236,6 +170,24 @@ pub(super) fn has_ctid_check(table: &Parent) -> bool {
             PLAIN,
         ) && expected.iter().all(|one| table.triggers.contains(one))
     })
+}
+
+/// Whether the default of `inbox_day` allows a different range of days than the stored state.
+pub(crate) fn has_other_day_function(table: &Parent) -> bool {
+    let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
+        return false;
+    };
+    objects
+        .function(&objects.names.day_function())
+        .is_some_and(|function| function.checksum != day_checksum(state.open))
+}
+
+/// The names and types that are written into the guard's code. If one of them changes, the guard
+/// must be installed again.
+pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String {
+    let types: Vec<_> = key.columns.iter().map(|column| &column.base_type).collect();
+    let types = format::tuple(&types);
+    format!("{} {key} of {types} in {schema}", table.name)
 }
 
 /// The SHA-256 of the last function body in an SQL script. The script must end with its `$tag$`.

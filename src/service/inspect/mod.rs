@@ -1,30 +1,30 @@
-//! Builds each inbox, with its defects, from catalog facts. Nothing here reads a clock or database.
+//! Finds the inboxes among the catalog's facts, and their defects. Nothing here reads a clock or a
+//! database.
 
 mod access;
 mod defects;
 mod discovery;
-mod facts;
 mod guard_defects;
-mod inbox;
-mod key;
 mod partitions;
 mod privileges;
 mod properties;
 mod subscribers;
 
 pub(crate) use self::{
-    access::MissingAccess,
-    defects::{Defect, fit},
+    defects::fit,
     discovery::{Candidates, Remembered, UnusableTable, discover},
-    facts::{
-        Citus, Column, DAY_COLUMN, Function, Grant, Index, OwnObjects, Owner, Parent, Publication,
-        Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
-    },
     guard_defects::{
-        CHECK_CTID, FILTER_COLUMNS, GuardDefect, KEEP_KEY, NOTE_CHANGE, body_checksum,
+        CHECK_CTID, FILTER_COLUMNS, KEEP_KEY, NOTE_CHANGE, body_checksum, guard_signature,
+        has_other_day_function,
     },
-    inbox::Inbox,
-    key::Key,
-    properties::Adjustment,
-    subscribers::SubscriberRisk,
+    privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
+    properties::{Adjustment, adjustments},
+    subscribers::{SubscriberRisk, publications_of, risky_publications},
+};
+// These types live in `inbox`. Import them from there.
+#[allow(unused_imports)]
+pub(crate) use crate::service::inbox::{
+    Citus, Column, DAY_COLUMN, Defect, Function, Grant, GuardDefect, Inbox, Index, Key,
+    MissingAccess, OwnObjects, Owner, Parent, Publication, Relation, ReplicaIdentity, RoleFacts,
+    SessionSetting, TableObject, Trigger,
 };

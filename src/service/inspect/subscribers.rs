@@ -1,7 +1,6 @@
 //! Checks whether the publications that include an inbox are safe for logical replication.
 
-use super::{Inbox, Parent, Publication};
-use crate::service::inbox::Identifier;
+use crate::service::inbox::{Identifier, Inbox, Parent, Publication};
 
 /// Why the subscriber of a publication would stop, or miss messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -23,68 +22,78 @@ pub(crate) enum SubscriberRisk {
     NoFullIdentity,
 }
 
-impl Publication {
-    /// The publications that include the table, one of its partitions, or the partitions' schema.
-    pub(crate) fn of_table(all: &[Self], table: &Parent) -> Vec<Self> {
-        let ours = table.objects.as_ref().map(|ours| &ours.names.prefix.schema);
-        let matters = |one: &&Self| {
-            one.includes(table)
-                || one.includes_a_day(table)
-                || ours.is_some_and(|schema| one.schemas.contains(schema))
-        };
-        all.iter().filter(matters).cloned().collect()
-    }
-
-    /// How this publication would break a subscriber, if at all. The inbox need not exist yet.
-    pub(crate) fn risk(&self, inbox: &Inbox) -> Option<SubscriberRisk> {
-        let table = &inbox.parent;
-        if self.is_for_all_tables || self.schemas.contains(&inbox.object_names().prefix.schema) {
-            Some(SubscriberRisk::NewTables)
-        } else if !self.includes(table) {
-            self.includes_a_day(table)
-                .then_some(SubscriberRisk::SingleDays)
-        } else if !self.is_via_root {
-            Some(SubscriberRisk::NewTables)
-        } else if !table.is_guarded() {
-            None
-        } else if self.omits_deletes {
-            Some(SubscriberRisk::NoDeletes)
-        } else {
-            // The partitions' primary key can identify a row, unless the key is nullable or the
-            // subscriber may use another unique key.
-            let needs_full = inbox.key.is_nullable() || inbox.stored.other_keys > 0;
-            (self.has_column_list(table) || needs_full && table.has_unpublished_column())
-                .then_some(SubscriberRisk::NoFullIdentity)
-        }
-    }
-
-    /// Whether the publication lists the table by name, rather than through a schema or all tables.
-    pub(crate) fn names(&self, table: &Parent) -> bool {
-        self.tables.contains(&table.oid)
-    }
-
-    pub(super) fn has_column_list(&self, table: &Parent) -> bool {
-        self.tables_with_column_list.contains(&table.oid)
-    }
-
-    fn includes(&self, table: &Parent) -> bool {
-        self.is_for_all_tables || self.names(table) || self.schemas.contains(&table.name.schema)
-    }
-
-    fn includes_a_day(&self, table: &Parent) -> bool {
-        let mut days = table.partitions.iter();
-        days.any(|day| self.tables.contains(&day.oid))
-    }
+/// The publications that include the table, one of its partitions, or the partitions' schema.
+pub(crate) fn publications_of(table: &Parent, all: &[Publication]) -> Vec<Publication> {
+    all.iter()
+        .filter(|publication| {
+            includes_parent(publication, table)
+                || lists_a_day(publication, table)
+                || includes_our_schema(publication, table)
+        })
+        .cloned()
+        .collect()
 }
 
-impl Inbox {
-    /// The publications that would break a subscriber, except those an operator has acknowledged.
-    pub(crate) fn risky_publications(&self) -> Vec<(&Identifier, SubscriberRisk)> {
-        let known = &self.stored.acknowledged_publications;
-        let publications = self.parent.publications.iter();
-        publications
-            .filter(|one| !known.contains(&one.name))
-            .filter_map(|one| Some((&one.name, one.risk(self)?)))
-            .collect()
+/// The publications that would break a subscriber, except those an operator has acknowledged.
+/// The inbox need not exist yet.
+pub(crate) fn risky_publications(inbox: &Inbox) -> Vec<(&Identifier, SubscriberRisk)> {
+    let acknowledged = &inbox.stored.acknowledged_publications;
+    inbox
+        .parent
+        .publications
+        .iter()
+        .filter(|publication| !acknowledged.contains(&publication.name))
+        .filter_map(|publication| Some((&publication.name, risk(publication, inbox)?)))
+        .collect()
+}
+
+/// How a publication would break a subscriber. `None` if it is safe.
+fn risk(publication: &Publication, inbox: &Inbox) -> Option<SubscriberRisk> {
+    let table = &inbox.parent;
+    let partition_schema = inbox.object_names().prefix.schema;
+    if publication.is_for_all_tables || publication.schemas.contains(&partition_schema) {
+        return Some(SubscriberRisk::NewTables);
     }
+    if !includes_parent(publication, table) {
+        return lists_a_day(publication, table).then_some(SubscriberRisk::SingleDays);
+    }
+    if !publication.is_via_root {
+        return Some(SubscriberRisk::NewTables);
+    }
+
+    // The remaining risks come from the rows that the guard moves.
+    if !table.is_guarded() {
+        return None;
+    }
+    if publication.omits_deletes {
+        return Some(SubscriberRisk::NoDeletes);
+    }
+
+    // The partitions' primary key can identify a row, unless the key is nullable or the
+    // subscriber may use another unique key.
+    let needs_full = inbox.key.is_nullable() || inbox.stored.other_keys > 0;
+    if publication.has_column_list(table.oid) || (needs_full && table.has_unpublished_column()) {
+        return Some(SubscriberRisk::NoFullIdentity);
+    }
+    None
+}
+
+fn includes_parent(publication: &Publication, table: &Parent) -> bool {
+    publication.is_for_all_tables
+        || publication.lists(table.oid)
+        || publication.schemas.contains(&table.name.schema)
+}
+
+fn lists_a_day(publication: &Publication, table: &Parent) -> bool {
+    table
+        .partitions
+        .iter()
+        .any(|day| publication.lists(day.oid))
+}
+
+fn includes_our_schema(publication: &Publication, table: &Parent) -> bool {
+    table
+        .objects
+        .as_ref()
+        .is_some_and(|objects| publication.schemas.contains(&objects.names.prefix.schema))
 }

@@ -37,7 +37,8 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
 pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let (guard, objects) = (inbox.guard.as_ref()?, inbox.parent.objects.as_ref()?);
     let today = Day::containing(now);
-    let step = |reopen, reason| Step::new(inbox, Phase::Close, Action::Reset { reopen }, reason);
+    let step =
+        |reopen, reason| Step::new(inbox, Phase::Close, Action::ResetGuard { reopen }, reason);
     // A clock that has gone back by one day does no harm. Reopen days only after a larger jump.
     if guard.open.first_open > today.plus(1)
         && inbox.attached().any(|day| day.range == today.into())
@@ -51,7 +52,7 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
         return Some(step(None, "rows have bypassed the guard"));
     }
     let filter = guard.filter.as_ref()?;
-    if filter.is_restored(&inbox.parent) {
+    if filter.is_restored(&inbox.parent.partitions) {
         return Some(step(None, "the inbox was restored"));
     }
     let expected = today.plus(1).max(guard.open.first_open).number();
@@ -68,5 +69,5 @@ pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let until = guard.open.current(Day::containing(now - CLOSE_AFTER));
     let reason = "with the filter, inserts of new messages need not search past days";
     let is_due = inbox.filter().is_none_or(|filter| filter.until < until);
-    is_due.then(|| Step::new(inbox, Phase::Close, Action::Filter { until }, reason))
+    is_due.then(|| Step::new(inbox, Phase::Close, Action::Close { until }, reason))
 }

@@ -3,7 +3,7 @@
 use super::{Action, Conditions, Phase, Step, create, expire, freeze, guard};
 use crate::service::{
     inbox::{Policy, Stage, StoredPolicy},
-    inspect::{Adjustment, Defect, Inbox},
+    inspect::{self, Adjustment, Defect, Inbox},
 };
 
 /// Decides what a run does with one inbox, by these rules.
@@ -142,13 +142,16 @@ fn adjust_days(inbox: &Inbox) -> Vec<Step> {
         };
         Step::new(inbox, Phase::Adjust, Action::Adjust { table }, reason)
     };
-    inbox.parent.adjustments().into_iter().map(step).collect()
+    inspect::adjustments(&inbox.parent)
+        .into_iter()
+        .map(step)
+        .collect()
 }
 
 fn follow_privileges(inbox: &Inbox) -> Option<Step> {
     let table = &inbox.parent;
-    let is_wrong = !table.relations_with_wrong_privileges().is_empty()
-        || table.functions_with_wrong_privileges().next().is_some();
+    let is_wrong = !inspect::relations_with_wrong_privileges(table).is_empty()
+        || !inspect::functions_with_wrong_privileges(table).is_empty();
     let reason = "copy the inbox's read privileges to its partitions, and revoke all others";
     is_wrong.then(|| Step::new(inbox, Phase::Configure, Action::SetPrivileges, reason))
 }

@@ -54,7 +54,8 @@ pub(crate) enum Action {
     /// Let the default of `inbox_day` choose these days.
     Open(OpenDays),
     /// Close the days before `until` to inserts, and add hashes of their keys to the filter table.
-    Filter {
+    #[serde(rename = "filter")]
+    Close {
         until: Day,
     },
     Detach(Target),
@@ -73,7 +74,8 @@ pub(crate) enum Action {
     /// Reinstall the guard trigger. It searches all partitions until its filter is rebuilt.
     RepairGuard,
     /// Make the guard search all partitions. With `reopen`, also reopen the days from that one on.
-    Reset {
+    #[serde(rename = "reset")]
+    ResetGuard {
         reopen: Option<Day>,
     },
     /// Restore the triggers that detect when a partition is truncated.
@@ -125,7 +127,7 @@ impl Action {
             Self::Create(day) => ("create", Some(day)),
             Self::Attach(day) => ("attach", Some(day)),
             Self::Open(_) => ("open the next days of", None),
-            Self::Filter { .. } => ("build the filter of", None),
+            Self::Close { .. } => ("build the filter of", None),
             Self::Detach(day) => ("detach", Some(day)),
             Self::Finalize(day) => ("finalize the detach of", Some(day)),
             Self::Drop(day) => ("drop", Some(day)),
@@ -134,7 +136,7 @@ impl Action {
             Self::SetPrivileges => ("set privileges for", None),
             Self::Adjust { .. } => ("adjust", None),
             Self::RepairGuard => ("repair the guard of", None),
-            Self::Reset { .. } => ("reset the guard of", None),
+            Self::ResetGuard { .. } => ("reset the guard of", None),
             Self::RepairChangeTrigger => ("repair the change trigger of", None),
             Self::RepairCtidCheck => ("repair the ctid check of", None),
             Self::RestoreKey(day) => ("restore the key of", Some(day)),
@@ -172,7 +174,7 @@ impl Action {
                     guard.open = *days;
                 }
             }
-            Self::Filter { until } => {
+            Self::Close { until } => {
                 // The service closes a day just after midnight, but simulated runs are hourly. So
                 // date the closing back to midnight.
                 let is_on_time = now - until.start() < TimeDelta::hours(2);
@@ -194,7 +196,7 @@ impl Action {
             | Self::SetPrivileges
             | Self::Adjust { .. }
             | Self::RepairGuard
-            | Self::Reset { .. }
+            | Self::ResetGuard { .. }
             | Self::RepairChangeTrigger
             | Self::RepairCtidCheck
             | Self::RestoreKey(_) => {}

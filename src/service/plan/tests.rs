@@ -6,7 +6,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use proptest::prelude::*;
 
 use super::{forecast::simulate_run, *};
-use crate::service::{inbox::*, inspect::*};
+use crate::service::inbox::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::QualifiedName,
-    inspect::{Candidates, Parent, Publication, RoleFacts},
+    inspect::{Candidates, Parent, RoleFacts, has_other_day_function, publications_of},
     postgres::{Session, sql, sql_file},
 };
 
@@ -25,7 +25,7 @@ pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Re
     // The server returns a function's current body, but its comment as of the query's snapshot.
     // During a concurrent run, an intact guard can therefore look damaged. So read the catalog
     // again until the guard's state stops changing.
-    while candidates.tables.iter().any(Parent::has_other_day_function) {
+    while candidates.tables.iter().any(has_other_day_function) {
         let again = read(session, names, false).await?;
         let states =
             |found: &Candidates| Vec::from_iter(found.tables.iter().map(Parent::guard_state));
@@ -85,7 +85,7 @@ async fn read(
     let inputs = [("names", to_json(names)), ("only_names", only_names.into())];
     let mut rows: Rows = session.read_prepared(query, &inputs).await?;
     for table in &mut rows.candidates.tables {
-        table.publications = Publication::of_table(&rows.candidates.publications, table);
+        table.publications = publications_of(table, &rows.candidates.publications);
         table.roles = take(&mut rows.roles, table.oid);
         table.exhausted_sequences = take(&mut rows.exhausted_sequences, table.oid);
     }

@@ -3,7 +3,7 @@
 use crate::service::{
     error::{Error, Result},
     inbox::{BYPASSED, GuardState, ObjectNames, PartitionMarker, QualifiedName, marker},
-    inspect::{GuardDefect, Inbox, Key, Parent, body_checksum},
+    inspect::{GuardDefect, Inbox, Key, Parent, body_checksum, guard_signature},
     postgres::{
         Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog, key_sql, sql, sql_file,
     },
@@ -76,7 +76,7 @@ impl Guard {
 
     /// Returns the statements that install the state. Open transactions may still use the old one.
     pub(crate) fn save(&mut self) -> Vec<Sql> {
-        let signature = GuardState::signature(&self.parent, &self.key, &self.names.prefix.schema);
+        let signature = guard_signature(&self.parent, &self.key, &self.names.prefix.schema);
         if self.state.signature != signature {
             // The key's definition changed, so the hashes in the filter may no longer match.
             (self.state.filter, self.state.signature) = (None, signature);

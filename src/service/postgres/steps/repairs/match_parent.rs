@@ -5,7 +5,7 @@
 use crate::service::{
     error::Result,
     inbox::QualifiedName,
-    inspect::Inbox,
+    inspect::{self, Inbox},
     postgres::{
         History, Kind, Part, Session, WaitsFor,
         ddl::{alter, lock_limits},
@@ -26,7 +26,7 @@ pub(crate) async fn apply(
 ) -> Result<()> {
     let mut statements = vec![lock_limits::yield_to_dump(table, inbox.name())];
     statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
-    let adjustments = inbox.parent.adjustments();
+    let adjustments = inspect::adjustments(&inbox.parent);
     for change in adjustments.iter().filter(|one| one.table == *table) {
         statements.extend(
             change

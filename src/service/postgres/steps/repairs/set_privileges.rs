@@ -3,7 +3,7 @@
 
 use crate::service::{
     error::Result,
-    inspect::{Inbox, Relation},
+    inspect::{self, Inbox, Relation},
     postgres::{
         History, Kind, Part, Session, WaitsFor,
         ddl::{grants, lock_limits},
@@ -20,11 +20,14 @@ pub(crate) const KIND: Kind = Kind {
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let (parent, mut statements) = (&inbox.parent, Vec::new());
-    let (wrong, owner) = (parent.relations_with_wrong_privileges(), &parent.owner.name);
+    let (wrong, owner) = (
+        inspect::relations_with_wrong_privileges(parent),
+        &parent.owner.name,
+    );
     for Relation { name, .. } in wrong.iter().filter(|found| found.owner_lacks_rights) {
         statements.push(sql!("grant all on {name} to {owner}", name, owner));
     }
-    for function in parent.functions_with_wrong_privileges() {
+    for function in inspect::functions_with_wrong_privileges(parent) {
         statements.push(grants::revoke_all_on_function(&function.name, ""));
     }
     statements.extend(grants::restrict(

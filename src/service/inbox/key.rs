@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use super::{Column, Index, Parent, Relation};
-use crate::service::inbox::{Identifier, PartitionBy};
+use super::{Column, Identifier, Index, Parent, PartitionBy, Relation};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Key {

@@ -16,3 +16,14 @@ pub(crate) struct Publication {
     pub(crate) tables_with_column_list: Vec<u32>,
     pub(crate) schemas: Vec<String>,
 }
+
+impl Publication {
+    /// Whether the publication lists the table by name, rather than through a schema or all tables.
+    pub(crate) fn lists(&self, table_oid: u32) -> bool {
+        self.tables.contains(&table_oid)
+    }
+
+    pub(crate) fn has_column_list(&self, table_oid: u32) -> bool {
+        self.tables_with_column_list.contains(&table_oid)
+    }
+}

@@ -51,7 +51,7 @@ impl Trigger {
         ]
     }
 
-    pub(super) fn change_on_day(names: &ObjectNames) -> Self {
+    pub(crate) fn change_on_day(names: &ObjectNames) -> Self {
         Self::new("inboxd_change", names.note_change(), BEFORE | TRUNCATE)
     }
 

@@ -2,10 +2,10 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{Column, DAY_COLUMN, Defect, GuardDefect, Key, Owner, Parent, ReplicaIdentity};
-use crate::service::inbox::{
-    Bound, Day, Filter, GuardState, Identifier, ObjectNames, Partition, PartitionBy, Policy,
-    QualifiedName, Settings, Stage, StoredPolicy, marker,
+use super::{
+    Bound, Column, DAY_COLUMN, Day, Defect, Filter, GuardDefect, GuardState, Identifier, Key,
+    ObjectNames, Owner, Parent, Partition, PartitionBy, Policy, QualifiedName, ReplicaIdentity,
+    Settings, Stage, StoredPolicy, marker,
 };
 
 /// Everything that the planner and the health checks know about one inbox.

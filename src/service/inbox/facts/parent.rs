@@ -13,6 +13,8 @@ use crate::service::inbox::{
 /// The one column that inboxd adds to a table.
 pub(crate) const DAY_COLUMN: &str = "inbox_day";
 
+const POSTGRESQL_18: u32 = 180_000;
+
 /// An inbox's parent table, or a table that may become one.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Parent {
@@ -254,9 +256,7 @@ impl Parent {
             .chain(self.guard_relations())
             .filter(|relation| relation.is_marked())
     }
-}
 
-impl Parent {
     /// Whether inboxd may add triggers. They would keep Citus from distributing a UUIDv7 inbox.
     pub(crate) fn takes_triggers(&self) -> bool {
         self.is_guarded() || self.citus == Citus::Absent
@@ -272,5 +272,75 @@ impl Parent {
         self.triggers.iter().filter(|trigger| {
             !trigger.has_our_name() && self.functions().any(|ours| ours.name == trigger.function)
         })
+    }
+
+    /// The roles that can read every row of the inbox. Only they may read partitions directly,
+    /// because the inbox's row-level security does not apply there.
+    pub(crate) fn readers(&self) -> BTreeSet<&Identifier> {
+        self.grants_of("SELECT")
+            .filter(|grant| !self.has_row_security || grant.bypasses_row_security)
+            .map(|grant| &grant.role)
+            .collect()
+    }
+
+    /// The roles that can read the inbox but not insert. They may also dump the schema `inboxd`.
+    pub(crate) fn backup_roles(&self) -> BTreeSet<&Identifier> {
+        let writers = self.grants_of("INSERT").map(|grant| &grant.role).collect();
+        &self.readers() - &writers
+    }
+
+    /// The consumer roles of the policy that can insert. A role that was dropped is left out.
+    pub(crate) fn granted_consumer_roles(&self) -> impl Iterator<Item = &Identifier> {
+        let consumer_roles = self.stored_consumer_roles();
+        self.grants_of("INSERT")
+            .map(|grant| &grant.role)
+            .filter(move |role| consumer_roles.contains(role))
+    }
+
+    fn grants_of(&self, privilege: &str) -> impl Iterator<Item = &Grant> {
+        self.grants
+            .iter()
+            .filter(move |grant| grant.privilege == privilege)
+    }
+
+    /// The replica identity that the parent needs. With `publish_via_partition_root`, a subscriber
+    /// uses it to find the rows that the guard moves, and the parent usually has no primary key.
+    pub(crate) fn needed_identity(&self) -> ReplicaIdentity {
+        let lacks_identity = match self.replica_identity {
+            ReplicaIdentity::Default => !self.unique_indexes.iter().any(|index| index.is_primary),
+            ReplicaIdentity::Nothing => self.is_guarded(),
+            ReplicaIdentity::Full | ReplicaIdentity::Index => false,
+        };
+        let is_published_via_root = self
+            .publications
+            .iter()
+            .any(|publication| publication.is_via_root);
+        // If a publication has a column list, `replica identity full` would make every update fail.
+        let has_column_list = self
+            .publications
+            .iter()
+            .any(|publication| publication.has_column_list(self.oid));
+
+        if lacks_identity && is_published_via_root && !has_column_list {
+            ReplicaIdentity::Full
+        } else {
+            self.replica_identity
+        }
+    }
+
+    /// The replica identity that a partition needs, given whether it has an index to identify rows.
+    pub(crate) fn identity_of_day(&self, has_index: bool) -> ReplicaIdentity {
+        match self.needed_identity() {
+            ReplicaIdentity::Nothing => ReplicaIdentity::Nothing,
+            ReplicaIdentity::Default if has_index => ReplicaIdentity::Default,
+            _ if has_index && self.has_unpublished_column() => ReplicaIdentity::Default,
+            _ => ReplicaIdentity::Full,
+        }
+    }
+
+    /// Whether `replica identity full` would make updates fail once the table is published.
+    pub(crate) fn has_unpublished_column(&self) -> bool {
+        self.server_version >= POSTGRESQL_18
+            && self.columns.iter().any(|column| column.is_generated)
     }
 }

@@ -1,0 +1,139 @@
+//! The defects that an inbox can have: the ways in which it differs from what inboxd would create.
+//! `inspect/defects.rs` finds them, and `health/remedies.rs` has the remedy for each.
+
+use super::{Identifier, Key, PartitionBy, QualifiedName, SessionSetting, TableObject};
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Defect {
+    // With one of these defects, the table cannot be used as an inbox, and inboxd leaves it alone.
+    #[error("the table does not exist")]
+    NoTable,
+    #[error("the table is not an inbox")]
+    NotManaged,
+    #[error("a newer inboxd has installed its guard")]
+    NewerVersion,
+    #[error("the table is not partitioned by {0}")]
+    OtherPartitionKey(PartitionBy),
+    #[error("the column inbox_day was renamed")]
+    RenamedDayColumn(Identifier),
+    #[error("the columns of the key are unknown or gone")]
+    UnknownKey,
+
+    // The next maintenance run repairs the following defects.
+    #[error(transparent)]
+    Guard(GuardDefect),
+    #[error("the trigger that detects a truncated partition is missing or was changed")]
+    MissingChangeTrigger(Vec<QualifiedName>),
+    #[error("a delete by ctid would also hit other days")]
+    MissingCtidCheck,
+    #[error("row-level security does not hold for some partitions")]
+    UnprotectedDays(Vec<QualifiedName>),
+    #[error("the replica identity does not suit its publication")]
+    WrongIdentity(Vec<QualifiedName>),
+    #[error("a partition has no unique index on the key")]
+    MissingKey {
+        key: Key,
+        tables: Vec<QualifiedName>,
+    },
+
+    // An operator has to repair the following defects by hand.
+    #[error("its stored policy cannot be read")]
+    UnreadablePolicy,
+    #[error("inboxd 0.3 has given days a key on the id alone")]
+    NarrowedKey(Vec<TableObject>),
+    #[error("a further unique index drops new messages")]
+    OtherUniqueIndexes(Vec<TableObject>),
+    #[error("a trigger can drop or change messages")]
+    BeforeTriggers(Vec<TableObject>),
+    #[error("a trigger fires for duplicates")]
+    AfterTriggers(Vec<TableObject>),
+    #[error("a rule rewrites inserts or updates")]
+    Rules(Vec<TableObject>),
+    #[error("a day has a constraint that the inbox does not have")]
+    DayConstraints(Vec<TableObject>),
+    #[error("our comment on a day was replaced")]
+    UnmarkedDays(Vec<QualifiedName>),
+    #[error("a sequence has reached its maximum")]
+    ExhaustedSequences(Vec<QualifiedName>),
+    #[error("a day is unlogged")]
+    UnloggedDays(Vec<QualifiedName>),
+    #[error("forced row-level security hides messages from the guard")]
+    ForcedRowSecurity,
+    #[error("a default partition keeps expired days from being removed")]
+    DefaultPartition(QualifiedName),
+    #[error("some of its objects have another owner")]
+    OtherOwner {
+        owner: Identifier,
+        relations: Vec<QualifiedName>,
+        functions: Vec<QualifiedName>,
+    },
+    #[error("a role has lost the access that inserts need")]
+    NoAccess(Vec<(Identifier, MissingAccess)>),
+    #[error("the database accepts no connections")]
+    ClosedDatabase(Identifier),
+    #[error("session_replication_role switches the guard off")]
+    TriggersOff(SessionSetting),
+    #[error("a setting of a role or of the database makes inserts fail")]
+    HarmfulSetting(SessionSetting),
+}
+
+impl Defect {
+    pub(crate) fn can_double_messages(&self) -> bool {
+        match self {
+            Self::Guard(damage) => damage.can_double_messages(),
+            Self::MissingKey { .. }
+            | Self::BeforeTriggers(_)
+            | Self::Rules(_)
+            | Self::TriggersOff(_) => true,
+            _ => false,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum GuardDefect {
+    #[error("the guard is missing or disabled")]
+    Triggers,
+    #[error("the default of inbox_day is missing or was changed")]
+    Default,
+    #[error("the function {0} is missing or was changed")]
+    Function(QualifiedName),
+    #[error("a name or a key type has changed since the guard was installed")]
+    Renamed,
+    #[error("a privilege that the guard needs was revoked")]
+    Privileges,
+    #[error("the sequence of the guard is missing or was changed")]
+    Sequence,
+    #[error("the filter of the guard is missing or was changed")]
+    Filter,
+    #[error("a past day was attached by hand, or its guard was disabled for a while")]
+    UnknownRows,
+    #[error("rows have bypassed the guard, as in a restore or with session_replication_role")]
+    Bypassed,
+    #[error("an older inboxd has installed the guard")]
+    Outdated,
+}
+
+impl GuardDefect {
+    /// Whether the defect lets duplicates in. A rename or a revoked privilege only makes inserts
+    /// fail, and an older guard still works.
+    pub(crate) fn can_double_messages(&self) -> bool {
+        !matches!(self, Self::Renamed | Self::Privileges | Self::Outdated)
+    }
+}
+
+/// A requirement for inserts that a role does not meet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum MissingAccess {
+    Existence,
+    Login,
+    Membership(Identifier),
+    Connect(Identifier),
+    Usage(Identifier),
+    InsertAndSelect,
+    Sequence(QualifiedName),
+    OwnersPrivileges,
+    InsertPolicy,
+    /// The named restrictive row-level security policy rejects every row that the role inserts.
+    ExemptionFrom(Identifier),
+}
