@@ -7,9 +7,7 @@ use super::{Problem, ProblemKind as Kind};
 use crate::service::{
     format,
     inbox::{Identifier, QualifiedName},
-    inspect::{
-        Defect, GuardDefect, Inbox, MissingAccess, SessionSetting, SubscriberRisk, TableObject,
-    },
+    inspect::{Defect, Inbox, MissingAccess, SessionSetting, SubscriberRisk, TableObject},
     postgres::{Sql, remedy_sql},
 };
 
@@ -48,10 +46,6 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
             "{USE_NEWEST} If that does not help, correct inboxd's line in the comment of the \
              partition column, or delete the line to get the last known policy back."
         )),
-        Defect::Guard(GuardDefect::Outdated) => warning(
-            Kind::Guard,
-            "Messages are processed once, but no day is opened or closed.",
-        ),
         Defect::Guard(defect) if defect.can_double_messages() => failing(
             Kind::Guard,
             "Inserts can fail, and messages can be processed twice.",
@@ -75,10 +69,6 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
         )),
         Defect::MissingKey { .. } => failing(Kind::MissingKey, DOUBLED)
             .remedy("This keeps one row of each message, and blocks inserts while it runs."),
-        Defect::NarrowedKey(_) => failing(
-            Kind::MissingKey,
-            "Messages with the same id are skipped, although the rest of their key differs.",
-        ),
         Defect::OtherUniqueIndexes(indexes) => failing(
             Kind::ForeignIndex,
             "A new message fails or is skipped if it has the same values in that index.",

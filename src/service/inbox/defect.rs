@@ -39,8 +39,6 @@ pub(crate) enum Defect {
     // An operator has to repair the following defects by hand.
     #[error("its stored policy cannot be read")]
     UnreadablePolicy,
-    #[error("inboxd 0.3 has given days a key on the id alone")]
-    NarrowedKey(Vec<TableObject>),
     #[error("a further unique index drops new messages")]
     OtherUniqueIndexes(Vec<TableObject>),
     #[error("a trigger can drop or change messages")]
@@ -110,15 +108,13 @@ pub(crate) enum GuardDefect {
     UnknownRows,
     #[error("rows have bypassed the guard, as in a restore or with session_replication_role")]
     Bypassed,
-    #[error("an older inboxd has installed the guard")]
-    Outdated,
 }
 
 impl GuardDefect {
     /// Whether the defect lets duplicates in. A rename or a revoked privilege only makes inserts
-    /// fail, and an older guard still works.
+    /// fail.
     pub(crate) fn can_double_messages(&self) -> bool {
-        !matches!(self, Self::Renamed | Self::Privileges | Self::Outdated)
+        !matches!(self, Self::Renamed | Self::Privileges)
     }
 }
 

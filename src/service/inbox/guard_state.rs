@@ -18,13 +18,11 @@ pub(crate) const BYPASSED: i32 = 1_000_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct GuardState {
-    /// See [`marker::VERSION`]. A guard of an older version hashes keys differently.
-    #[serde(default)]
+    /// The version of this JSON format. See [`marker::VERSION`].
     pub(crate) version: u32,
     /// The table's name, key columns and key types at installation, to detect a later change.
     pub(crate) signature: String,
     /// The checksum of the guard function's body at installation, to detect edits by hand.
-    #[serde(default)]
     pub(crate) checksum: String,
     /// The seed for hashing message keys, for advisory locks and the filter. It differs per inbox.
     pub(crate) seed: i64,
@@ -38,7 +36,6 @@ pub(crate) struct GuardState {
     /// The table of key hashes of the closed days. Without it, the guard searches all partitions.
     pub(crate) filter: Option<Filter>,
     /// Whether `inboxd repair` asked for a new filter. It is built even if maintenance is paused.
-    #[serde(default)]
     pub(crate) is_filter_requested: bool,
     /// Whether an undo has pinned the default of `inbox_day` to one day, to move all rows there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -81,10 +78,6 @@ impl GuardState {
             known_days: [day].into(),
             ..Self::default()
         }
-    }
-
-    pub(crate) fn is_outdated(&self) -> bool {
-        self.version < marker::VERSION
     }
 
     /// When the partition with this range was closed to inserts. `None` while it can get rows.

@@ -13,7 +13,7 @@ use super::Day;
 /// Every comment that inboxd writes starts with this text. Most partitions have only this text.
 pub(crate) const MARKER: &str = "Managed by inboxd";
 
-/// The format version of the stored policy and guard state. A missing version (0.3) counts as 0.
+/// The format version of the stored policy and guard state. Both must state it.
 pub(crate) const VERSION: u32 = 1;
 
 /// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.

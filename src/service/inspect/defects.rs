@@ -58,8 +58,7 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
         table
             .has_unreadable_policy()
             .then_some(Defect::UnreadablePolicy),
-        narrowed_key(table, key)
-            .or_else(|| other_unique_indexes(table, key, stored, closed_before)),
+        other_unique_indexes(table, key, stored, closed_before),
         users_triggers(table, before).map(Defect::BeforeTriggers),
         users_triggers(table, after).map(Defect::AfterTriggers),
         days_where(table, is_unmarked).map(Defect::UnmarkedDays),
@@ -110,21 +109,6 @@ fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
             vec![table.name.clone()]
         },
     })
-}
-
-/// Finds primary keys on the id alone, which 0.3 put on UUIDv7 partitions despite a wider key.
-fn narrowed_key(table: &Parent, key: &Key) -> Option<Defect> {
-    let indexes = table
-        .attached()
-        .filter(|day| day.is_marked())
-        .flat_map(|day| {
-            key.other_indexes(day).filter(|index| {
-                index.is_primary
-                    && index.columns == table.range_column.as_slice()
-                    && index.origin.table == day.name
-            })
-        });
-    non_empty(indexes.map(|index| index.origin.clone())).map(Defect::NarrowedKey)
 }
 
 fn other_unique_indexes(

@@ -14,7 +14,7 @@ pub(crate) const CHECK_CTID: &str = include_str!("../../../sql/partitions/check_
 pub(crate) const KEEP_KEY: &str = include_str!("../../../sql/guard/keep_key.sql");
 pub(crate) const NOTE_CHANGE: &str = include_str!("../../../sql/partitions/note_change.sql");
 
-/// The name and type of each column of a filter table. inboxd 0.3 created only the first two.
+/// The name and type of each column of a filter table.
 pub(crate) const FILTER_COLUMNS: [(&str, &str); 3] = [
     ("bucket", "bigint"),
     ("fingerprints", "bytea"),
@@ -48,11 +48,7 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
         .filter(|one| !one.is_restored(&table.partitions));
     let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
-    // A guard from inboxd 0.3 lacks the newer triggers, but still refuses all duplicates.
-    let is_old = state.is_outdated();
-    let (keeps_key, keep_key) = function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN);
-    let has_triggers =
-        has_guard_trigger(table, objects) && (is_old || has_all_triggers(table, objects, key));
+    let has_triggers = has_guard_trigger(table, objects) && has_all_triggers(table, objects, key);
 
     let comparisons = [
         (has_triggers, GuardDefect::Triggers),
@@ -71,8 +67,7 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
             GuardDefect::UnknownRows,
         ),
         (!is_bypassed(objects, &state), GuardDefect::Bypassed),
-        (!is_old, GuardDefect::Outdated),
-        (is_old || keeps_key, keep_key),
+        function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN),
     ];
     let differences = comparisons.into_iter().filter(|(is_same, _)| !is_same);
     differences.map(|(_, defect)| defect).collect()
@@ -134,8 +129,8 @@ fn has_filter(objects: &OwnObjects, state: &GuardState) -> bool {
         let trigger = Trigger::change_on_filter(&objects.names);
         found
             .typed_columns()
-            .take(2)
-            .eq(FILTER_COLUMNS.into_iter().take(2))
+            .take(FILTER_COLUMNS.len())
+            .eq(FILTER_COLUMNS)
             && found.is_marked()
             && found.triggers.contains(&trigger)
             && !found.may_hide_or_add_rows

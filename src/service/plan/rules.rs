@@ -74,7 +74,7 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Some(old) if old.removed_until != inbox.stored.removed_until => {
             "record the removed days, so that they are not created again".into()
         }
-        Some(_) => "an older inboxd has stored the policy".into(),
+        Some(_) => "the stored policy was edited by hand".into(),
         None => "the table had no stored policy".into(),
     };
     Some(Step::new(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Sql, ToSql, ddl::comments, key_sql, sql};
 use crate::service::{
     inbox::{Identifier, Partition, QualifiedName, Stage},
-    inspect::{Column, Defect, Inbox, Key, MissingAccess, SessionSetting, TableObject},
+    inspect::{Column, Defect, Inbox, Key, MissingAccess, SessionSetting},
 };
 
 /// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.
@@ -17,11 +17,6 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             name
         )],
         Defect::MissingKey { key, tables } => tables.iter().map(|day| add_key(day, key)).collect(),
-        Defect::NarrowedKey(keys) => {
-            Vec::from_iter(keys.iter().map(|TableObject { table, name }| {
-                sql!("alter table {table} drop constraint {name}", table, name)
-            }))
-        }
         Defect::UnmarkedDays(days) => days.iter().map(comments::mark).collect(),
         Defect::UnloggedDays(days) => Vec::from_iter(
             days.iter()

@@ -78,25 +78,6 @@ async fn a_key_is_never_narrowed() {
 }
 
 #[tokio::test]
-async fn the_key_that_version_0_3_has_narrowed_is_failing_until_the_remedy_is_followed() {
-    let table = format!("create table inbox ({COLUMNS}, unique (consumer, message_id)) {BY_ID}");
-    let scenario = adopted(&table).await;
-    let as_in_0_3 = r#"alter table inbox_2027_03_01 add primary key (message_id);
-        update pg_description
-        set description = replace(replace(description, '"consumer",', ''), ',"version":1', '')
-        where objoid = 'inbox'::regclass"#;
-    scenario.admin.execute(as_in_0_3).await;
-    let problem = "inbox: inboxd 0.3 has given days a key on the id alone";
-    assert_eq!(scenario.problems().await, [problem]);
-    scenario.follow_remedy().await;
-    scenario.live_days(1).await;
-    for consumer in ["billing", "mail"] {
-        assert_eq!(attempt(&scenario.app, &claim(consumer)).await, Ok(1));
-    }
-    assert_eq!(scenario.problems().await, [""; 0]);
-}
-
-#[tokio::test]
 async fn the_id_is_message_id_even_if_the_tenant_is_a_uuid_too() {
     let scenario = adopted(&format!(
         "create table inbox ({COLUMNS}, primary key (message_id, tenant_id))"

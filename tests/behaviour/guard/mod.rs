@@ -5,4 +5,3 @@ mod locks;
 mod midnight;
 mod traps;
 mod updates;
-mod upgrade;

@@ -47,10 +47,6 @@ impl Guard {
         else {
             return refuse(GuardDefect::Triggers);
         };
-        // Saving an outdated guard would change its lock keys. Only a repair does that safely.
-        if state.is_outdated() {
-            return refuse(GuardDefect::Outdated);
-        }
         Ok(Self {
             names: objects.names.clone(),
             parent: table,

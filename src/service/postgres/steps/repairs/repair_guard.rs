@@ -1,10 +1,10 @@
-//! Step: reinstalls the guard trigger, because it is damaged or an older inboxd installed it.
+//! Step: reinstalls the guard trigger, because it is damaged.
 //!
 //! Inserts wait for up to 100 ms if a trigger, the default or the sequence must be changed.
 
 use crate::service::{
     error::Result,
-    inbox::{Day, GuardState, marker},
+    inbox::{Day, GuardState},
     inspect::{GuardDefect, Inbox},
     postgres::{
         History, Kind, Role, Script, Session, Sql, WaitsFor, catalog,
@@ -27,7 +27,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     session.execute(&guard_repair_script(inbox, today)).await
 }
 
-/// Replaces a damaged or outdated guard in one transaction. The new guard searches all partitions
+/// Replaces a damaged guard in one transaction. The new guard searches all partitions
 /// until it has a filter. The inbox is locked only if a trigger, default or sequence must change.
 pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
     let attached = inbox.parent.attached_days();
@@ -35,7 +35,7 @@ pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
         let day = attached.range(today..).next().or(attached.last());
         GuardState::new(fastrand::i64(0..), day.copied().unwrap_or(today))
     });
-    (state.version, state.filter) = (marker::VERSION, None);
+    state.filter = None;
     state.accept_days(&attached);
     let mut guard = Guard::new(inbox, state);
     let table = inbox.name();
@@ -56,8 +56,7 @@ pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
     if has(GuardDefect::Sequence) {
         locked.push(restore_sequence(&guard));
     }
-    // An old guard uses different advisory locks. The table lock ensures that none is still held.
-    if has(GuardDefect::Triggers) || has(GuardDefect::Outdated) {
+    if has(GuardDefect::Triggers) {
         locked.push(guard::triggers(inbox));
     }
 
@@ -98,7 +97,6 @@ mod tests {
         let today = "2027-03-01".parse().unwrap();
         for (damage, mode) in [
             (GuardDefect::Triggers, Some("share row exclusive")),
-            (GuardDefect::Outdated, Some("share row exclusive")),
             (GuardDefect::Default, Some("access exclusive")),
             (GuardDefect::Filter, None),
         ] {
