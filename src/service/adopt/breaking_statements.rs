@@ -79,8 +79,11 @@ impl Kind {
 
 /// `sql/adopt/breaking_kinds.sql` for one table.
 pub(super) fn kinds_query(table: &QualifiedName) -> Sql {
-    let template = sql_file!("adopt/breaking_kinds");
-    sql!(template, schema = table.schema, table = table.name)
+    sql!(
+        sql_file!("adopt/breaking_kinds"),
+        schema = table.schema,
+        table = table.name
+    )
 }
 
 impl Search<'_> {

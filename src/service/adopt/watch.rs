@@ -25,7 +25,7 @@ use crate::service::{
     inbox::{Identifier, QualifiedName},
     inspect::Parent,
     postgres::{
-        Database, Role, Session, advisory_locks, catalog,
+        Database, Role, Session, Sql, advisory_locks, catalog,
         ddl::{grants, lock_limits::SHORT_LOCK_TIMEOUT},
         sql, sql_file,
     },
@@ -172,7 +172,7 @@ impl Watch<'_> {
         let trigger = sql!(
             "create or replace trigger inboxd_watch after {events} on {table}
 when (clock_timestamp() < {deadline}) execute function {function}()",
-            events = sql!(events),
+            events = Sql::fixed(events),
             table,
             deadline = catalog::server_state(session).await?.now + length + DEADLINE_MARGIN,
             function,

@@ -1,5 +1,7 @@
 //! SQL expressions that hash an inbox's key, and compare it as its unique index does.
 
+use std::iter::zip;
+
 use super::{Sql, ToSql, sql};
 use crate::service::{
     inbox::Identifier,
@@ -8,7 +10,7 @@ use crate::service::{
 
 /// Returns the key's columns as fields of a row variable, such as `new.message_id`.
 pub(crate) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
-    let field = |column: &Column| sql!("{row}.{name}", row = sql!(row), name = column.name);
+    let field = |column: &Column| sql!("{row}.{name}", row = Sql::fixed(row), name = column.name);
     key.columns.iter().map(field).collect()
 }
 
@@ -40,26 +42,37 @@ pub(crate) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
 fn hash_column(column: &Column, value: &Sql, seed: &Sql) -> Sql {
     let base = &column.base_type;
     let built_in = (base.schema == "pg_catalog").then_some(base.name.as_str());
-    let hash = |template| sql!(template, value, seed);
     let fields = match built_in {
-        Some("uuid") => return hash("pg_catalog.uuid_hash_extended({value}, {seed})"),
-        Some("text" | "varchar") => return hash("pg_catalog.hashtextextended({value}, {seed})"),
-        Some("int2" | "int4") => return hash("pg_catalog.hashint8extended({value}, {seed})"),
-        Some("int8") => {
-            return hash(
-                "pg_catalog.hashint8extended({value} operator(pg_catalog.&) 4294967295, \
-                 pg_catalog.hashint8extended({value} operator(pg_catalog.>>) 32, {seed}))",
+        Some("uuid") => {
+            return sql!(
+                "pg_catalog.uuid_hash_extended({value}, {seed})",
+                value,
+                seed
             );
         }
-        Some("timestamp") => "pg_catalog.timestamp_send({value})",
-        Some("timestamptz") => "pg_catalog.timestamptz_send({value})",
-        Some("time") => "pg_catalog.time_send({value})",
-        Some("pg_lsn") => "pg_catalog.pg_lsn_send({value})",
-        Some("xid8") => "pg_catalog.xid8send({value})",
-        Some("numeric") => "{value}, {value} operator(pg_catalog.<) 0",
-        _ => "{value}",
+        Some("text" | "varchar") => {
+            return sql!("pg_catalog.hashtextextended({value}, {seed})", value, seed);
+        }
+        Some("int2" | "int4") => {
+            return sql!("pg_catalog.hashint8extended({value}, {seed})", value, seed);
+        }
+        Some("int8") => {
+            return sql!(
+                "pg_catalog.hashint8extended({value} operator(pg_catalog.&) 4294967295, \
+                 pg_catalog.hashint8extended({value} operator(pg_catalog.>>) 32, {seed}))",
+                value,
+                seed
+            );
+        }
+        Some("timestamp") => sql!("pg_catalog.timestamp_send({value})", value),
+        Some("timestamptz") => sql!("pg_catalog.timestamptz_send({value})", value),
+        Some("time") => sql!("pg_catalog.time_send({value})", value),
+        Some("pg_lsn") => sql!("pg_catalog.pg_lsn_send({value})", value),
+        Some("xid8") => sql!("pg_catalog.xid8send({value})", value),
+        Some("numeric") => sql!("{value}, {value} operator(pg_catalog.<) 0", value),
+        _ => value.clone(),
     };
-    unless_null(value, &hash_row(&sql!(fields, value), seed))
+    unless_null(value, &hash_row(&fields, seed))
 }
 
 fn hash_row(fields: &Sql, seed: &Sql) -> Sql {
@@ -76,24 +89,28 @@ fn unless_null(value: &Sql, hash: &Sql) -> Sql {
 
 /// Returns the SQL condition that the row aliased `stored` has a key with these values.
 pub(super) fn matches(key: &Key, values: &[Sql]) -> Sql {
-    let conditions = key.columns.iter().zip(values).map(|(column, value)| {
-        let (name, base) = (&column.name, &column.base_type);
-        // An extension type such as citext has its `=` in its own schema. The casts force an exact
-        // match, so that nobody can substitute an overloaded operator there.
-        let template = match (base.schema.as_str(), column.is_enum) {
-            ("pg_catalog", _) => "stored.{name} = {value}",
-            (_, true) => "stored.{name}::{base} = {value}::{base}",
-            (_, false) => "stored.{name}::{base} operator({schema}.=) {value}::{base}",
-        };
+    let conditions = zip(&key.columns, values).map(|(column, value)| equals(column, value));
+    Sql::join(conditions, " and ")
+}
+
+/// An extension type such as citext has its `=` in its own schema. The casts force an exact match,
+/// so that nobody can substitute an overloaded operator there.
+fn equals(column: &Column, value: &Sql) -> Sql {
+    let name = &column.name;
+    let base = &column.base_type;
+    if base.schema == "pg_catalog" {
+        sql!("stored.{name} = {value}", name, value)
+    } else if column.is_enum {
+        sql!("stored.{name}::{base} = {value}::{base}", name, value, base)
+    } else {
         sql!(
-            template,
+            "stored.{name}::{base} operator({schema}.=) {value}::{base}",
+            schema = Identifier(base.schema.clone()),
             name,
             value,
             base,
-            schema = Identifier(base.schema.clone())
         )
-    });
-    Sql::join(conditions, " and ")
+    }
 }
 
 pub(super) fn literals(key: &Key, texts: &[String]) -> Vec<Sql> {
@@ -103,10 +120,9 @@ pub(super) fn literals(key: &Key, texts: &[String]) -> Vec<Sql> {
 }
 
 pub(crate) fn constraint(key: &Key) -> Sql {
-    let template = if key.is_nullable() {
-        "add unique ({key})"
+    if key.is_nullable() {
+        sql!("add unique ({key})", key = key.names())
     } else {
-        "add primary key ({key})"
-    };
-    sql!(template, key = key.names())
+        sql!("add primary key ({key})", key = key.names())
+    }
 }

@@ -8,6 +8,7 @@ pub(crate) mod ddl;
 pub(crate) mod guard;
 pub(crate) mod key_sql;
 pub(crate) mod messages;
+pub(crate) mod placeholders;
 pub(crate) mod remedy_sql;
 pub(crate) mod retries;
 mod role;

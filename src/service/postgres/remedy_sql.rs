@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Sql, ToSql, ddl::comments, key_sql, sql};
+use super::{Sql, ddl::comments, key_sql, sql};
 use crate::service::{
     inbox::{Identifier, Partition, QualifiedName, Stage},
     inspect::{Column, Defect, Inbox, Key, MissingAccess, SessionSetting},
@@ -65,7 +65,7 @@ pub(crate) fn add_missing_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
             name = column.name,
             declared = Sql::from_catalog(&column.declared_type),
             default = column.default.as_deref().map(Sql::from_catalog),
-            not_null = sql!(if column.is_not_null { " not null" } else { "" }),
+            not_null = Sql::fixed(if column.is_not_null { " not null" } else { "" }),
         )
     };
     let is_missing = |column: &&Column| !column.is_generated && !day.columns.contains(&column.name);
@@ -109,48 +109,57 @@ fn hand_over(
 }
 
 fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Option<Sql> {
-    let with = |template, name: &dyn ToSql| sql!(template, role, inbox, name);
-    Some(match access {
+    let statement = match access {
         MissingAccess::Existence | MissingAccess::ExemptionFrom(_) => return None,
         MissingAccess::Login => sql!(
             "alter role {role} login connection limit -1 valid until 'infinity'",
             role
         ),
-        MissingAccess::Membership(of) => {
-            with("alter role {role} inherit; grant {name} to {role}", of)
-        }
-        MissingAccess::Connect(to) => with("grant connect on database {name} to {role}", to),
-        MissingAccess::Usage(schema) => with("grant usage on schema {name} to {role}", schema),
-        MissingAccess::Sequence(name) => with("grant usage on {name} to {role}", name),
-        MissingAccess::InsertAndSelect => with("grant insert, select on {name} to {role}", inbox),
-        MissingAccess::OwnersPrivileges => with("grant all on {name} to {role}", inbox),
-        MissingAccess::InsertPolicy => with(
-            "create policy {name} on {inbox} for insert to {role} with check (true)",
-            &Identifier(format!("inbox_for_{}", role.0)),
+        MissingAccess::Membership(group) => sql!(
+            "alter role {role} inherit; grant {group} to {role}",
+            group,
+            role
         ),
-    })
+        MissingAccess::Connect(database) => sql!(
+            "grant connect on database {database} to {role}",
+            database,
+            role
+        ),
+        MissingAccess::Usage(schema) => {
+            sql!("grant usage on schema {schema} to {role}", schema, role)
+        }
+        MissingAccess::Sequence(sequence) => {
+            sql!("grant usage on {sequence} to {role}", sequence, role)
+        }
+        MissingAccess::InsertAndSelect => {
+            sql!("grant insert, select on {inbox} to {role}", inbox, role)
+        }
+        MissingAccess::OwnersPrivileges => sql!("grant all on {inbox} to {role}", inbox, role),
+        MissingAccess::InsertPolicy => sql!(
+            "create policy {name} on {inbox} for insert to {role} with check (true)",
+            name = Identifier(format!("inbox_for_{}", role.0)),
+            inbox,
+            role
+        ),
+    };
+    Some(statement)
 }
 
 /// Resets a setting. `None` for a server-wide one, since `alter system` fails in a transaction.
 fn reset(setting: &SessionSetting) -> Option<Sql> {
-    let SessionSetting {
-        name,
-        role,
-        database,
-        ..
-    } = setting;
-    let scope = match (role, database) {
-        _ if setting.is_server_wide => return None,
-        (Some(_), Some(_)) => "role {role} in database {database}",
-        (Some(_), None) => "role {role}",
-        (None, Some(_)) => "database {database}",
-        (None, None) => "role all",
+    if setting.is_server_wide {
+        return None;
+    }
+    let scope = match (&setting.role, &setting.database) {
+        (Some(role), Some(database)) => sql!("role {role} in database {database}", role, database),
+        (Some(role), None) => sql!("role {role}", role),
+        (None, Some(database)) => sql!("database {database}", database),
+        (None, None) => sql!("role all"),
     };
-    let scope = sql!(scope, role, database);
     // The setting may have made the operator's own session read-only too.
     Some(sql!(
         "begin read write; alter {scope} reset {name}; commit",
         scope,
-        name
+        name = setting.name
     ))
 }

@@ -57,7 +57,7 @@ impl Script {
         vec![sql!(
             "set {scope} lock_timeout = {lock};\nset {scope} statement_timeout = {statement};
 set {scope} role to {role}",
-            scope = sql!(scope),
+            scope = Sql::fixed(scope),
             lock = self.lock_timeout,
             statement = self.statement_timeout,
             role = self.role,

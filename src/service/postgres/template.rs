@@ -8,6 +8,7 @@ use chrono::{DateTime, Utc};
 use serde::Serialize;
 use uuid::Uuid;
 
+use super::placeholders;
 use crate::name::quote;
 use crate::service::inbox::{Day, Identifier, QualifiedName};
 
@@ -19,15 +20,22 @@ const DOLLAR_QUOTE: &str = "$body$";
 pub(crate) struct Sql(String);
 
 /// Fills in a template: `sql!("drop table {table}", table)`, or with `table = expression`.
+///
+/// The template must be a constant. As in `format!`, a placeholder without an argument does not
+/// compile, and neither does an argument without a placeholder.
 macro_rules! sql {
     (@value $name:ident) => { $name };
     (@value $name:ident $value:expr) => { $value };
-    ($template:expr $(, $name:ident $(= $value:expr)?)* $(,)?) => {
+    ($template:expr $(, $name:ident $(= $value:expr)?)* $(,)?) => {{
+        const _: () =
+            $crate::service::postgres::placeholders::check($template, [$(stringify!($name)),*]);
         $crate::service::postgres::Sql::render($template, &[$((
             stringify!($name),
-            $crate::service::postgres::ToSql::to_sql(&$crate::service::postgres::sql!(@value $name $($value)?)),
+            $crate::service::postgres::ToSql::to_sql(
+                &$crate::service::postgres::sql!(@value $name $($value)?)
+            ),
         )),*])
-    };
+    }};
 }
 
 macro_rules! sql_file {
@@ -39,7 +47,8 @@ macro_rules! sql_file {
 pub(crate) use {sql, sql_file};
 
 impl Sql {
-    /// Replaces each `{name}` in one pass, so that a value is never taken for a placeholder.
+    /// The work of [`sql!`], which has checked that each placeholder has a value. It makes only one
+    /// pass, so that a value is never taken for a placeholder.
     pub(crate) fn render(template: &'static str, values: &[(&str, Self)]) -> Self {
         let mut dollar_quote = DOLLAR_QUOTE.to_owned();
         while values
@@ -49,16 +58,23 @@ impl Sql {
             dollar_quote.insert(1, '_');
         }
         let template = template.trim_end().replace(DOLLAR_QUOTE, &dollar_quote);
-        let mut parts = template.split('{');
-        let mut text = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let placeholder = part.split_once('}').and_then(|(name, rest)| {
-                let (_, value) = values.iter().find(|(known, _)| *known == name)?;
-                Some([value.0.as_str(), rest])
-            });
-            text.extend(placeholder.unwrap_or(["{", part]));
+
+        let mut text = String::new();
+        let mut rest = template.as_str();
+        while let Some(placeholder) = placeholders::split(rest) {
+            text.push_str(placeholder.before);
+            if let Some((_, value)) = values.iter().find(|(name, _)| *name == placeholder.name) {
+                text.push_str(&value.0);
+            }
+            rest = placeholder.after;
         }
+        text.push_str(rest);
         Self(text)
+    }
+
+    /// Takes SQL that is part of the program and has no placeholders, such as a keyword.
+    pub(crate) fn fixed(text: &'static str) -> Self {
+        Self(text.to_owned())
     }
 
     pub(crate) fn join(

@@ -66,7 +66,7 @@ pub(crate) async fn explain(
            is not true",
         tables = Vec::from_iter(tables.map(QualifiedName::quoted)),
         inbox = inbox.name.quoted(),
-        refinement = sql!(match waits_for {
+        refinement = Sql::fixed(match waits_for {
             WaitsFor::Users => "",
             WaitsFor::Writers => "and mode <> 'AccessShareLock'",
             WaitsFor::Snapshots => "or has_snapshot",
@@ -115,11 +115,12 @@ async fn lasting(
 }
 
 async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
-    let locks = sql!(sql_file!("catalog/blockers"));
-    let template = "select array(select to_json(lock) from ({locks}) as lock where {matches})";
-    session
-        .fetch_value(&Role::Login, sql!(template, locks, matches))
-        .await
+    let query = sql!(
+        "select array(select to_json(lock) from ({locks}) as lock where {matches})",
+        locks = sql!(sql_file!("catalog/blockers")),
+        matches
+    );
+    session.fetch_value(&Role::Login, query).await
 }
 
 impl Blocker {

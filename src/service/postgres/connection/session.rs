@@ -121,7 +121,7 @@ impl Session {
         let query = sql!(
             "{inputs} select coalesce(json_agg(result), '[]') from ({file}\n) as result",
             inputs = Sql::settings(inputs),
-            file = sql!(file),
+            file = Sql::fixed(file),
         );
         self.fetch_json(&Role::Login, query, STATEMENT_TIMEOUT)
             .await
@@ -175,9 +175,11 @@ impl Session {
         role: &Role,
         query: Sql,
     ) -> Result<T> {
-        let template = "with result as ({query}\n) select to_json(result) from result";
-        self.fetch_json(role, sql!(template, query), STATEMENT_TIMEOUT)
-            .await
+        let query = sql!(
+            "with result as ({query}\n) select to_json(result) from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
     }
 
     /// Returns the only value of a query, or a null if it has no row.
@@ -186,9 +188,11 @@ impl Session {
         role: &Role,
         query: Sql,
     ) -> Result<T> {
-        let template = "with result (value) as ({query}\n) select to_json(value) from result";
-        self.fetch_json(role, sql!(template, query), STATEMENT_TIMEOUT)
-            .await
+        let query = sql!(
+            "with result (value) as ({query}\n) select to_json(value) from result",
+            query
+        );
+        self.fetch_json(role, query, STATEMENT_TIMEOUT).await
     }
 
     pub(crate) async fn fetch_json<T: DeserializeOwned>(

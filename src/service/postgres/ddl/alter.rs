@@ -25,13 +25,13 @@ pub(crate) fn copy_storage_parameters(partition: &QualifiedName, newest: &Relati
 }
 
 pub(crate) fn row_security(table: &QualifiedName, is_enabled: bool) -> Sql {
-    let verb = sql!(if is_enabled { "enable" } else { "disable" });
+    let verb = Sql::fixed(if is_enabled { "enable" } else { "disable" });
     sql!("alter table {table} {verb} row level security", table, verb)
 }
 
 /// Sets a replica identity. `using index` becomes `default`, because the index is another table's.
 pub(crate) fn replica_identity(table: &QualifiedName, identity: ReplicaIdentity) -> Sql {
-    let identity = sql!(match identity {
+    let identity = Sql::fixed(match identity {
         ReplicaIdentity::Full => "full",
         ReplicaIdentity::Nothing => "nothing",
         ReplicaIdentity::Default | ReplicaIdentity::Index => "default",

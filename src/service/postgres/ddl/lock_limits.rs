@@ -32,7 +32,7 @@ pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql
         sql!(
             "lock table {table} in {mode} mode",
             table,
-            mode = sql!(mode)
+            mode = Sql::fixed(mode)
         ),
         sql!("set local statement_timeout = {LOCK_TIMEOUT}", LOCK_TIMEOUT),
         sql!("set local lock_timeout = '5ms'"),

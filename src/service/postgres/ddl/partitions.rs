@@ -91,8 +91,14 @@ fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) 
         .take(inbox.stored.other_keys);
     let own = adopted.filter(|index| index.origin.table != *inbox.name());
     let indexes = Vec::from_iter(own.map(|index| index.name.quoted()));
-    let template = sql_file!("partitions/copy_unique_indexes");
-    (!indexes.is_empty()).then(|| sql!(template, indexes, partition = partition.quoted()))
+    if indexes.is_empty() {
+        return None;
+    }
+    Some(sql!(
+        sql_file!("partitions/copy_unique_indexes"),
+        indexes,
+        partition = partition.quoted()
+    ))
 }
 
 pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {

@@ -38,7 +38,7 @@ fn trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> 
         "create or replace trigger inboxd_change before {events} on {table}
   execute function {function}();
 alter table {table} enable always trigger inboxd_change",
-        events = sql!(events),
+        events = Sql::fixed(events),
         table,
         function = names.note_change(),
     )

@@ -146,8 +146,8 @@ impl Guard {
         let column = |(name, kind)| {
             sql!(
                 "{name} {kind} not null",
-                name = sql!(name),
-                kind = sql!(kind)
+                name = Sql::fixed(name),
+                kind = Sql::fixed(kind)
             )
         };
         let columns = Vec::from(FILTER_COLUMNS.map(column));

@@ -12,7 +12,7 @@ use crate::service::{
     inbox::{Identifier, MARKER},
     inspect::{Owner, Parent},
     postgres::{
-        Role, Session, Store,
+        Role, Session, Sql, Store,
         ddl::{grants, schemas},
         sql, sql_file,
     },
@@ -127,12 +127,12 @@ impl<'a> Store<'a> {
         for (role, privileges, only_table) in
             grants.into_iter().filter(|(role, ..)| **role != owner)
         {
-            let table = |name| sql!("inboxd.{name}", name = sql!(name));
+            let table = |name| sql!("inboxd.{name}", name = Sql::fixed(name));
             statements.push(sql!(
                 sql_file!("privileges/share_control_schema"),
                 role,
                 role_name = role.0,
-                privileges = sql!(privileges),
+                privileges = Sql::fixed(privileges),
                 only_table,
                 tables = only_table.map_or(sql!("all tables in schema inboxd"), table),
                 last_privilege = privileges.rsplit(' ').next(),
@@ -148,7 +148,8 @@ async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> {
     {
         session.execute(&create).await?;
     }
-    let mut statements = Vec::from_iter(MIGRATIONS.iter().map(|file| sql!(file.sql.as_str())));
+    let mut statements =
+        Vec::from_iter(MIGRATIONS.iter().map(|file| Sql::fixed(file.sql.as_str())));
     let comment = format!("{MARKER}: version {}", latest_version());
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
     statements.push(grants::revoke_all_on_new_control_tables());

@@ -76,7 +76,7 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
 }
 
 fn detach(inbox: &Inbox, day: &Target, mode: &'static str) -> Sql {
-    let (inbox, day, mode) = (inbox.name(), &day.partition, sql!(mode));
+    let (inbox, day, mode) = (inbox.name(), &day.partition, Sql::fixed(mode));
     sql!(
         "alter table {inbox} detach partition {day} {mode}",
         inbox,

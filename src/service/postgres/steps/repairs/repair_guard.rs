@@ -78,13 +78,15 @@ fn restore_sequence(guard: &Guard) -> Sql {
     let sequence = guard.names.sequence();
     let facts = guard.parent.guard_relation(&sequence);
     // PostgreSQL 14 has no unlogged sequences, and no `set logged` for them.
-    let template = if facts.is_some_and(|facts| facts.is_unlogged) {
-        "alter sequence {sequence} set logged"
+    if facts.is_some_and(|facts| facts.is_unlogged) {
+        sql!("alter sequence {sequence} set logged", sequence)
     } else {
-        "alter sequence {sequence} as bigint increment 1 no minvalue no maxvalue \
-             start 1 restart"
-    };
-    sql!(template, sequence)
+        sql!(
+            "alter sequence {sequence} as bigint increment 1 no minvalue no maxvalue \
+             start 1 restart",
+            sequence
+        )
+    }
 }
 
 #[cfg(test)]
