@@ -33,10 +33,15 @@ pub(crate) enum ErrorKind {
     NotFound,
     /// An operator's input is invalid, or a value violates its data type or a constraint.
     InvalidData,
-    /// A permanent error, such as a missing privilege. Retries fail until the cause is fixed.
+    /// inboxd or a trigger declines the work on purpose, as during a restore or for a day on hold.
     Refused,
+    /// Any other error of PostgreSQL, such as a missing privilege or a full disk.
+    Database,
+    /// A panic, or a result that inboxd cannot read.
+    Bug,
     /// An expired partition cannot be removed, because a row matches the `keep_while` condition.
     UnfinishedWork,
+    /// There is no working connection to the database.
     Unreachable,
 }
 
@@ -53,6 +58,10 @@ impl Error {
 
     pub(crate) fn refused(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(ErrorKind::Refused, message).with_hint(hint)
+    }
+
+    pub(crate) fn bug(cause: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Bug, cause.to_string()).with_hint("Report this bug")
     }
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
@@ -86,39 +95,51 @@ impl Error {
     }
 }
 
-impl From<sqlx::Error> for Error {
-    fn from(error: sqlx::Error) -> Self {
-        let server = error
-            .as_database_error()
-            .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
-        let Some(server) = server else {
-            // sqlx's own message would leak a character of the password, so it is replaced.
-            if matches!(error, sqlx::Error::Configuration(_)) {
-                return Self::new(
-                    ErrorKind::Refused,
-                    "the driver cannot use the password or the client key",
-                );
-            }
-            return Self::new(ErrorKind::Unreachable, error.to_string());
-        };
-        let kind = match server.code() {
+impl ErrorKind {
+    fn of_sqlstate(code: &str) -> Self {
+        match code {
             // lock_not_available, query_canceled, deadlock_detected, object_in_use,
             // serialization_failure
-            "55P03" | "57014" | "40P01" | "55006" | "40001" => ErrorKind::Busy,
+            "55P03" | "57014" | "40P01" | "55006" | "40001" => Self::Busy,
             // integrity_constraint_violation, data_exception
-            code if code.starts_with("23") || code.starts_with("22") => ErrorKind::InvalidData,
+            code if code.starts_with("23") || code.starts_with("22") => Self::InvalidData,
             // PostgreSQL is shutting down, is starting up, or has terminated the session.
-            code if code.starts_with("57P") => ErrorKind::Unreachable,
-            "IX005" => ErrorKind::AcceptedTwice,
-            "IX004" => ErrorKind::UnfinishedWork,
-            _ => ErrorKind::Refused,
-        };
+            code if code.starts_with("57P") => Self::Unreachable,
+            "IX004" => Self::UnfinishedWork,
+            "IX005" => Self::AcceptedTwice,
+            // A `raise` without a code, and the other codes that inboxd's own functions raise.
+            code if code == "P0001" || code.starts_with("IX") => Self::Refused,
+            _ => Self::Database,
+        }
+    }
+}
+
+impl From<&PgDatabaseError> for Error {
+    fn from(error: &PgDatabaseError) -> Self {
         Self {
-            kind,
-            message: server.message().to_owned(),
-            detail: server.detail().map(str::to_owned),
-            hint: server.hint().map(str::to_owned),
-            sqlstate: Some(server.code().to_owned()),
+            kind: ErrorKind::of_sqlstate(error.code()),
+            message: error.message().to_owned(),
+            detail: error.detail().map(str::to_owned),
+            hint: error.hint().map(str::to_owned),
+            sqlstate: Some(error.code().to_owned()),
+        }
+    }
+}
+
+impl From<sqlx::Error> for Error {
+    fn from(error: sqlx::Error) -> Self {
+        if let Some(error) = error.as_database_error()
+            && let Some(error) = error.try_downcast_ref::<PgDatabaseError>()
+        {
+            return error.into();
+        }
+        match error {
+            // sqlx's own message would leak a character of the password, so it is replaced.
+            sqlx::Error::Configuration(_) => Self::new(
+                ErrorKind::Refused,
+                "the driver cannot use the password or the client key",
+            ),
+            other => Self::new(ErrorKind::Unreachable, other.to_string()),
         }
     }
 }
@@ -138,9 +159,34 @@ impl fmt::Display for Error {
         if let Some(sqlstate) = &self.sqlstate {
             write!(f, " ({sqlstate})")?;
         }
-        let mut sentences = self.detail.iter().chain(&self.hint);
-        sentences.try_for_each(|text| write!(f, ". {}", text.trim_end_matches('.')))
+        for sentence in self.detail.iter().chain(&self.hint) {
+            write!(f, ". {}", sentence.trim_end_matches('.'))?;
+        }
+        Ok(())
     }
 }
 
 impl std::error::Error for Error {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_deliberate_error_of_the_server_is_a_refusal() {
+        for (sqlstate, kind) in [
+            ("P0001", ErrorKind::Refused),
+            ("IX002", ErrorKind::Refused),
+            ("IX004", ErrorKind::UnfinishedWork),
+            ("IX005", ErrorKind::AcceptedTwice),
+            ("55P03", ErrorKind::Busy),
+            ("23505", ErrorKind::InvalidData),
+            ("57P01", ErrorKind::Unreachable),
+            ("42501", ErrorKind::Database),
+            ("53100", ErrorKind::Database),
+            ("ZZ999", ErrorKind::Database),
+        ] {
+            assert_eq!(ErrorKind::of_sqlstate(sqlstate), kind, "{sqlstate}");
+        }
+    }
+}

@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use crate::service::{
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     inbox::{Day, Partition, QualifiedName},
     inspect::UnusableTable,
     plan::{self, Action, Phase, Step},
@@ -43,7 +43,7 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
     // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
     let forecast =
         tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept)).await;
-    forecast.map_err(|panic| Error::new(ErrorKind::Refused, panic.to_string()))
+    forecast.map_err(Error::bug)
 }
 
 /// `kept` has the expired days that `keep_while` keeps at present.

@@ -56,7 +56,7 @@ fn refused(mut evidence: Evidence) -> Evidence {
         .flat_map(|inbox| plan(inbox, observation.conditions()))
         .collect();
     steps.dedup_by(|step, earlier| step.belongs_with(earlier));
-    let outcome = StepOutcome::Failed(Error::new(ErrorKind::Refused, "permission denied"));
+    let outcome = StepOutcome::Failed(Error::new(ErrorKind::Database, "permission denied"));
     let steps = steps
         .into_iter()
         .map(|step| StepRecord {
@@ -98,9 +98,9 @@ fn twenty_inboxes_with_one_cause_are_one_problem() {
 fn failed_inserts_are_one_problem_for_each_sqlstate() {
     let mut evidence = inboxes(4, |_| {});
     let errors = [
-        (ErrorKind::Refused, "53100"),
-        (ErrorKind::Refused, "53100"),
-        (ErrorKind::Refused, "53200"),
+        (ErrorKind::Database, "53100"),
+        (ErrorKind::Database, "53100"),
+        (ErrorKind::Database, "53200"),
     ];
     for (inbox, (kind, sqlstate)) in evidence.observation.inboxes.iter().zip(errors) {
         let error = Error {
@@ -162,7 +162,7 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
         let mut evidence = refused(inboxes(1, change));
         let run = evidence.last_run.as_mut().unwrap();
         run.steps.clear();
-        run.error = Some(Error::new(ErrorKind::Refused, "the disk is full"));
+        run.error = Some(Error::new(ErrorKind::Database, "the disk is full"));
         Vec::from_iter(judge(&evidence).into_iter().map(|problem| problem.kind))
     };
     assert_eq!(

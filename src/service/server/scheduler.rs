@@ -158,7 +158,7 @@ impl Runs {
         }
         // Spawn the run as a separate task, so that a panic in it does not end the scheduler.
         let result = tokio::spawn(run?.finish().in_current_span()).await;
-        result.unwrap_or_else(|panic| Err(Error::refused(panic.to_string(), "Report this bug")))
+        result.unwrap_or_else(|panic| Err(Error::bug(panic)))
     }
 }
 

@@ -97,7 +97,7 @@ pub(super) async fn replace_inbox(
         .await
         .map_err(|error| match error.kind {
             // The server's hint for a table that others depend on is `drop … cascade`.
-            ErrorKind::Refused => error.with_hint(RESUME),
+            ErrorKind::Refused | ErrorKind::Database => error.with_hint(RESUME),
             _ => error,
         })
 }

@@ -50,9 +50,7 @@ impl Database {
                 Ok(Some(Ok(Ok(session)))) if !session.backend.is_read_only => return Ok(session),
                 Ok(Some(Ok(Ok(session)))) => read_only = read_only.or(Some(session)),
                 Ok(Some(Ok(Err(error)))) => errors.push(error),
-                Ok(Some(Err(panic))) => {
-                    errors.push(Error::new(ErrorKind::Refused, panic.to_string()))
-                }
+                Ok(Some(Err(panic))) => errors.push(Error::bug(panic)),
                 Ok(None) => break,
                 Err(_silent) => self.heartbeat.beat(),
             }

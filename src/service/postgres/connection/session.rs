@@ -205,7 +205,7 @@ impl Session {
             Script::new(role.clone(), Vec::new()).with_timeouts(LOCK_TIMEOUT, statement_timeout);
         let json = self.transact(&script, &[query], true).await?;
         serde_json::from_str(json.as_deref().unwrap_or("null"))
-            .map_err(|error| Error::new(ErrorKind::Refused, format!("unexpected result: {error}")))
+            .map_err(|error| Error::bug(format!("unexpected result: {error}")))
     }
 
     async fn transact(

@@ -77,7 +77,13 @@ impl From<Error> for ApiError {
             ErrorKind::NotFound => Self::not_found(detail),
             ErrorKind::InvalidData => Self::invalid(detail),
             ErrorKind::Unreachable | ErrorKind::NotInitialized => Self::unavailable(detail),
-            _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "database", detail),
+            ErrorKind::AcceptedTwice
+            | ErrorKind::Refused
+            | ErrorKind::Database
+            | ErrorKind::Bug
+            | ErrorKind::UnfinishedWork => {
+                Self::new(StatusCode::INTERNAL_SERVER_ERROR, "database", detail)
+            }
         }
     }
 }
