@@ -1,4 +1,5 @@
-//! Retries work that could not get a lock. The final error names the blocking sessions.
+//! Repeats statements that could not get a lock, within one run or command. The final error names
+//! the blocking sessions. `run/backoff.rs` decides when a later run tries again.
 
 use std::time::{Duration, Instant};
 
@@ -6,40 +7,46 @@ use tokio::time::sleep;
 
 use super::{Script, Session, WaitsFor, catalog::blockers};
 use crate::service::{
-    error::{Error, ErrorKind, Result},
+    error::{ErrorKind, Result},
     inspect::Parent,
 };
 
 /// This delay lets the sessions that queued behind the failed attempt do their work.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-pub(super) struct Attempts<'a> {
-    pub(super) parent: &'a Parent,
-    pub(super) retries_left: usize,
-    pub(super) waits_for: WaitsFor,
+/// Work that is safe to repeat. This is a trait because the compiler cannot prove that an async
+/// closure over a `&mut Session` is `Send`.
+pub(crate) trait Attempt {
+    async fn attempt(&self, session: &mut Session) -> Result<()>;
 }
 
-impl Attempts<'_> {
-    /// Handles a failed attempt that began at `start`. Sleeps before the retry, or returns the
-    /// error if it is not a lock conflict or no retries are left.
-    pub(super) async fn wait_after(
-        &mut self,
-        session: &mut Session,
-        start: Instant,
-        error: Error,
-    ) -> Result<()> {
-        if error.kind != ErrorKind::Busy {
-            return Err(error);
-        }
-        if self.retries_left == 0 {
+impl Attempt for Script {
+    async fn attempt(&self, session: &mut Session) -> Result<()> {
+        session.execute(self).await
+    }
+}
+
+/// Makes an attempt, and up to `retries` more while it fails with [`ErrorKind::Busy`].
+pub(crate) async fn while_busy(
+    session: &mut Session,
+    work: &impl Attempt,
+    parent: &Parent,
+    waits_for: WaitsFor,
+    retries: usize,
+) -> Result<()> {
+    let mut retries_left = retries;
+    loop {
+        let start = Instant::now();
+        let error = match work.attempt(session).await {
+            Err(error) if error.kind == ErrorKind::Busy => error,
+            result => return result,
+        };
+        if retries_left == 0 {
             let waited = start.elapsed().max(RETRY_DELAY);
-            return Err(
-                blockers::explain(session, self.parent, self.waits_for, waited, error).await,
-            );
+            return Err(blockers::explain(session, parent, waits_for, waited, error).await);
         }
-        self.retries_left -= 1;
+        retries_left -= 1;
         sleep(RETRY_DELAY).await;
-        Ok(())
     }
 }
 
@@ -50,16 +57,5 @@ pub(crate) async fn execute(
     parent: &Parent,
     retries: usize,
 ) -> Result<()> {
-    let mut attempts = Attempts {
-        parent,
-        retries_left: retries,
-        waits_for: WaitsFor::Users,
-    };
-    loop {
-        let start = Instant::now();
-        match session.execute(script).await {
-            Ok(()) => return Ok(()),
-            Err(error) => attempts.wait_after(session, start, error).await?,
-        }
-    }
+    while_busy(session, script, parent, WaitsFor::Users, retries).await
 }

@@ -1,7 +1,10 @@
-//! Exponential backoff for maintenance steps whose failed attempts are expensive.
+//! Decides when a later run tries failed work again. Retries within a run are in
+//! `postgres/retries.rs`.
 //!
-//! Without it, a filter table that does not fit on the disk would fill the disk every minute. Retry
-//! times are stored with the run, so they survive a restart. Manual runs ignore them.
+//! The service repeats a run after [`NEXT_RUN`]. A step whose failed attempt was expensive sits out
+//! those runs, with exponential backoff. Otherwise a filter table that does not fit on the disk
+//! would fill the disk every minute. Retry times are stored with the run, so they survive a
+//! restart. Manual runs ignore them.
 
 use std::time::Duration;
 
@@ -12,6 +15,9 @@ use crate::service::{
     plan::Step,
     postgres::{Kind, StepRecord, store::runs::Retry},
 };
+
+/// If a run did not fix what it was started for, the service starts the next one after this delay.
+pub(crate) const NEXT_RUN: Duration = Duration::from_secs(60);
 
 const FIRST_PAUSE: TimeDelta = TimeDelta::minutes(2);
 const LONGEST_PAUSE: TimeDelta = TimeDelta::hours(2);

@@ -1,6 +1,6 @@
 //! Decides when a health check starts a maintenance run at once, without waiting for the schedule.
 
-use std::{collections::HashMap, time::Duration};
+use std::collections::HashMap;
 
 use tokio::time::Instant;
 
@@ -11,9 +11,6 @@ use crate::service::{
     plan::{Step, plan},
     run::backoff,
 };
-
-/// If a maintenance run did not fix what it was started for, the next one starts after this delay.
-const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(PartialEq, Eq)]
 pub(super) enum RunReason {
@@ -52,7 +49,7 @@ pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
     reasons
 }
 
-/// Limits unscheduled runs: at once for a new reason, and every [`RETRY_DELAY`] for an old one.
+/// Limits unscheduled runs: at once for a new reason, and after [`backoff::NEXT_RUN`] for an old one.
 #[derive(Default)]
 pub(super) struct Throttle {
     known: Vec<RunReason>,
@@ -64,7 +61,7 @@ impl Throttle {
         let is_new = reasons.iter().any(|reason| !self.known.contains(reason));
         let has_waited = self
             .last_run_at
-            .is_none_or(|at| at.elapsed() >= RETRY_DELAY);
+            .is_none_or(|at| at.elapsed() >= backoff::NEXT_RUN);
         let is_due = is_new || !reasons.is_empty() && has_waited;
         if is_due {
             self.last_run_at = Some(Instant::now());

@@ -22,16 +22,18 @@ use super::{
     watch,
 };
 use crate::service::{
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     inbox::{Partition, QualifiedName, Stage},
-    inspect::Inbox,
+    inspect::{Inbox, Parent},
     plan::{self, Action},
-    postgres::{Role, Session, advisory_locks, catalog, guard::Guard, sql, steps, store},
+    postgres::{
+        Role, Session, WaitsFor, advisory_locks, catalog, guard::Guard, retries, sql, steps, store,
+    },
     run::{self, Context, record},
 };
 
 /// An attempt to detach a day waits 2 seconds for the transactions that use the inbox.
-const MAX_DROP_ATTEMPTS: u32 = 10;
+const DROP_RETRIES: usize = 9;
 
 pub(crate) struct Undo {
     /// It is limited to the table, and has no settings that would change its policy.
@@ -97,7 +99,7 @@ impl Undo {
                 move_rows::empty_day(session, &inbox, day, &progress).await?;
             }
             progress(&format!("drop the empty day {}", day.name));
-            self.drop_empty_day(session, day).await?;
+            self.drop_empty_day(session, &inbox.parent, day).await?;
         }
     }
 
@@ -151,23 +153,21 @@ impl Undo {
     }
 
     /// Removes a day as a run does, so that no insert waits. It tries again while the day is busy.
-    async fn drop_empty_day(&self, session: &mut Session, day: &Partition) -> Result<()> {
-        for attempt in 1.. {
-            let inbox = self.lock_and_observe(session).await?;
-            let result = remove(session, &inbox, &day.name).await;
-            advisory_locks::release_run_lock(session).await?;
-            match result {
-                Ok(()) => break,
-                Err(error) if error.kind == ErrorKind::Busy && attempt < MAX_DROP_ATTEMPTS => {}
-                // The server's hint for a table that others depend on is `drop … cascade`.
-                Err(error) => {
-                    return Err(error
-                        .context(format!("drop {}", day.name))
-                        .with_hint(RESUME));
-                }
-            }
-        }
-        Ok(())
+    async fn drop_empty_day(
+        &self,
+        session: &mut Session,
+        parent: &Parent,
+        day: &Partition,
+    ) -> Result<()> {
+        let removal = Removal { undo: self, day };
+        let result =
+            retries::while_busy(session, &removal, parent, WaitsFor::Users, DROP_RETRIES).await;
+        // The server's hint for a table that others depend on is `drop … cascade`.
+        result.map_err(|error| {
+            error
+                .context(format!("drop {}", day.name))
+                .with_hint(RESUME)
+        })
     }
 
     /// Takes the run lock, and stores the inbox's days so that a detached one is found again.
@@ -176,6 +176,21 @@ impl Undo {
         let observation = self.context.observe(session).await?;
         record::observation(session, &self.context, &observation).await?;
         observation.only_inbox(&self.context.scope)
+    }
+}
+
+/// The removal of an emptied day. Each attempt observes again, because a detach may be pending.
+struct Removal<'a> {
+    undo: &'a Undo,
+    day: &'a Partition,
+}
+
+impl retries::Attempt for Removal<'_> {
+    async fn attempt(&self, session: &mut Session) -> Result<()> {
+        let inbox = self.undo.lock_and_observe(session).await?;
+        let result = remove(session, &inbox, &self.day.name).await;
+        advisory_locks::release_run_lock(session).await?;
+        result
     }
 }
 

@@ -23,15 +23,13 @@ mod repairs {
     pub(super) mod set_privileges;
 }
 
-use std::time::Instant;
-
 use self::{
     days::{attach, close, create, detach, drop_or_keep, freeze, open},
     repairs::{
         match_parent, repair_guard, repair_triggers, reset_guard, restore_key, set_privileges,
     },
 };
-use super::{Session, retries::Attempts};
+use super::{Session, retries};
 use crate::service::{error::Result, inspect::Inbox, plan::Action};
 
 pub(crate) use self::{
@@ -61,20 +59,19 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
 }
 
 pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
-    let Kind {
-        retries, waits_for, ..
-    } = kind(action, inbox);
-    let mut attempts = Attempts {
-        parent: &inbox.parent,
-        retries_left: retries,
-        waits_for,
-    };
-    loop {
-        let start = Instant::now();
-        match attempt(session, action, inbox).await {
-            Ok(()) => return Ok(()),
-            Err(error) => attempts.wait_after(session, start, error).await?,
-        }
+    let kind = kind(action, inbox);
+    let work = Work { action, inbox };
+    retries::while_busy(session, &work, &inbox.parent, kind.waits_for, kind.retries).await
+}
+
+struct Work<'a> {
+    action: &'a Action,
+    inbox: &'a Inbox,
+}
+
+impl retries::Attempt for Work<'_> {
+    async fn attempt(&self, session: &mut Session) -> Result<()> {
+        attempt(session, self.action, self.inbox).await
     }
 }
 
