@@ -32,7 +32,8 @@ select json_build_object(
   'moved', (select count(*) from moved),
   'seconds', (select extract(epoch from clock_timestamp() - min(locked_at)) from locked),
   'last', (
-    select addresses[cardinality(addresses)] from batch
+    select json_build_object('page', last[0]::bigint, 'item', last[1]::int)
+    from batch, cast(addresses[cardinality(addresses)]::text as point) as last
     where cardinality(addresses) = {limit} or cardinality(addresses) < (select count(*) from locked)
   )
 )

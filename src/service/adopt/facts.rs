@@ -1,7 +1,6 @@
 //! What an adoption knows about a table besides [`Parent`], from `sql/catalog/adoptable.sql`.
 
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::service::{
     error::Result,
@@ -149,22 +148,4 @@ impl Definitions {
 
 pub(super) fn statements(definitions: &[String]) -> Vec<Sql> {
     Vec::from_iter(definitions.iter().map(|text| Sql::from_catalog(text)))
-}
-
-/// The result of `sql/catalog/give_back.sql`.
-#[derive(Deserialize)]
-pub(super) struct Ending {
-    pub(super) required: Vec<String>,
-    /// These are skipped with a warning if a migration has removed their object.
-    pub(super) optional: Vec<String>,
-    /// What `sql/catalog/original.sql` read at the adoption. `None` if `init` created the inbox.
-    pub(super) original: Option<Value>,
-}
-
-impl Ending {
-    pub(super) async fn read(session: &mut Session, inbox: &Parent) -> Result<Self> {
-        session
-            .describe(sql_file!("catalog/give_back"), inbox)
-            .await
-    }
 }

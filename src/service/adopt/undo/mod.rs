@@ -7,6 +7,8 @@
 //! The guard stays on until the last step, so the inbox is exact throughout. The pin is part of the
 //! guard's state, so an interrupted undo can be run again or cancelled.
 
+mod clashes;
+mod cost;
 mod give_back;
 mod move_rows;
 mod pin;
@@ -14,7 +16,7 @@ mod refusals;
 
 use std::time::Duration;
 
-use self::pin::RESUME;
+use self::{cost::Moves, pin::RESUME};
 use super::{
     facts::Source,
     report::{Answer, Report},
@@ -27,7 +29,8 @@ use crate::service::{
     inspect::{Inbox, Parent},
     plan::{self, Action},
     postgres::{
-        Role, Session, WaitsFor, advisory_locks, catalog, guard::Guard, retries, sql, steps, store,
+        Role, Session, Sql, WaitsFor, advisory_locks, catalog, guard::Guard, retries, sql, steps,
+        store,
     },
     run::{self, Context, record},
 };
@@ -36,7 +39,7 @@ use crate::service::{
 const DROP_RETRIES: usize = 9;
 
 pub(crate) struct Undo {
-    /// It is limited to the table, and has no settings that would change its policy.
+    /// A context that is limited to the table, without settings that would change its policy.
     pub(crate) context: Context,
     pub(crate) name: QualifiedName,
     /// The longest that inserts wait at a time.
@@ -48,16 +51,28 @@ pub(crate) struct Undo {
 impl Undo {
     /// Returns the refusals, and what the undo will cost. It changes nothing.
     pub(crate) async fn look(&self, session: &mut Session) -> Result<Report> {
-        let (table, mut report) = (
-            catalog::table(session, &self.name).await?,
-            Report::default(),
-        );
+        let table = catalog::table(session, &self.name).await?;
+        let mut report = Report::default();
         report.add(refusals::of_shape(&table));
-        if table.is_guarded() && report.answer == Answer::Ready {
-            let observation = self.context.observe(session).await?;
-            report.add(observation.pause.as_ref().map(refusals::of_pause));
-            let inbox = observation.only_inbox(&self.context.scope)?;
-            refusals::of_inbox(session, &inbox, self.accepts_moves, &mut report).await?;
+        if !table.is_guarded() || report.answer != Answer::Ready {
+            return Ok(report);
+        }
+
+        let observation = self.context.observe(session).await?;
+        report.add(observation.pause.as_ref().map(refusals::of_pause));
+
+        let inbox = observation.only_inbox(&self.context.scope)?;
+        let source = Source::read(session, &inbox.parent).await?;
+        report.add(refusals::of_surroundings(session, &inbox, &source).await?);
+
+        let moves = Moves::count(session, &inbox).await?;
+        report.add(refusals::of_defects(&inbox, &moves, self.accepts_moves));
+        if moves.rows > 0 {
+            if !self.accepts_moves {
+                report.add(refusals::of_publications(&source));
+            }
+            report.add(clashes::find(session, &inbox).await?);
+            report.notes = moves.notes();
         }
         Ok(report)
     }
@@ -71,36 +86,28 @@ impl Undo {
     ) -> Result<bool> {
         lock_adoptions(session).await?;
         watch::remove_all(session, self.lock_timeout).await?;
+
         let table = catalog::table(session, &self.name).await?;
-        if let Some(function) = Source::read(session, &table).await?.day_function(&table) {
+        let source = Source::read(session, &table).await?;
+        if let Some(function) = source.day_function(&table) {
             let step = give_back::remove_column(&table, &function, self.lock_timeout);
-            return step.apply(session, &table).await.map(|()| true);
-        } else if !table.is_guarded() {
+            step.apply(session, &table).await?;
+            return Ok(true);
+        }
+        if !table.is_guarded() {
+            // An undo that was killed after its last step has left the guard behind.
             give_back::drop_guard(session, &table).await;
             return Ok(false);
         }
 
         self.pin(session, &progress).await?;
-        loop {
-            let inbox = self.lock_and_observe(session).await?;
-            let Some(day) = pin::other_days(&inbox).next() else {
-                progress(&format!("make {} an ordinary table", self.name));
-                let event = self.context.event(
-                    Some(&self.name),
-                    format!("undo the adoption of {}", self.name),
-                );
-                give_back::replace_inbox(session, &inbox, self.lock_timeout, event).await?;
-                give_back::drop_guard(session, &table).await;
-                return Ok(true);
-            };
-            // The move can take hours, and the other inboxes need their runs meanwhile.
-            advisory_locks::release_run_lock(session).await?;
-            if day.stage == Stage::Attached {
-                move_rows::empty_day(session, &inbox, day, &progress).await?;
-            }
-            progress(&format!("drop the empty day {}", day.name));
-            self.drop_empty_day(session, &inbox.parent, day).await?;
-        }
+        let inbox = self.remove_other_days(session, &progress).await?;
+
+        progress(&format!("make {} an ordinary table", self.name));
+        let event = self.event(format!("undo the adoption of {}", self.name));
+        give_back::replace_inbox(session, &inbox, self.lock_timeout, event).await?;
+        give_back::drop_guard(session, &table).await;
+        Ok(true)
     }
 
     /// Ends the pin of an unfinished undo. The next run opens today again.
@@ -109,47 +116,74 @@ impl Undo {
             let message = "an undo or an adoption is running on this database";
             return Err(Error::refused(message, "Stop it first, with Ctrl-C"));
         }
-        if !self.lock_and_observe(session).await?.is_pinned() {
-            return Err(Error::not_found(format!(
-                "{} has no unfinished undo",
-                self.name
-            )));
+        let inbox = self.lock_and_observe(session).await?;
+        if !inbox.is_pinned() {
+            let message = format!("{} has no unfinished undo", self.name);
+            return Err(Error::not_found(message));
         }
+
         // A day that the undo has detached but not dropped is attached again by the next run.
         let mut guard = Guard::load(session, &self.name).await?;
         guard
             .change(session, |state| state.is_pinned = false)
             .await?;
-        let text = format!("cancel the undo of {}", self.name);
-        store::write(session, vec![self.context.event(Some(&self.name), text)]).await?;
+
+        let event = self.event(format!("cancel the undo of {}", self.name));
+        store::write(session, vec![event]).await?;
         advisory_locks::release_run_lock(session).await
     }
 
+    /// Sends all new rows to one day, unless an earlier undo has done that.
     async fn pin(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<()> {
         let mut inbox = self.lock_and_observe(session).await?;
-        let has_sound_guard = |inbox: &Inbox| inbox.guard_defects().next().is_none();
-        if !has_sound_guard(&inbox) || pin::choose_day(session, &inbox).await?.is_none() {
+        if pin::choose_day_if_sound(session, &inbox).await?.is_none() {
             advisory_locks::release_run_lock(session).await?;
             progress("do a run first, to repair the guard or to create a day");
             // The server would end this session if that run takes longer than a minute.
-            let stay = sql!("select set_config('idle_session_timeout', '0', false)");
-            session.fetch_value::<String>(&Role::Login, stay).await?;
+            let stay_connected = sql!("select set_config('idle_session_timeout', '0', false)");
+            session
+                .fetch_value::<String>(&Role::Login, stay_connected)
+                .await?;
             run::run(&self.context).await?;
             inbox = self.lock_and_observe(session).await?;
         }
-        let target = pin::choose_day(session, &inbox).await?;
-        let target = target.filter(|_| has_sound_guard(&inbox)).ok_or_else(|| {
-            let message = format!("{} has a damaged guard, or no day for all rows", self.name);
-            Error::refused(message, "`inboxd status` shows the cause and its remedy")
-        })?;
+
+        let Some(target) = pin::choose_day_if_sound(session, &inbox).await? else {
+            return Err(Error::refused(
+                format!("{} has a damaged guard, or no day for all rows", self.name),
+                "`inboxd status` shows the cause and its remedy",
+            ));
+        };
         if !inbox.is_pinned() {
-            let text = format!("begin to undo the adoption of {}", self.name);
-            let event = self.context.event(Some(&self.name), text);
+            let event = self.event(format!("begin to undo the adoption of {}", self.name));
             let step = target.pin(&inbox, self.lock_timeout, event);
             progress(&step.title);
             step.apply(session, &inbox.parent).await?;
         }
         advisory_locks::release_run_lock(session).await
+    }
+
+    /// Empties and drops every day but the pinned one. Returns the inbox as it is afterwards, and
+    /// keeps the run lock, so that no run changes it before the last step.
+    async fn remove_other_days(
+        &self,
+        session: &mut Session,
+        progress: &impl Fn(&str),
+    ) -> Result<Inbox> {
+        loop {
+            let inbox = self.lock_and_observe(session).await?;
+            let Some(&day) = pin::other_days(&inbox).first() else {
+                return Ok(inbox);
+            };
+            // The move can take hours, and the other inboxes need their runs meanwhile.
+            advisory_locks::release_run_lock(session).await?;
+
+            if day.stage == Stage::Attached {
+                move_rows::empty_day(session, &inbox, day, progress).await?;
+            }
+            progress(&format!("drop the empty day {}", day.name));
+            self.drop_empty_day(session, &inbox.parent, day).await?;
+        }
     }
 
     /// Removes a day as a run does, so that no insert waits. It tries again while the day is busy.
@@ -177,6 +211,11 @@ impl Undo {
         record::observation(session, &self.context, &observation).await?;
         observation.only_inbox(&self.context.scope)
     }
+
+    /// The statement that adds an event about this inbox to the history.
+    fn event(&self, text: String) -> Sql {
+        self.context.event(Some(&self.name), text)
+    }
 }
 
 /// The removal of an emptied day. Each attempt observes again, because a detach may be pending.
@@ -188,25 +227,28 @@ struct Removal<'a> {
 impl retries::Attempt for Removal<'_> {
     async fn attempt(&self, session: &mut Session) -> Result<()> {
         let inbox = self.undo.lock_and_observe(session).await?;
-        let result = remove(session, &inbox, &self.day.name).await;
+        let result = detach_and_drop(session, &inbox, &self.day.name).await;
         advisory_locks::release_run_lock(session).await?;
         result
     }
 }
 
-async fn remove(session: &mut Session, inbox: &Inbox, name: &QualifiedName) -> Result<()> {
-    let Some(day) = pin::other_days(inbox).find(|day| day.name == *name) else {
+/// Goes on with the removal of a day from whatever stage it has reached.
+async fn detach_and_drop(session: &mut Session, inbox: &Inbox, name: &QualifiedName) -> Result<()> {
+    let days = pin::other_days(inbox);
+    let Some(day) = days.into_iter().find(|day| day.name == *name) else {
         return Ok(());
     };
-    let mut actions = Vec::from_iter(plan::store_policy(inbox).map(|step| step.action));
-    actions.extend(match day.stage {
-        Stage::Attached => Some(Action::Detach(day.into())),
-        Stage::Detaching(_) => Some(Action::Finalize(day.into())),
-        Stage::Detached(_) | Stage::Gone => None,
-    });
-    for action in actions {
-        steps::apply(session, &action, inbox).await?;
+
+    if let Some(step) = plan::store_policy(inbox) {
+        steps::apply(session, &step.action, inbox).await?;
     }
+    match day.stage {
+        Stage::Attached => steps::apply(session, &Action::Detach(day.into()), inbox).await?,
+        Stage::Detaching(_) => steps::apply(session, &Action::Finalize(day.into()), inbox).await?,
+        Stage::Detached(_) | Stage::Gone => {}
+    }
+
     // A load that bypasses the guard can add rows to any day. They move in the next round.
     let last = if move_rows::has_rows(session, &inbox.parent, name).await? {
         Action::Attach(day.into())

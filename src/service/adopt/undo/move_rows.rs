@@ -3,17 +3,20 @@
 //! A consumer that delivers or updates one of these messages waits for one such transaction. So
 //! their size adapts until each takes about 15 ms. `sql/adopt/move_rows.sql` has the SQL.
 
-use std::time::{Duration, Instant};
+use std::{
+    fmt,
+    time::{Duration, Instant},
+};
 
 use serde::Deserialize;
 
-use super::{pin::RESUME, refusals};
+use super::{clashes, pin::RESUME};
 use crate::service::{
     adopt::step::ONLINE_TIMEOUT,
     error::{Error, ErrorKind, Result},
     format,
     inbox::{GuardState, Partition, QualifiedName},
-    inspect::{Column, Inbox, Parent},
+    inspect::{Inbox, Parent},
     postgres::{Role, Session, Sql, ddl::partitions, key_sql, sql, sql_file},
 };
 
@@ -28,26 +31,44 @@ const MAX_BATCH_PAGES: u32 = 64;
 /// The undo gives up if rows are left, and it has moved none for this long.
 const MAX_STANDSTILL: Duration = Duration::from_secs(60);
 
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+const PAUSE_BETWEEN_PASSES: Duration = Duration::from_millis(50);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The address of a row in a table: a `ctid`.
+#[derive(Debug, Clone, Copy, Deserialize)]
+struct Address {
+    page: u32,
+    item: u16,
+}
+
+impl Address {
+    /// An address before the first row of a page.
+    fn start_of(page: u32) -> Self {
+        Self { page, item: 0 }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "({},{})", self.page, self.item)
+    }
+}
+
+/// A table that stores rows of a day. That is the day itself, unless it has partitions of its own.
+#[derive(Deserialize)]
+struct Leaf {
+    name: QualifiedName,
+    pages: u32,
+}
+
+/// The result of `sql/adopt/move_rows.sql`.
 #[derive(Deserialize)]
 struct Batch {
     moved: u64,
-    /// For how long it has held locks, without the way over the network. `None` if it took none.
+    /// How long the batch has held locks, as the server measured it. `None` if it took none.
     seconds: Option<f64>,
-    /// The ctid of its last row, as `(page,item)`. `None` if it has searched all its pages.
-    last: Option<String>,
-}
-
-struct Mover<'a> {
-    inbox: &'a Inbox,
-    state: &'a GuardState,
-    day: &'a Partition,
-    batch_rows: u32,
-    moved: u64,
-    last_move: Instant,
-    last_note: Instant,
+    /// The address of its last row. `None` if it has searched all its pages.
+    last: Option<Address>,
 }
 
 /// Moves rows until the day has none. Rows that consumers are using are visited again.
@@ -60,41 +81,28 @@ pub(super) async fn empty_day(
     let Some(state) = &inbox.guard else {
         return Ok(());
     };
-    let mut mover = Mover {
-        inbox,
-        state,
-        day,
-        batch_rows: 1,
-        moved: 0,
-        last_move: Instant::now(),
-        last_note: Instant::now(),
-    };
-    let mut is_announced = false;
-    while has_rows(session, &inbox.parent, &day.name).await? {
-        if !std::mem::replace(&mut is_announced, true) {
-            progress(&format!("move the rows of {}", day.name));
-        } else if mover.last_move.elapsed() > MAX_STANDSTILL {
+    if !has_rows(session, &inbox.parent, &day.name).await? {
+        return Ok(());
+    }
+
+    progress(&format!("move the rows of {}", day.name));
+    let mut mover = Mover::new(inbox, state, day);
+    loop {
+        for leaf in leaves(session, day).await? {
+            mover.pass(session, &leaf, progress).await?;
+        }
+        if !has_rows(session, &inbox.parent, &day.name).await? {
+            return Ok(());
+        }
+        if mover.last_move.elapsed() > MAX_STANDSTILL {
             let message = format!(
                 "no row of {} could be moved for a minute. A transaction may have locked them",
                 day.name
             );
             return Err(Error::refused(message, RESUME));
-        } else {
-            tokio::time::sleep(RETRY_DELAY).await;
         }
-        // An adopted table may have partitions of its own.
-        let query = sql!(
-            "select json_agg(json_build_array(relid,
-               pg_relation_size(relid) / current_setting('block_size')::int))
-             from pg_partition_tree({day}::oid::regclass) where isleaf",
-            day = day.oid
-        );
-        let leaves: Vec<(QualifiedName, u32)> = session.fetch_value(&Role::Login, query).await?;
-        for (leaf, pages) in &leaves {
-            mover.pass(session, leaf, *pages, progress).await?;
-        }
+        tokio::time::sleep(PAUSE_BETWEEN_PASSES).await;
     }
-    Ok(())
 }
 
 pub(super) async fn has_rows(
@@ -108,80 +116,124 @@ pub(super) async fn has_rows(
         .await
 }
 
-impl Mover<'_> {
+async fn leaves(session: &mut Session, day: &Partition) -> Result<Vec<Leaf>> {
+    let query = sql!(
+        "select json_agg(json_build_object(
+           'name', relid, 'pages', pg_relation_size(relid) / current_setting('block_size')::int))
+         from pg_partition_tree({day}::oid::regclass) where isleaf",
+        day = day.oid
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
+struct Mover<'a> {
+    inbox: &'a Inbox,
+    state: &'a GuardState,
+    day: &'a Partition,
+    /// The most rows that the next batch moves.
+    batch_rows: u32,
+    moved_rows: u64,
+    last_move: Instant,
+    last_progress: Instant,
+}
+
+impl<'a> Mover<'a> {
+    fn new(inbox: &'a Inbox, state: &'a GuardState, day: &'a Partition) -> Self {
+        Self {
+            inbox,
+            state,
+            day,
+            batch_rows: 1,
+            moved_rows: 0,
+            last_move: Instant::now(),
+            last_progress: Instant::now(),
+        }
+    }
+
     /// Visits each page of a table once.
     async fn pass(
         &mut self,
         session: &mut Session,
-        leaf: &QualifiedName,
-        pages: u32,
+        leaf: &Leaf,
         progress: &impl Fn(&str),
     ) -> Result<()> {
-        let (mut page, mut after) = (0, "(0,0)".to_owned());
-        while page < pages {
-            let end = page.saturating_add(MAX_BATCH_PAGES);
-            let before = format!("({end},0)");
-            let last = self.move_batch(session, leaf, &after, &before).await?;
-            after = last.unwrap_or(before);
-            page = after[1..]
-                .split(',')
-                .next()
-                .and_then(|page| page.parse().ok())
-                .unwrap_or(end);
-            if self.last_note.elapsed() > PROGRESS_INTERVAL {
-                self.last_note = Instant::now();
-                let (rows, percent) = (
-                    format::count(self.moved, "row"),
-                    u64::from(page.min(pages)) * 100 / u64::from(pages),
-                );
-                progress(&format!("  {rows} moved, {percent} % of {leaf} visited"));
+        let mut position = Address::start_of(0);
+        while position.page < leaf.pages {
+            let end = Address::start_of(position.page.saturating_add(MAX_BATCH_PAGES));
+            let last = self.move_batch(session, leaf, position, end).await?;
+            position = last.unwrap_or(end);
+
+            if self.last_progress.elapsed() > PROGRESS_INTERVAL {
+                self.last_progress = Instant::now();
+                let rows = format::count(self.moved_rows, "row");
+                let visited_pages = position.page.min(leaf.pages);
+                let percent = u64::from(visited_pages) * 100 / u64::from(leaf.pages);
+                let table = &leaf.name;
+                progress(&format!("  {rows} moved, {percent} % of {table} visited"));
             }
         }
         Ok(())
     }
 
-    /// Moves some rows between two ctids. Returns the last one's ctid if more rows may follow it.
+    /// Moves some rows between two addresses. Returns that of the last one if more may follow it.
     async fn move_batch(
         &mut self,
         session: &mut Session,
-        leaf: &QualifiedName,
-        after: &str,
-        before: &str,
-    ) -> Result<Option<String>> {
-        let (inbox, key) = (self.inbox, &self.inbox.key);
-        let stored = key_sql::fields(key, "stored");
-        let size =
-            |column: &Column| sql!("coalesce(pg_column_size({name}), 0)", name = column.name);
-        let query = sql!(
-            sql_file!("adopt/move_rows"),
-            inbox = inbox.name(),
-            leaf,
-            leaf_name = leaf.quoted(),
-            after,
-            before,
-            limit = self.batch_rows,
-            size = Sql::join(inbox.parent.columns.iter().map(size), " + "),
-            lock = key_sql::lock(key, &stored, key_sql::hash(key, &stored, self.state.seed)),
-            day = self.state.open.first_open,
-            within = partitions::within(self.day.range, inbox),
-        );
-        let role = Role::owner(&inbox.parent.owner);
-        let batch: Batch = match session.fetch_json(&role, query, MAX_STANDSTILL).await {
+        leaf: &Leaf,
+        after: Address,
+        before: Address,
+    ) -> Result<Option<Address>> {
+        let role = Role::owner(&self.inbox.parent.owner);
+        let statement = self.statement(leaf, after, before);
+        let batch: Batch = match session.fetch_json(&role, statement, MAX_STANDSTILL).await {
             Ok(batch) => batch,
             // A consumer was in the way. The next pass visits these pages again.
             Err(error) if error.kind == ErrorKind::Busy => return Ok(None),
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
-            Err(error) => return Err(refusals::explain_failed_move(session, inbox, error).await),
+            Err(error) => return Err(clashes::explain(session, self.inbox, error).await),
         };
-        if let Some(seconds) = batch.seconds.filter(|seconds| *seconds > BATCH_SECONDS) {
-            let share = (BATCH_SECONDS / seconds).max(0.25);
-            self.batch_rows = (f64::from(self.batch_rows) * share).ceil() as u32;
-        } else if batch.last.is_some() {
-            self.batch_rows = MAX_BATCH_ROWS.min(self.batch_rows + self.batch_rows.div_ceil(4));
-        }
+
+        self.batch_rows = next_batch_rows(self.batch_rows, &batch);
         if batch.moved > 0 {
-            (self.moved, self.last_move) = (self.moved + batch.moved, Instant::now());
+            self.moved_rows += batch.moved;
+            self.last_move = Instant::now();
         }
         Ok(batch.last)
+    }
+
+    fn statement(&self, leaf: &Leaf, after: Address, before: Address) -> Sql {
+        let key = &self.inbox.key;
+        let fields = key_sql::fields(key, "stored");
+        let hash = key_sql::hash(key, &fields, self.state.seed);
+        let columns = &self.inbox.parent.columns;
+        let sizes = columns
+            .iter()
+            .map(|column| sql!("coalesce(pg_column_size({name}), 0)", name = column.name));
+
+        sql!(
+            sql_file!("adopt/move_rows"),
+            inbox = self.inbox.name(),
+            leaf = leaf.name,
+            leaf_name = leaf.name.quoted(),
+            after = after.to_string(),
+            before = before.to_string(),
+            limit = self.batch_rows,
+            size = Sql::join(sizes, " + "),
+            lock = key_sql::lock(key, &fields, hash),
+            day = self.state.open.first_open,
+            within = partitions::within(self.day.range, self.inbox),
+        )
+    }
+}
+
+/// Shrinks the batches after a slow one, to a quarter at most, and grows them after a full one.
+fn next_batch_rows(rows: u32, last_batch: &Batch) -> u32 {
+    match last_batch.seconds {
+        Some(seconds) if seconds > BATCH_SECONDS => {
+            let share = (BATCH_SECONDS / seconds).max(0.25);
+            (f64::from(rows) * share).ceil() as u32
+        }
+        _ if last_batch.last.is_some() => (rows + rows.div_ceil(4)).min(MAX_BATCH_ROWS),
+        _ => rows,
     }
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::give_back::Ending;
 use crate::service::{
-    adopt::{facts::Ending, step::AdoptionStep},
+    adopt::step::AdoptionStep,
     error::Result,
     inbox::{Day, GuardState, Partition, Stage},
     inspect::{Inbox, Relation},
@@ -17,12 +18,72 @@ use crate::service::{
 pub(super) const RESUME: &str = "The inbox still works. Remove the cause and run the undo again, \
                                  or end it with --undo --cancel";
 
+/// The day that takes all rows, and becomes the ordinary table.
 pub(super) struct TargetDay<'a> {
     pub(super) partition: &'a Relation,
     day: Day,
-    state: GuardState,
+    state: &'a GuardState,
     /// The stored description of the original table, if the day must get its keys.
     original: Option<Value>,
+}
+
+impl<'a> TargetDay<'a> {
+    /// `None` if the day has no partition, or one that has partitions of its own.
+    fn new(inbox: &'a Inbox, day: Day) -> Option<Self> {
+        let partition = inbox.parent.attached().find(|partition| {
+            let range = partition.range();
+            !partition.is_partitioned && range.is_some_and(|range| range.contains(day.start()))
+        })?;
+        Some(Self {
+            partition,
+            day,
+            state: inbox.guard.as_ref()?,
+            original: None,
+        })
+    }
+
+    /// The last day of the adopted table. `None` if that table has expired, or is partitioned.
+    fn adopted(inbox: &'a Inbox) -> Option<Self> {
+        let adopted = inbox.parent.attached().find(|day| day.is_adopted())?;
+        Self::new(inbox, adopted.range()?.day()?)
+    }
+
+    /// Whether an undo that was cancelled has left the original keys on this day.
+    fn has_original_keys(&self) -> bool {
+        let prefix = key_prefix(self.partition);
+        let keys = &self.partition.unique_indexes;
+        keys.iter().any(|key| key.name.name.starts_with(&prefix))
+    }
+
+    /// The step that pins the inbox. Its lock ensures that no insert into another day is under way.
+    pub(super) fn pin(&self, inbox: &Inbox, lock_timeout: Duration, event: Sql) -> AdoptionStep {
+        let mut guard = Guard::new(inbox, self.state.clone());
+        guard.state.pin(self.day, &inbox.parent.attached_days());
+        let mut before = guard.save();
+        before.push(event);
+
+        let locked = match &self.original {
+            Some(original) => self.restore_keys(inbox, original),
+            None => sql!("null"),
+        };
+        let title = format!("send all new rows to {}", self.partition.name);
+        AdoptionStep::exclusive(title, &inbox.parent, lock_timeout, before, vec![locked])
+    }
+
+    fn restore_keys(&self, inbox: &Inbox, original: &Value) -> Sql {
+        let key = inbox.key.names();
+        let key_names: Vec<&String> = key.iter().map(|name| &name.0).collect();
+        sql!(
+            sql_file!("adopt/restore_keys"),
+            original = Sql::json(original),
+            inbox = inbox.name().quoted(),
+            day = self.partition.name.quoted(),
+            day_table = self.partition.name,
+            prefix = key_prefix(self.partition),
+            key,
+            key_names,
+        )
+    }
 }
 
 /// Chooses the day by these rules. `None` if a run must create one first.
@@ -38,99 +99,78 @@ pub(super) async fn choose_day<'a>(
     let Some(state) = &inbox.guard else {
         return Ok(None);
     };
-    let target = |day: Day, original: Option<Value>| {
-        let mut tables = inbox.parent.attached().filter(|one| !one.is_partitioned);
-        Some(TargetDay {
-            partition: tables
-                .find(|one| one.range().is_some_and(|range| range.contains(day.start())))?,
-            day,
-            state: state.clone(),
-            original,
-        })
-    };
     if state.is_pinned {
-        return Ok(target(state.open.first_open, None));
+        return Ok(TargetDay::new(inbox, state.open.first_open));
     }
-    let adopted = inbox.parent.attached().find(|one| one.is_adopted());
-    if let Some(found) = adopted.and_then(|one| target(one.range()?.day()?, None)) {
-        return Ok(Some(found));
+    if let Some(adopted) = TargetDay::adopted(inbox) {
+        return Ok(Some(adopted));
     }
+
     let current = state.open.current(catalog::today(session).await?);
     let original = Ending::read(session, &inbox.parent).await?.original;
-    // An undo that was cancelled has left the original keys on its day.
-    let has_keys = |found: &TargetDay| {
-        let (prefix, mut keys) = (
-            key_prefix(found.partition),
-            found.partition.unique_indexes.iter(),
-        );
-        original.is_none() || keys.any(|index| index.name.name.starts_with(&prefix))
-    };
-    if let Some(found) = target(current, None).filter(has_keys) {
-        return Ok(Some(found));
+    if let Some(target) = TargetDay::new(inbox, current)
+        && (original.is_none() || target.has_original_keys())
+    {
+        return Ok(Some(target));
     }
+
+    let Some(empty) = first_empty_day(session, inbox, current, state.open.last_day).await? else {
+        return Ok(None);
+    };
+    Ok(TargetDay::new(inbox, empty).map(|target| TargetDay { original, ..target }))
+}
+
+/// As [`choose_day`], and also `None` if a run must repair the guard first.
+pub(super) async fn choose_day_if_sound<'a>(
+    session: &mut Session,
+    inbox: &'a Inbox,
+) -> Result<Option<TargetDay<'a>>> {
+    if inbox.guard_defects().next().is_some() {
+        return Ok(None);
+    }
+    choose_day(session, inbox).await
+}
+
+async fn first_empty_day(
+    session: &mut Session,
+    inbox: &Inbox,
+    after: Day,
+    last: Day,
+) -> Result<Option<Day>> {
     let query = sql!(
-        "select min(day::date) from generate_series({current} + 1, {last}, '1 day') as day
+        "select min(day::date) from generate_series({after} + 1, {last}, '1 day') as day
          where not exists (select from {inbox} as stored where stored.inbox_day = day::date)",
-        current,
-        last = state.open.last_day,
+        after,
+        last,
         inbox = inbox.name(),
     );
-    let empty: Option<Day> = session
+    session
         .fetch_value(&Role::owner(&inbox.parent.owner), query)
-        .await?;
-    Ok(empty.and_then(|day| target(day, original)))
+        .await
 }
 
 /// The days of a pinned inbox that must still be emptied or dropped, the oldest first. One whose
 /// detach is pending comes before them, because PostgreSQL allows only one such detach.
-pub(super) fn other_days(inbox: &Inbox) -> impl Iterator<Item = &Partition> {
-    let pinned = inbox
-        .guard
-        .as_ref()
-        .map(|state| state.open.first_open.start());
-    let is_other = |day: &&Partition| {
-        (day.stage == Stage::Attached || day.is_removing())
-            && pinned.is_some_and(|pinned| !day.range.contains(pinned))
+pub(super) fn other_days(inbox: &Inbox) -> Vec<&Partition> {
+    let Some(state) = &inbox.guard else {
+        return Vec::new();
     };
-    let mut days = Vec::from_iter(inbox.partitions.iter().filter(is_other));
-    days.sort_by_key(|day| day.stage == Stage::Attached);
-    days.into_iter()
-}
+    let pinned = state.open.first_open.start();
 
-impl TargetDay<'_> {
-    /// The step that pins the inbox. Its lock ensures that no insert into another day is under way.
-    pub(super) fn pin(self, inbox: &Inbox, lock_timeout: Duration, event: Sql) -> AdoptionStep {
-        let day = &self.partition.name;
-        let restore_keys = self.original.map(|original| {
-            sql!(
-                sql_file!("adopt/restore_keys"),
-                original = Sql::json(&original),
-                inbox = inbox.name().quoted(),
-                day = day.quoted(),
-                day_table = day,
-                prefix = key_prefix(self.partition),
-                key = inbox.key.names(),
-                key_names = Vec::from_iter(inbox.key.columns.iter().map(|column| &column.name.0)),
-            )
-        });
-        let mut guard = Guard::new(inbox, self.state);
-        guard.state.pin(self.day, &inbox.parent.attached_days());
-        AdoptionStep::exclusive(
-            format!("send all new rows to {day}"),
-            &inbox.parent,
-            lock_timeout,
-            [guard.save(), vec![event]].concat(),
-            vec![restore_keys.unwrap_or(sql!("null"))],
-        )
-    }
+    let mut days: Vec<&Partition> = inbox
+        .partitions
+        .iter()
+        .filter(|day| day.stage == Stage::Attached || day.is_removing())
+        .filter(|day| !day.range.contains(pinned))
+        .collect();
+    days.sort_by_key(|day| day.stage == Stage::Attached);
+    days
 }
 
 /// The start of the names that the original keys have until the day becomes the ordinary table.
 fn key_prefix(day: &Relation) -> String {
     // A name has at most 63 bytes, and the day is at its end.
     let name = &day.name.name;
-    format!(
-        "{}_key_",
-        &name[name.ceil_char_boundary(name.len().saturating_sub(54))..]
-    )
+    let start = name.ceil_char_boundary(name.len().saturating_sub(54));
+    format!("{}_key_", &name[start..])
 }

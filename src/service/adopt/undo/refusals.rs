@@ -1,36 +1,21 @@
-//! The reasons for which an undo does not begin, each with its remedy, and what the undo will cost.
+//! The reasons for which an undo does not begin, each with its remedy.
 
-use chrono::TimeDelta;
-use serde::Deserialize;
-
-use super::pin::{self, RESUME};
+use super::cost::Moves;
 use crate::service::{
     adopt::{
         facts::{Dependent, DependentKind, Source},
         refusals,
         report::{
-            Finding, Report,
+            Finding,
             Severity::{Change, Refusal},
         },
-        step::ONLINE_TIMEOUT,
     },
-    error::{Error, ErrorKind, Result},
+    error::Result,
     format,
-    inbox::{Partition, PartitionBy, Stage},
-    inspect::{Defect, Inbox, Parent, Relation},
-    postgres::{Pause, Role, Session, Sql, catalog, remedy_sql, sql, sql_file},
+    inbox::{Identifier, Partition, PartitionBy, Stage},
+    inspect::{Defect, Inbox, Parent, TableObject},
+    postgres::{Pause, Session, catalog, remedy_sql},
 };
-
-/// For the estimate. It is less than docs/performance.md has measured on a busy server.
-const ROWS_PER_SECOND: i64 = 5_000;
-
-/// A row of `sql/catalog/unique_keys.sql`.
-#[derive(Deserialize)]
-struct UniqueKey {
-    columns: String,
-    predicate: String,
-    has_equal_nulls: bool,
-}
 
 pub(super) fn of_shape(table: &Parent) -> Option<Finding> {
     match table.partition_by() {
@@ -51,85 +36,67 @@ pub(super) fn of_pause(pause: &Pause) -> Finding {
     Change.finding(cause, "Run `inboxd resume`")
 }
 
-/// Adds the refusals and the costs to the report. If rows must move, it reads all days.
-pub(super) async fn of_inbox(
+/// The objects, publications, days and missing privileges that stand in the way.
+pub(super) async fn of_surroundings(
     session: &mut Session,
     inbox: &Inbox,
-    accepts_moves: bool,
-    report: &mut Report,
-) -> Result<()> {
-    let (table, source) = (&inbox.parent, Source::read(session, &inbox.parent).await?);
-    report.add(source.dependents.iter().filter_map(of_dependent));
-    report.add(
-        source
-            .memberships
-            .iter()
-            .filter_map(|one| refusals::of_membership(table, one)),
-    );
-    report.add(inbox.partitions.iter().filter_map(of_day));
+    source: &Source,
+) -> Result<Vec<Finding>> {
+    let table = &inbox.parent;
+    let mut findings: Vec<Finding> = source.dependents.iter().filter_map(of_dependent).collect();
+    for membership in &source.memberships {
+        findings.extend(refusals::of_membership(table, membership));
+    }
+    findings.extend(inbox.partitions.iter().filter_map(of_day));
+
     for schema in [&table.name.schema, &inbox.object_names().prefix.schema] {
         if !catalog::may_create_in(session, &table.owner.name, schema).await? {
             let grant = remedy_sql::grant_create(schema, &table.owner.name);
             let cause = format!("its owner may not create objects in the schema {schema}");
-            report.add([Change.finding(cause, format!("Run `{grant}`"))]);
+            findings.push(Change.finding(cause, format!("Run `{grant}`")));
         }
     }
+    Ok(findings)
+}
 
-    // Without a target yet, a run creates a new day, and all rows move there.
-    let target = pin::choose_day(session, inbox)
-        .await?
-        .map(|target| target.partition.oid);
-    let others = Vec::from_iter(table.attached().filter(|day| Some(day.oid) != target));
-    let size = |day: &&Relation| {
-        sql!(
-            "select count(*), (select sum(pg_total_relation_size(relid))
-               from pg_partition_tree({oid}::oid::regclass)) from {day}",
-            oid = day.oid,
-            day = day.name
-        )
-    };
-    let query = sql!(
-        "select json_build_array(sum(rows), sum(bytes)) from ({sizes}) as day (rows, bytes)",
-        sizes = Sql::join(
-            others.iter().map(size).chain([sql!("select 0, 0")]),
-            " union all "
-        ),
-    );
-    let role = Role::owner(&table.owner);
-    let (rows, bytes): (i64, i64) = session.fetch_json(&role, query, ONLINE_TIMEOUT).await?;
-    report.add(
-        inbox
-            .defects
-            .iter()
-            .filter_map(|defect| of_defect(defect, rows > 0, accepts_moves)),
-    );
-    if rows == 0 {
-        return Ok(());
+/// The defects that would make the undo fail, or that would harm a moved row.
+pub(super) fn of_defects(inbox: &Inbox, moves: &Moves, accepts_moves: bool) -> Vec<Finding> {
+    let has_moves = moves.rows > 0;
+    let mut findings = Vec::new();
+    for defect in &inbox.defects {
+        match defect {
+            Defect::AfterTriggers(triggers) if has_moves && !accepts_moves => {
+                findings.push(of_after_triggers(triggers));
+            }
+            // These could drop, refuse or hide a moved row.
+            Defect::BeforeTriggers(_) | Defect::DayConstraints(_) | Defect::ForcedRowSecurity
+                if has_moves =>
+            {
+                findings.push(of_defect(defect));
+            }
+            Defect::MissingKey { .. }
+            | Defect::OtherUniqueIndexes(_)
+            | Defect::DefaultPartition(_)
+            | Defect::OtherOwner { .. }
+            | Defect::UnreadablePolicy => findings.push(of_defect(defect)),
+            // The other defects end with the inbox, or the undo repairs them before it begins.
+            _ => {}
+        }
     }
+    findings
+}
 
-    if !source.publications.is_empty() && !accepts_moves {
-        let names = format::list(&source.publications);
-        report.add([Change.finding(
-            format!("the publication {names} would send each moved row as a delete and an insert"),
-            "A subscriber copes with that, but change data capture may take it for a new message. \
-             Take the table out of the publication, or confirm with --accept-moves",
-        )]);
+/// The finding for a published inbox with rows that must move.
+pub(super) fn of_publications(source: &Source) -> Option<Finding> {
+    if source.publications.is_empty() {
+        return None;
     }
-    report.add(clashes(session, inbox).await?);
-    report.notes = vec![
-        format!(
-            "{} must move into one partition. Expect that to take about {}, and to need up to {} \
-             of disk space, and more than that of WAL.",
-            format::count(rows, "row"),
-            format::elapsed(TimeDelta::seconds(rows / ROWS_PER_SECOND + 1)),
-            format::bytes(bytes),
-        ),
-        "Consumers go on, but inserts can be slower meanwhile. A worker that updates a row while \
-         it moves gets the error 40001, and must try again."
-            .into(),
-        "You can interrupt the undo. Then run it again, or end it with --undo --cancel.".into(),
-    ];
-    Ok(())
+    let names = format::list(&source.publications);
+    Some(Change.finding(
+        format!("the publication {names} would send each moved row as a delete and an insert"),
+        "A subscriber copes with that, but change data capture may take it for a new message. \
+         Take the table out of the publication, or confirm with --accept-moves",
+    ))
 }
 
 /// The inbox's parent table is dropped at the end, so nothing may depend on it.
@@ -144,99 +111,34 @@ fn of_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
 }
 
 fn of_day(day: &Partition) -> Option<Finding> {
-    let (cause, remedy) = match day.stage {
-        Stage::Gone => return None,
-        _ if day.is_held() => ("is on hold", "End the hold with `inboxd release`"),
-        _ if day.is_removing() => return None,
-        Stage::Detaching(_) | Stage::Detached(_) => (
+    let finding = |cause: &str, remedy: &str| {
+        Change.finding(format!("the partition {} {cause}", day.name), remedy)
+    };
+    match day.stage {
+        Stage::Gone => None,
+        _ if day.is_held() => Some(finding("is on hold", "End the hold with `inboxd release`")),
+        _ if day.is_removing() => None,
+        Stage::Detaching(_) | Stage::Detached(_) => Some(finding(
             "was detached by hand, so its messages would be lost",
             "`inboxd status` shows how to attach it again, or how to accept the loss",
-        ),
-        Stage::Attached if day.marker.is_none() => (
+        )),
+        Stage::Attached if day.marker.is_none() => Some(finding(
             "does not have inboxd's comment, so it would not be dropped",
             "Give it the comment 'Managed by inboxd', or detach it",
-        ),
-        Stage::Attached => return None,
-    };
-    Some(Change.finding(format!("the partition {} {cause}", day.name), remedy))
-}
-
-fn of_defect(defect: &Defect, has_moves: bool, accepts_moves: bool) -> Option<Finding> {
-    let is_in_the_way = match defect {
-        Defect::AfterTriggers(triggers) if has_moves && !accepts_moves => {
-            let names = Vec::from_iter(triggers.iter().map(|trigger| &trigger.name));
-            return Some(Change.finding(
-                format!(
-                    "the trigger {} would fire for each moved row",
-                    format::list(&names)
-                ),
-                "Remove it for the time of the undo, or confirm with --accept-moves",
-            ));
-        }
-        // These could drop, refuse or hide a moved row.
-        Defect::BeforeTriggers(_) | Defect::DayConstraints(_) | Defect::ForcedRowSecurity => {
-            has_moves
-        }
-        Defect::MissingKey { .. }
-        | Defect::OtherUniqueIndexes(_)
-        | Defect::DefaultPartition(_)
-        | Defect::OtherOwner { .. }
-        | Defect::UnreadablePolicy => true,
-        _ => false,
-    };
-    is_in_the_way.then(|| Change.finding(defect.to_string(), "`inboxd status` shows the remedy"))
-}
-
-/// Finds the rows that are in different days, and that a unique key of one table would refuse.
-async fn clashes(session: &mut Session, inbox: &Inbox) -> Result<Vec<Finding>> {
-    let target = pin::choose_day(session, inbox)
-        .await?
-        .map(|target| target.partition);
-    let newest = || inbox.parent.attached().max_by_key(|day| day.range());
-    let input = Vec::from_iter(
-        target
-            .or_else(newest)
-            .map(|day| ("table", day.oid.to_string())),
-    );
-    let keys: Vec<UniqueKey> = session
-        .read_catalog(sql_file!("catalog/unique_keys"), &input)
-        .await?;
-    let (role, mut found) = (Role::owner(&inbox.parent.owner), Vec::new());
-    for key in keys {
-        let query = sql!(
-            sql_file!("adopt/find_clashes"),
-            inbox = inbox.name(),
-            key = inbox.key.names(),
-            columns = Sql::from_catalog(&key.columns),
-            predicate = Sql::from_catalog(&key.predicate),
-            has_equal_nulls = key.has_equal_nulls,
-        );
-        let examples: Vec<String> = session.fetch_json(&role, query, ONLINE_TIMEOUT).await?;
-        found.extend(examples.iter().map(|rows| {
-            Change.finding(
-                format!(
-                    "({}) must be unique, but several days have {rows}",
-                    key.columns
-                ),
-                "Delete or change all but one of these rows",
-            )
-        }));
+        )),
+        Stage::Attached => None,
     }
-    Ok(found)
 }
 
-/// A row can clash with one that was inserted after the undo began. The error then names both.
-pub(super) async fn explain_failed_move(
-    session: &mut Session,
-    inbox: &Inbox,
-    error: Error,
-) -> Error {
-    let mut report = Report::default();
-    if error.kind == ErrorKind::InvalidData {
-        report.add(clashes(session, inbox).await.unwrap_or_default());
-    }
-    let clash = report.require_ready(format!("rows cannot be moved. {RESUME}."));
-    clash
-        .err()
-        .unwrap_or(error.context("move rows").with_hint(RESUME))
+fn of_after_triggers(triggers: &[TableObject]) -> Finding {
+    let names: Vec<&Identifier> = triggers.iter().map(|trigger| &trigger.name).collect();
+    let names = format::list(&names);
+    Change.finding(
+        format!("the trigger {names} would fire for each moved row"),
+        "Remove it for the time of the undo, or confirm with --accept-moves",
+    )
+}
+
+fn of_defect(defect: &Defect) -> Finding {
+    Change.finding(defect.to_string(), "`inboxd status` shows the remedy")
 }

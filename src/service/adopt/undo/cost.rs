@@ -1,0 +1,70 @@
+//! What an undo will cost: the rows that must move, and the time and the disk space for them.
+
+use chrono::TimeDelta;
+use serde::Deserialize;
+
+use super::pin;
+use crate::service::{
+    adopt::step::ONLINE_TIMEOUT,
+    error::Result,
+    format,
+    inspect::Inbox,
+    postgres::{Role, Session, Sql, sql},
+};
+
+/// For the estimate. It is less than docs/performance.md has measured on a busy server.
+const ROWS_PER_SECOND: i64 = 5_000;
+
+/// The rows that are in other days than the one that becomes the ordinary table.
+#[derive(Deserialize)]
+pub(super) struct Moves {
+    pub(super) rows: i64,
+    /// The size of those days, with their indexes.
+    bytes: i64,
+}
+
+impl Moves {
+    /// Counts the rows, and reads all those days for that.
+    pub(super) async fn count(session: &mut Session, inbox: &Inbox) -> Result<Self> {
+        // Without a target yet, a run creates a new day, and all rows move there.
+        let target = pin::choose_day(session, inbox).await?;
+        let target_oid = target.map(|target| target.partition.oid);
+
+        let mut sizes = vec![sql!("select 0, 0")];
+        for day in inbox.parent.attached() {
+            if Some(day.oid) != target_oid {
+                sizes.push(sql!(
+                    "select count(*), (select sum(pg_total_relation_size(relid))
+                       from pg_partition_tree({oid}::oid::regclass)) from {day}",
+                    oid = day.oid,
+                    day = day.name
+                ));
+            }
+        }
+
+        let query = sql!(
+            "select json_build_object('rows', sum(rows), 'bytes', sum(bytes))
+             from ({sizes}) as day (rows, bytes)",
+            sizes = Sql::join(sizes, " union all "),
+        );
+        let role = Role::owner(&inbox.parent.owner);
+        session.fetch_json(&role, query, ONLINE_TIMEOUT).await
+    }
+
+    /// What the operator should know before the rows move.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let rows = format::count(self.rows, "row");
+        let time = format::elapsed(TimeDelta::seconds(self.rows / ROWS_PER_SECOND + 1));
+        let space = format::bytes(self.bytes);
+        vec![
+            format!(
+                "{rows} must move into one partition. Expect that to take about {time}, and to \
+                 need up to {space} of disk space, and more than that of WAL."
+            ),
+            "Consumers go on, but inserts can be slower meanwhile. A worker that updates a row \
+             while it moves gets the error 40001, and must try again."
+                .into(),
+            "You can interrupt the undo. Then run it again, or end it with --undo --cancel.".into(),
+        ]
+    }
+}
