@@ -4,7 +4,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, future::OptionFuture};
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
@@ -15,7 +14,7 @@ use tracing::Instrument;
 
 use super::{
     observer::{Observer, Snapshots},
-    scheduler::{self, Runs},
+    scheduler::{Runs, Scheduler},
     set_up,
     watchdog::Watchdog,
     webhook::Webhook,
@@ -31,12 +30,12 @@ use crate::service::{
 
 /// The most HTTP requests that may use the database at once. Each opens its own connection.
 const MAX_REQUESTS: usize = 4;
+
 /// The health checks begin after this time, even if the first `init` is still waiting.
 const INIT_WAIT: Duration = Duration::from_secs(30);
-/// How long an answer about all databases waits for those that have had no health check yet.
-const FIRST_CHECK_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) type Tasks = JoinSet<()>;
+/// How long a response about all databases waits for those that have had no health check yet.
+const FIRST_CHECK_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct ManagedDatabase {
@@ -50,51 +49,44 @@ pub(super) struct ManagedDatabase {
 /// All databases of the service, sorted by name. There is at least one.
 pub(super) type Databases = Arc<[ManagedDatabase]>;
 
+/// The latest health check of each database. The database of `DATABASE_URL` has an empty name.
+pub(super) type SnapshotsByName = BTreeMap<String, Arc<Snapshot>>;
+
+/// The background work for one database.
+pub(super) struct Workers {
+    context: Context,
+    scheduler: Scheduler,
+    observer: Observer,
+}
+
 impl ManagedDatabase {
-    /// Spawns the scheduler and the observer. They end when `context.stop` is cancelled.
-    pub(super) fn start(
+    /// Returns the handle for HTTP requests, and the workers that the caller has to spawn.
+    pub(super) fn new(
         context: Context,
         config: &Config,
         webhook: Option<Webhook>,
-        with_init: bool,
-        tasks: &mut Tasks,
-    ) -> Self {
+    ) -> (Self, Workers) {
         let watchdog = Watchdog::default();
-        let watched = |heartbeat: &Heartbeat| {
-            let mut context = context.clone();
-            context.database.heartbeat = heartbeat.clone();
-            context
-        };
-        let cron = &config.schedule.cron;
-        let (runs, scheduler) = scheduler::new(watched(&watchdog.scheduler), cron.clone());
-        let (observer, snapshots) = Observer::new(
-            watched(&watchdog.observer),
-            cron.clone(),
-            runs.clone(),
-            webhook,
-        );
-        let (own, interval) = (watched(&watchdog.scheduler), config.observer.interval());
-        let work = async move {
-            // Try `init` before the first health check, which would otherwise raise a false alarm.
-            let has_tried = CancellationToken::new();
-            let first_attempt = with_init.then(|| has_tried.clone().drop_guard());
-            let set_up = first_attempt.map(|guard| set_up::init_if_needed(&own, guard));
-            let has_tried = || timeout(INIT_WAIT * u32::from(with_init), has_tried.cancelled());
-            tokio::join!(
-                OptionFuture::from(set_up),
-                has_tried().then(|_| scheduler),
-                own.stop
-                    .run_until_cancelled(has_tried().then(|_| observer.run(interval))),
-            );
-        };
-        tasks.spawn(work.instrument(context.database.span()));
-        Self {
+        let scheduler_context = with_heartbeat(&context, &watchdog.scheduler);
+        let observer_context = with_heartbeat(&context, &watchdog.observer);
+
+        let scheduler = Scheduler::new(scheduler_context.clone(), config.schedule.cron.clone());
+        let runs = scheduler.runs();
+        let (observer, snapshots) = Observer::new(observer_context, config, runs.clone(), webhook);
+
+        let database = Self {
             context,
             runs,
             watchdog,
             snapshots,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
-        }
+        };
+        let workers = Workers {
+            context: scheduler_context,
+            scheduler,
+            observer,
+        };
+        (database, workers)
     }
 
     /// The name of its section `[databases.NAME]`. `None` for the database of `DATABASE_URL`.
@@ -102,18 +94,22 @@ impl ManagedDatabase {
         self.context.database.name.as_deref()
     }
 
-    /// The path under which the service has this database's page and API, without a last slash.
+    /// The path of this database's page and API, without a trailing slash.
     pub(super) fn path(&self) -> String {
-        self.name()
-            .map_or(String::new(), |name| format!("/databases/{name}"))
+        match self.name() {
+            Some(name) => format!("/databases/{name}"),
+            None => String::new(),
+        }
     }
 
+    /// Returns the latest health check. Right after startup, it waits for the first one.
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
-        let snapshot = self.snapshots.clone().current().await;
+        let snapshot = self.snapshots.current().await;
         snapshot.ok_or_else(|| Error::new(ErrorKind::Unreachable, "The service is shutting down"))
     }
 
-    pub(super) fn context(
+    /// The context for a command on one inbox, or on all. The history records the reason.
+    pub(super) fn command_context(
         &self,
         inbox: Option<QualifiedName>,
         reason: impl Into<String>,
@@ -140,16 +136,57 @@ impl ManagedDatabase {
     }
 }
 
-/// The latest snapshot of each database, by its name. The one of `DATABASE_URL` has an empty name.
-pub(super) async fn snapshots(databases: &Databases) -> Result<BTreeMap<String, Arc<Snapshot>>> {
-    let (mut all, deadline) = (BTreeMap::new(), Instant::now() + FIRST_CHECK_WAIT);
+impl Workers {
+    /// Spawns the scheduler and the observer. They end when the context's `stop` is cancelled.
+    pub(super) fn spawn(self, tasks: &mut JoinSet<()>) {
+        let span = self.context.database.span();
+        tasks.spawn(self.run().instrument(span));
+    }
+
+    /// Like [`Workers::spawn`], and also sets up the database if it needs that.
+    pub(super) fn spawn_with_init(self, tasks: &mut JoinSet<()>) {
+        let span = self.context.database.span();
+        tasks.spawn(self.run_with_init().instrument(span));
+    }
+
+    async fn run(self) {
+        let observer = self.context.stop.run_until_cancelled(self.observer.run());
+        tokio::join!(self.scheduler.run(), observer);
+    }
+
+    /// Tries `init` before the first health check, which would otherwise raise a false alarm.
+    async fn run_with_init(self) {
+        let context = self.context.clone();
+        let first_attempt = CancellationToken::new();
+        let init = set_up::init_if_needed(&context, first_attempt.clone().drop_guard());
+        let workers = async {
+            let _ = timeout(INIT_WAIT, first_attempt.cancelled()).await;
+            self.run().await;
+        };
+        tokio::join!(init, workers);
+    }
+}
+
+/// Returns a context whose sessions report their activity to this heartbeat.
+fn with_heartbeat(context: &Context, heartbeat: &Heartbeat) -> Context {
+    let mut context = context.clone();
+    context.database.heartbeat = heartbeat.clone();
+    context
+}
+
+/// Returns the latest health check of each database. Among several databases, one whose first
+/// check is slow is reported as unchecked, so that it does not hide the others.
+pub(super) async fn snapshots(databases: &Databases) -> Result<SnapshotsByName> {
+    let deadline = Instant::now() + FIRST_CHECK_WAIT;
+    let mut snapshots = BTreeMap::new();
     for database in databases.iter() {
         let snapshot = match timeout_at(deadline, database.snapshot()).await {
             Ok(snapshot) => snapshot?,
             Err(_) if databases.len() == 1 => database.snapshot().await?,
             Err(_) => Arc::new(check::unchecked()),
         };
-        all.insert(database.name().unwrap_or_default().into(), snapshot);
+        let name = database.name().unwrap_or_default();
+        snapshots.insert(name.to_owned(), snapshot);
     }
-    Ok(all)
+    Ok(snapshots)
 }

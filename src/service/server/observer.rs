@@ -2,7 +2,7 @@
 //!
 //! If maintenance can fix a problem, the observer starts a run before it reports the problem.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -18,7 +18,7 @@ use super::{
     webhook::Webhook,
 };
 use crate::service::{
-    config::Cron,
+    config::{Config, Cron},
     error::{Error, ErrorKind, Result},
     health::{
         Problem, Snapshot,
@@ -36,25 +36,32 @@ const SECOND_CHECK: Duration = Duration::from_secs(2);
 /// One check's time budget for test inserts. With many inboxes, the rest wait for later checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
 
-type CheckResult = Result<Checked>;
+/// How many requests for a new health check can be queued. Further callers wait for a free place.
+const MAX_QUEUED_REFRESHES: usize = 8;
+
+/// A caller of [`Snapshots::refresh`]. Dropping this sender wakes it.
+type Waiter = oneshot::Sender<()>;
 
 /// A handle through which other tasks read the result of the latest health check.
 #[derive(Clone)]
 pub(super) struct Snapshots {
-    receiver: watch::Receiver<Option<Arc<Snapshot>>>,
-    refresh: mpsc::Sender<oneshot::Sender<()>>,
+    latest: watch::Receiver<Option<Arc<Snapshot>>>,
+    refreshes: mpsc::Sender<Waiter>,
 }
 
 impl Snapshots {
     /// Returns the latest snapshot. Right after startup, it waits for the first health check.
-    pub(super) async fn current(&mut self) -> Option<Arc<Snapshot>> {
-        self.receiver.wait_for(Option::is_some).await.ok()?.clone()
+    /// `None` if the observer has ended before that.
+    pub(super) async fn current(&self) -> Option<Arc<Snapshot>> {
+        let mut latest = self.latest.clone();
+        let snapshot = latest.wait_for(Option::is_some).await.ok()?;
+        snapshot.clone()
     }
 
     /// Requests a new health check, and waits until its result is published.
     pub(super) async fn refresh(&self) {
         let (waiter, dropped) = oneshot::channel();
-        if self.refresh.send(waiter).await.is_ok() {
+        if self.refreshes.send(waiter).await.is_ok() {
             let _ = dropped.await;
         }
     }
@@ -63,10 +70,11 @@ impl Snapshots {
 pub(super) struct Observer {
     context: Context,
     cron: Cron,
+    interval: Duration,
     runs: Runs,
-    sender: watch::Sender<Option<Arc<Snapshot>>>,
-    /// Callers of [`Snapshots::refresh`] that are waiting. Dropping a sender wakes its caller.
-    refresh: mpsc::Receiver<oneshot::Sender<()>>,
+    latest: watch::Sender<Option<Arc<Snapshot>>>,
+    refreshes: mpsc::Receiver<Waiter>,
+    /// Owns the connection that is kept from one health check to the next.
     checker: Option<Checker>,
     recorder: Recorder,
     webhook: Option<Webhook>,
@@ -77,47 +85,51 @@ pub(super) struct Observer {
 impl Observer {
     pub(super) fn new(
         context: Context,
-        cron: Cron,
+        config: &Config,
         runs: Runs,
         webhook: Option<Webhook>,
     ) -> (Self, Snapshots) {
-        let (sender, receiver) = watch::channel(None);
-        let (refresh, waiters) = mpsc::channel(8);
+        let (latest_sender, latest_receiver) = watch::channel(None);
+        let (refresh_sender, refresh_receiver) = mpsc::channel(MAX_QUEUED_REFRESHES);
         let observer = Self {
-            rates: Rates::default(),
             context,
-            cron,
+            cron: config.schedule.cron.clone(),
+            interval: config.observer.interval(),
             runs,
-            sender,
-            refresh: waiters,
+            latest: latest_sender,
+            refreshes: refresh_receiver,
             checker: None,
             recorder: Recorder::new(),
             webhook,
+            rates: Rates::default(),
             throttle: Throttle::default(),
         };
-        (observer, Snapshots { receiver, refresh })
+        let snapshots = Snapshots {
+            latest: latest_receiver,
+            refreshes: refresh_sender,
+        };
+        (observer, snapshots)
     }
 
     /// Checks health in a loop: after each interval, on request, and after each maintenance run.
-    pub(super) async fn run(mut self, interval: Duration) {
+    pub(super) async fn run(mut self) {
         let mut waiters = Vec::new();
         loop {
-            waiters.extend(std::iter::from_fn(|| self.refresh.try_recv().ok()));
-            let run_ended = self.runs.next_end();
-            let snapshot = Arc::new(self.observe().await);
-            self.sender.send_replace(Some(Arc::clone(&snapshot)));
-            waiters.clear();
-            if let Some(webhook) = &self.webhook {
-                let session = self.checker.as_mut().map(|checker| &mut checker.session);
-                webhook
-                    .update(&self.context.database, session, &snapshot)
-                    .await;
+            while let Ok(waiter) = self.refreshes.try_recv() {
+                waiters.push(waiter);
             }
+            let run_ended = self.runs.next_end();
+
+            let snapshot = Arc::new(self.observe().await);
+            self.latest.send_replace(Some(Arc::clone(&snapshot)));
+            waiters.clear();
+            self.update_webhook(&snapshot).await;
+
             tokio::select! {
-                () = sleep(interval) => {}
-                waiter = self.refresh.recv() => waiters.extend(waiter),
+                () = sleep(self.interval) => {}
+                waiter = self.refreshes.recv() => waiters.extend(waiter),
                 () = run_ended => {}
-                Some(()) = async { self.webhook.as_ref()?.end_of_post().await } => {}
+                () = end_of_post(self.webhook.as_ref()) => {}
             }
         }
     }
@@ -128,8 +140,12 @@ impl Observer {
         let mut result = self.check(deadline).await;
         while self.throttle.should_run(self.reasons_to_run(&result)) {
             let _ = timeout_at(deadline - SECOND_CHECK, self.runs.run_to_end()).await;
-            result = self.check(deadline).await.or(result);
+            // If there is no time left for another check, the earlier result is reported.
+            if let Ok(checked) = self.check(deadline).await {
+                result = Ok(checked);
+            }
         }
+
         let mut snapshot = match result {
             Ok(Checked { mut snapshot, .. }) => {
                 if let Some(problem) = self.overdue(&snapshot) {
@@ -137,10 +153,7 @@ impl Observer {
                 }
                 snapshot
             }
-            Err(error) => unreadable(
-                self.sender.borrow().as_deref().cloned().unwrap_or_default(),
-                &error,
-            ),
+            Err(error) => unreadable(self.last_snapshot(), &error),
         };
         self.record(&mut snapshot, deadline).await;
         snapshot.name_database(&self.context.database);
@@ -148,52 +161,59 @@ impl Observer {
     }
 
     /// Runs one health check. A connection that fails, times out or is read-only is not reused.
-    async fn check(&mut self, deadline: Instant) -> CheckResult {
-        let last = self.checker.take();
-        let attempt = async {
-            if let Some(mut checker) = last
-                && let Ok(checked) = checker.check(&self.context).await
-            {
-                return Ok((checker, checked));
-            }
-            let mut checker = Checker::new(self.context.database.connect().await?, TIME_FOR_TESTS);
-            let result = checker.check(&self.context).await;
-            result.map(|checked| (checker, checked))
+    async fn check(&mut self, deadline: Instant) -> Result<Checked> {
+        let attempt = check_or_reconnect(self.checker.take(), &self.context);
+        let Ok(result) = timeout_at(deadline, attempt).await else {
+            return Err(Error::no_answer(TIMEOUT));
         };
-        let result = timeout_at(deadline, attempt).await;
-        let (checker, mut checked) = result.map_err(|_| Error::no_answer(TIMEOUT))??;
-        let Checked {
-            snapshot,
-            observation,
-            ..
-        } = &mut checked;
-        self.rates
-            .add(observation, &checker.statistics, &mut snapshot.inboxes);
-        self.checker = (!observation.server.is_read_only).then_some(checker);
+        let (checker, mut checked) = result?;
+
+        self.rates.add(
+            &checked.observation,
+            &checker.statistics,
+            &mut checked.snapshot.inboxes,
+        );
+        if !checked.observation.server.is_read_only {
+            self.checker = Some(checker);
+        }
         Ok(checked)
     }
 
-    fn reasons_to_run(&self, result: &CheckResult) -> Vec<RunReason> {
-        match result {
-            Ok(checked) if !checked.observation.server.is_read_only => {
-                let mut reasons = run_reason::of_inboxes(checked);
-                reasons.extend(self.overdue(&checked.snapshot).map(|_| RunReason::Overdue));
-                reasons.extend(self.runs.last_error().map(|_| RunReason::LastRunFailed));
-                reasons
-            }
+    fn reasons_to_run(&self, result: &Result<Checked>) -> Vec<RunReason> {
+        let checked = match result {
+            Ok(checked) => checked,
             Err(error) if error.kind == ErrorKind::NotInitialized => {
-                vec![RunReason::NotInitialized(error.clone())]
+                return vec![RunReason::NotInitialized(error.clone())];
             }
-            _ => Vec::new(),
+            Err(_) => return Vec::new(),
+        };
+        if checked.observation.server.is_read_only {
+            return Vec::new();
         }
+
+        let mut reasons = run_reason::of_inboxes(checked);
+        if self.overdue(&checked.snapshot).is_some() {
+            reasons.push(RunReason::Overdue);
+        }
+        if self.runs.last_error().is_some() {
+            reasons.push(RunReason::LastRunFailed);
+        }
+        reasons
     }
 
     fn overdue(&self, snapshot: &Snapshot) -> Option<Problem> {
         watchdog::overdue(snapshot, &self.cron, self.runs.last_error())
     }
 
+    /// The snapshot that was published last, or an empty one.
+    fn last_snapshot(&self) -> Snapshot {
+        self.latest.borrow().as_deref().cloned().unwrap_or_default()
+    }
+
+    /// Writes the changes of health to the log and to the history.
     async fn record(&mut self, snapshot: &mut Snapshot, deadline: Instant) {
         self.recorder.note(snapshot);
+
         let Some(checker) = &mut self.checker else {
             return;
         };
@@ -202,5 +222,40 @@ impl Observer {
         if let Ok(Err(error)) = timeout_at(deadline, flush).await {
             tracing::debug!(%error, "could not write the history");
         }
+    }
+
+    async fn update_webhook(&mut self, snapshot: &Snapshot) {
+        let Some(webhook) = &self.webhook else {
+            return;
+        };
+        let session = self.checker.as_mut().map(|checker| &mut checker.session);
+        webhook
+            .update(&self.context.database, session, snapshot)
+            .await;
+    }
+}
+
+/// Runs a health check on the connection of the last one. If that fails, tries a new connection.
+async fn check_or_reconnect(
+    last: Option<Checker>,
+    context: &Context,
+) -> Result<(Checker, Checked)> {
+    if let Some(mut checker) = last
+        && let Ok(checked) = checker.check(context).await
+    {
+        return Ok((checker, checked));
+    }
+
+    let session = context.database.connect().await?;
+    let mut checker = Checker::new(session, TIME_FOR_TESTS);
+    let checked = checker.check(context).await?;
+    Ok((checker, checked))
+}
+
+/// Waits for the end of the webhook's post in progress. Never returns if there is no such post.
+async fn end_of_post(webhook: Option<&Webhook>) {
+    match webhook {
+        Some(webhook) if webhook.is_posting() => webhook.wait_for_post().await,
+        _ => pending().await,
     }
 }

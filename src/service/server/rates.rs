@@ -8,42 +8,37 @@ use chrono::{DateTime, TimeDelta, Utc};
 use crate::service::{
     health::{InboxView, NO_COUNTS},
     inbox::QualifiedName,
-    inspect::Inbox,
+    inspect::{Inbox, Relation},
     postgres::catalog::statistics::{Statistics, StatisticsByTable},
     run::Observation,
 };
 
+/// Running totals are kept this long: an hour for the chart, and a margin for its first minute.
+const KEEP_TOTALS: TimeDelta = TimeDelta::minutes(62);
+
 /// The counts of new messages and duplicates in each inbox since this process started.
 #[derive(Default)]
 pub(super) struct Rates {
-    before: StatisticsByTable,
-    /// For each inbox, the running totals at every health check of the last hour.
-    sums: HashMap<QualifiedName, VecDeque<Sum>>,
+    last_statistics: StatisticsByTable,
+    timelines: HashMap<QualifiedName, Timeline>,
 }
 
+/// The running totals of one inbox at every health check of the last hour, the oldest first.
+#[derive(Default)]
+struct Timeline(VecDeque<Total>);
+
+/// The messages and duplicates from the start of this process until `at`.
 #[derive(Clone, Copy, Default)]
-struct Sum {
+struct Total {
     at: DateTime<Utc>,
     messages: u64,
     duplicates: u64,
 }
 
-/// Returns the numbers of new messages and duplicates between two checks. `days` has the increase
-/// of each partition's statistics, and `guard_calls` the increase of index scans on the filter.
-///
-/// 1. The guard trigger scans the filter once per row. Scans without an insert are duplicates, up
-///    to the number of stored rows that were fetched. The rest were refused for other reasons.
-/// 2. Inserts count only up to the increase in live rows, which excludes rolled-back inserts.
-/// 3. A duplicate of an earlier day moves a row to today. That insert is not a new message.
-fn count(days: &[Statistics], guard_calls: i64) -> (u64, u64) {
-    let sum = |part: fn(&Statistics) -> i64| days.iter().map(part).sum::<i64>();
-    let duplicates = (guard_calls - sum(|day| day.inserted)).clamp(0, sum(|day| day.fetched));
-    let committed = sum(|day| (day.live + day.deleted).clamp(0, day.inserted));
-    let moved = sum(|day| (-day.live).clamp(0, day.deleted)).min(duplicates);
-    (
-        (committed - moved).max(0).unsigned_abs(),
-        duplicates.unsigned_abs(),
-    )
+/// The messages and duplicates between two health checks.
+struct Counts {
+    messages: u64,
+    duplicates: u64,
 }
 
 impl Rates {
@@ -54,47 +49,142 @@ impl Rates {
         statistics: &StatisticsByTable,
         views: &mut [InboxView],
     ) {
-        self.sums
+        self.timelines
             .retain(|name, _| views.iter().any(|view| view.name == *name));
+
         for (inbox, view) in observation.inboxes.iter().zip(views) {
             if let Some(reason) = why_uncounted(inbox, observation) {
                 view.forget_rates(reason);
                 continue;
             }
-            let counted = self.count_inbox(inbox, statistics);
-            let sums = self.sums.entry(inbox.name().clone()).or_default();
-            let now = append(sums, observation.now, counted);
-            let then = sum_at(sums, now.at - TimeDelta::minutes(1)).unwrap_or(sums[0]);
-            let milliseconds = (now.at - then.at).num_milliseconds().unsigned_abs();
-            let per_minute = |growth: u64| {
-                (growth * 60_000)
-                    .checked_div(milliseconds)
-                    .ok_or("Counting has just begun.")
-            };
-            let duplicates = match &inbox.guard {
-                None => Err("Duplicates are not counted in a UUIDv7 inbox."),
-                Some(guard) if guard.filter.is_none() => Err("The filter is being built."),
-                Some(_) => per_minute(now.duplicates - then.duplicates),
-            };
-            view.set_rates(per_minute(now.messages - then.messages), duplicates);
-            view.messages = Some(now.messages);
-            view.duplicates = inbox.guard.as_ref().map(|_| now.duplicates);
-            view.last_hour = by_minute(sums, now.at);
+            let counts = self.count_inbox(inbox, statistics);
+            let timeline = self.timelines.entry(inbox.name().clone()).or_default();
+            let total = timeline.append(observation.now, counts);
+            show_rates(view, inbox, timeline, total);
         }
-        self.before.clone_from(statistics);
+
+        self.last_statistics.clone_from(statistics);
     }
 
-    fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> (u64, u64) {
-        let growth_of = |oid| Some(growth(self.before.get(oid)?, statistics.get(oid)?));
-        let days = Vec::from_iter(inbox.attached().filter_map(|day| growth_of(&day.oid)));
+    fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> Counts {
+        let growth_of = |oid| Some(growth(self.last_statistics.get(oid)?, statistics.get(oid)?));
+        let days: Vec<Statistics> = inbox
+            .attached()
+            .filter_map(|day| growth_of(&day.oid))
+            .collect();
         // Count scans of the current filter table only: a run scans the old one to rebuild it.
-        let current = inbox
-            .filter()
-            .map(|one| inbox.object_names().filter(one.number));
-        let filter = current.and_then(|name| inbox.parent.guard_relation(&name));
-        let calls = filter.and_then(|filter| growth_of(&filter.oid));
-        count(&days, calls.unwrap_or_default().scans)
+        let guard_calls = current_filter_table(inbox)
+            .and_then(|table| growth_of(&table.oid))
+            .map_or(0, |growth| growth.scans);
+        count(&days, guard_calls)
     }
+}
+
+impl Timeline {
+    /// Adds the counts of the health check at `at`, and returns the new total.
+    fn append(&mut self, at: DateTime<Utc>, counts: Counts) -> Total {
+        let last = self.0.back().copied().unwrap_or_default();
+        let total = Total {
+            at,
+            messages: last.messages + counts.messages,
+            duplicates: last.duplicates + counts.duplicates,
+        };
+
+        // Drop old totals, and totals from the future if the clock was set back.
+        self.0
+            .retain(|old| at - KEEP_TOTALS < old.at && old.at < at);
+        self.0.push_back(total);
+        total
+    }
+
+    fn oldest(&self) -> Option<Total> {
+        self.0.front().copied()
+    }
+
+    /// The last total that is not later than `instant`.
+    fn total_at(&self, instant: DateTime<Utc>) -> Option<Total> {
+        let first_later = self.0.partition_point(|total| total.at <= instant);
+        let index = first_later.checked_sub(1)?;
+        self.0.get(index).copied()
+    }
+
+    /// The new messages in each whole minute of the last hour, the oldest first.
+    fn last_hour(&self, now: DateTime<Utc>) -> Vec<u64> {
+        let totals: Vec<Total> = (0..=60)
+            .rev()
+            .filter_map(|minutes_ago| self.total_at(now - TimeDelta::minutes(minutes_ago)))
+            .collect();
+        totals
+            .windows(2)
+            .map(|pair| pair[1].messages - pair[0].messages)
+            .collect()
+    }
+}
+
+/// Counts the new messages and duplicates between two checks. `days` has the increase of each
+/// partition's statistics, and `guard_calls` the increase of index scans on the filter.
+///
+/// 1. The guard trigger scans the filter once per row. Scans without an insert are duplicates, up
+///    to the number of stored rows that were fetched. The rest were refused for other reasons.
+/// 2. Inserts count only up to the increase in live rows, which excludes rolled-back inserts.
+/// 3. A duplicate of an earlier day moves a row to today. That insert is not a new message.
+fn count(days: &[Statistics], guard_calls: i64) -> Counts {
+    let mut inserted = 0;
+    let mut fetched = 0;
+    let mut committed = 0;
+    let mut removed = 0;
+    for day in days {
+        inserted += day.inserted;
+        fetched += day.fetched;
+        committed += (day.live + day.deleted).clamp(0, day.inserted);
+        removed += (-day.live).clamp(0, day.deleted);
+    }
+
+    let duplicates = (guard_calls - inserted).clamp(0, fetched);
+    let moved = removed.min(duplicates);
+    let messages = (committed - moved).max(0);
+    Counts {
+        messages: messages.unsigned_abs(),
+        duplicates: duplicates.unsigned_abs(),
+    }
+}
+
+/// Writes the totals, the rates of the last minute and the chart of the last hour into `view`.
+fn show_rates(view: &mut InboxView, inbox: &Inbox, timeline: &Timeline, now: Total) {
+    let earlier = timeline
+        .total_at(now.at - TimeDelta::minutes(1))
+        .or(timeline.oldest())
+        .unwrap_or(now);
+    let elapsed = now.at - earlier.at;
+
+    let messages = per_minute(now.messages - earlier.messages, elapsed);
+    let duplicates = match &inbox.guard {
+        None => Err("Duplicates are not counted in a UUIDv7 inbox."),
+        Some(guard) if guard.filter.is_none() => Err("The filter is being built."),
+        Some(_) => per_minute(now.duplicates - earlier.duplicates, elapsed),
+    };
+    view.set_rates(messages, duplicates);
+
+    view.messages = Some(now.messages);
+    if inbox.guard.is_some() {
+        view.duplicates = Some(now.duplicates);
+    }
+    view.last_hour = timeline.last_hour(now.at);
+}
+
+/// Returns a rate, or the reason why it is unknown.
+fn per_minute(count: u64, elapsed: TimeDelta) -> Result<u64, &'static str> {
+    let milliseconds = elapsed.num_milliseconds().unsigned_abs();
+    if milliseconds == 0 {
+        return Err("Counting has just begun.");
+    }
+    Ok(count * 60_000 / milliseconds)
+}
+
+fn current_filter_table(inbox: &Inbox) -> Option<&Relation> {
+    let filter = inbox.filter()?;
+    let name = inbox.object_names().filter(filter.number);
+    inbox.parent.guard_relation(&name)
 }
 
 /// Returns the increase of a table's statistics between two checks. A reset counts as no increase.
@@ -109,6 +199,7 @@ fn growth(before: &Statistics, now: &Statistics) -> Statistics {
     }
 }
 
+/// Returns the reason why the statistics do not show an inbox's messages, if there is one.
 fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static str> {
     if !observation.server.counts_rows {
         Some(NO_COUNTS)
@@ -116,34 +207,9 @@ fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static st
         Some("A read-only server counts no inserts.")
     } else if inbox.is_pinned() {
         Some("An undo is moving rows, which the server counts as inserts.")
+    } else if inbox.parent.is_distributed() {
+        Some("Citus keeps these statistics on its workers.")
     } else {
-        (inbox.parent.is_distributed()).then_some("Citus keeps these statistics on its workers.")
+        None
     }
-}
-
-fn append(sums: &mut VecDeque<Sum>, at: DateTime<Utc>, (messages, duplicates): (u64, u64)) -> Sum {
-    let last = sums.back().copied().unwrap_or_default();
-    let sum = Sum {
-        at,
-        messages: last.messages + messages,
-        duplicates: last.duplicates + duplicates,
-    };
-    // Drop totals older than an hour, and totals from the future if the clock was set back.
-    sums.retain(|sum| sum.at < at && sum.at > at - TimeDelta::minutes(62));
-    sums.push_back(sum);
-    sum
-}
-
-fn sum_at(sums: &VecDeque<Sum>, instant: DateTime<Utc>) -> Option<Sum> {
-    let end = sums.partition_point(|sum| sum.at <= instant);
-    sums.get(end.checked_sub(1)?).copied()
-}
-
-/// New messages in each whole minute of the last hour, the oldest first.
-fn by_minute(sums: &VecDeque<Sum>, now: DateTime<Utc>) -> Vec<u64> {
-    let minutes = (0..=60)
-        .rev()
-        .filter_map(|ago| sum_at(sums, now - TimeDelta::minutes(ago)));
-    let sums = Vec::from_iter(minutes.map(|sum| sum.messages));
-    sums.windows(2).map(|pair| pair[1] - pair[0]).collect()
 }

@@ -11,7 +11,7 @@ use crate::clock;
 use crate::service::{
     error::Result,
     health::Snapshot,
-    history::{Change, Findings},
+    history::Findings,
     inbox::Scope,
     postgres::{Event, EventKind, Level, OpenProblem, Session, Store},
 };
@@ -43,30 +43,29 @@ impl Recorder {
 
     /// Logs the problems that have begun or ended, and sets when each problem was first seen.
     pub(super) fn note(&mut self, snapshot: &mut Snapshot) {
-        let is_first = self.open.is_none();
+        let is_first_check = self.open.is_none();
         let open = self.open.get_or_insert_default();
         for problem in &mut snapshot.problems {
             problem.backdate(open);
         }
+
         let findings = snapshot.findings(Scope::default());
         let changes = findings.changes(open);
         // Write only when this process's own findings change. Two inboxd processes may disagree,
         // for example about the clock, and would otherwise close and reopen a problem for ever.
-        if is_first || !changes.is_empty() {
+        if is_first_check || !changes.is_empty() {
             self.unrecorded.truncate(MAX_UNRECORDED);
             self.unrecorded.push_back(findings);
         }
-        for Change {
-            has_begun,
-            rows,
-            event,
-        } in changes
-        {
-            event.iter().for_each(log);
-            if has_begun {
-                open.extend(rows);
+
+        for change in changes {
+            if let Some(event) = &change.event {
+                log(event);
+            }
+            if change.has_begun {
+                open.extend(change.rows);
             } else {
-                open.retain(|known| rows.iter().all(|row| row.key != known.key));
+                open.retain(|known| change.rows.iter().all(|ended| ended.key != known.key));
             }
         }
     }
@@ -77,25 +76,41 @@ impl Recorder {
         session: &mut Session,
         snapshot: &mut Snapshot,
     ) -> Result<()> {
-        let has_news = !self.unrecorded.is_empty()
+        let may_have_new_events = !self.unrecorded.is_empty()
             || self.seen.is_none()
             || snapshot.events.iter().any(|event| self.is_new(event));
+        if !may_have_new_events {
+            return Ok(());
+        }
+
         while let Some(findings) = self.unrecorded.front() {
             findings.record(session).await?;
             self.unrecorded.pop_front();
         }
-        if !has_news {
-            return Ok(());
-        }
+
         let mut store = Store::open(session).await?;
         let mut events = store.events(None, None, MAX_NEW_EVENTS).await?;
-        let is_problem = |kind| matches!(kind, EventKind::ProblemBegan | EventKind::ProblemEnded);
-        let new = events.iter().rev().filter(|event| self.is_new(event));
-        new.filter(|event| !is_problem(event.kind)).for_each(log);
-        self.seen = Some(events.iter().map(|event| (event.id, event.at)).collect());
+        self.log_new(&events);
+
         events.truncate(Snapshot::EVENTS.into());
         snapshot.events = events;
         Ok(())
+    }
+
+    /// Logs each event once, the oldest first. [`Recorder::note`] has already logged the problems.
+    fn log_new(&mut self, newest_first: &[Event]) {
+        for event in newest_first.iter().rev() {
+            let is_problem = matches!(
+                event.kind,
+                EventKind::ProblemBegan | EventKind::ProblemEnded
+            );
+            if self.is_new(event) && !is_problem {
+                log(event);
+            }
+        }
+
+        let seen = newest_first.iter().map(|event| (event.id, event.at));
+        self.seen = Some(seen.collect());
     }
 
     fn is_new(&self, event: &Event) -> bool {
@@ -107,9 +122,17 @@ impl Recorder {
 }
 
 fn log(event: &Event) {
-    let (actor, reason, detail, run) = (&event.actor, &event.reason, &event.detail, event.run);
+    let Event {
+        kind,
+        actor,
+        reason,
+        detail,
+        run,
+        ..
+    } = event;
     // An event may quote a message's key, whose line breaks could forge lines in the log.
-    let (kind, text) = (event.kind, event.description.replace(char::is_control, " "));
+    let text = event.description.replace(char::is_control, " ");
+
     match event.level {
         Level::Info => tracing::info!(event = %kind, actor, reason, detail, run, "{text}"),
         Level::Warning => tracing::warn!(event = %kind, actor, reason, detail, run, "{text}"),

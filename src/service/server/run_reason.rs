@@ -19,37 +19,59 @@ pub(super) enum RunReason {
     Overdue,
     LastRunFailed,
     UrgentStep(Step),
-    /// A period in which an inbox could accept duplicates has begun (`true`) or ended. Only a run
-    /// records that in the history. The string is the period's key in `inboxd.problems`.
-    Exposure(String, bool),
+    /// An inbox has begun or ceased to accept duplicates. Only a run records that in the history.
+    Exposure {
+        /// The exposure's key in `inboxd.problems`.
+        key: String,
+        has_begun: bool,
+    },
 }
 
-/// Returns the reasons to start a run now. Any planned step is one, unless it waits for the
-/// schedule or is waiting out its backoff after a failure.
+/// Returns the reasons to start a run now that follow from the state of the inboxes.
 pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
-    let Checked {
-        snapshot,
-        observation,
-        open_problems,
-    } = checked;
-    let last_run = snapshot.last_run.as_ref().map_or(&[][..], |run| &run.steps);
-    let is_postponed = |step: &Step| backoff::postponed(step, last_run, observation.now).is_some();
+    let mut reasons = urgent_steps(checked);
+    reasons.extend(unrecorded_exposures(checked));
+    reasons
+}
+
+/// Any planned step is urgent, unless it waits for the schedule or for the end of its backoff.
+fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
+    let observation = &checked.observation;
+    let steps_of_last_run = match &checked.snapshot.last_run {
+        Some(run) => run.steps.as_slice(),
+        None => &[],
+    };
+
     let mut reasons = Vec::new();
     for inbox in &observation.inboxes {
-        let urgent = plan(inbox, observation.conditions())
-            .into_iter()
-            .filter(|step| !step.phase.waits_for_schedule() && !is_postponed(step));
-        reasons.extend(urgent.map(RunReason::UrgentStep));
-    }
-    let exposures = Findings::of_exposures(&observation.inboxes, &HashMap::new(), observation.now);
-    for change in exposures.changes(open_problems) {
-        let keys = change.rows.into_iter().map(|row| row.key);
-        reasons.extend(keys.map(|key| RunReason::Exposure(key, change.has_begun)));
+        for step in plan(inbox, observation.conditions()) {
+            let postponed = backoff::postponed(&step, steps_of_last_run, observation.now);
+            if !step.phase.waits_for_schedule() && postponed.is_none() {
+                reasons.push(RunReason::UrgentStep(step));
+            }
+        }
     }
     reasons
 }
 
-/// Limits unscheduled runs: at once for a new reason, and after [`backoff::NEXT_RUN`] for an old one.
+fn unrecorded_exposures(checked: &Checked) -> Vec<RunReason> {
+    let observation = &checked.observation;
+    let exposures = Findings::of_exposures(&observation.inboxes, &HashMap::new(), observation.now);
+
+    let mut reasons = Vec::new();
+    for change in exposures.changes(&checked.open_problems) {
+        for row in change.rows {
+            reasons.push(RunReason::Exposure {
+                key: row.key,
+                has_begun: change.has_begun,
+            });
+        }
+    }
+    reasons
+}
+
+/// Limits unscheduled runs. A new reason starts one at once, and an old reason only after
+/// [`backoff::NEXT_RUN`].
 #[derive(Default)]
 pub(super) struct Throttle {
     known: Vec<RunReason>,
@@ -57,16 +79,18 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
+    /// Remembers the current reasons, and returns whether the caller should start a run for them.
     pub(super) fn should_run(&mut self, reasons: Vec<RunReason>) -> bool {
-        let is_new = reasons.iter().any(|reason| !self.known.contains(reason));
+        let has_new_reason = reasons.iter().any(|reason| !self.known.contains(reason));
         let has_waited = self
             .last_run_at
             .is_none_or(|at| at.elapsed() >= backoff::NEXT_RUN);
-        let is_due = is_new || !reasons.is_empty() && has_waited;
+        let is_due = has_new_reason || (has_waited && !reasons.is_empty());
+
+        self.known = reasons;
         if is_due {
             self.last_run_at = Some(Instant::now());
         }
-        self.known = reasons;
         is_due
     }
 }

@@ -24,11 +24,19 @@ use crate::service::{
 /// How often the idle scheduler sends a heartbeat, so that `/livez` does not report it as stuck.
 const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 
+/// The task that executes the maintenance runs of one database.
+pub(super) struct Scheduler {
+    context: Context,
+    cron: Cron,
+    queue: mpsc::UnboundedReceiver<Request>,
+    runs: Runs,
+}
+
 /// A handle through which other tasks start maintenance runs and wait for them.
 #[derive(Clone)]
 pub(super) struct Runs {
     requests: mpsc::UnboundedSender<Request>,
-    state: watch::Sender<Progress>,
+    progress: watch::Sender<Progress>,
 }
 
 /// A request for a maintenance run. All requests that are queued when a run begins share that run.
@@ -43,56 +51,100 @@ struct Request {
 
 #[derive(Default)]
 struct Progress {
+    /// The id of the run in progress.
     running: Option<i64>,
     last_error: Option<Error>,
 }
 
-pub(super) fn new(context: Context, cron: Cron) -> (Runs, impl Future<Output = ()>) {
-    let (requests, queue) = mpsc::unbounded_channel();
-    let runs = Runs {
-        requests,
-        state: watch::Sender::default(),
-    };
-    (runs.clone(), runs.serve(context, cron, queue))
-}
-
-/// Requests a run of each database at the times of the schedule.
-pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Result<JobScheduler> {
-    let job = Job::new(cron.pattern(), move |_, _| {
-        for runs in &databases {
-            let _ = runs.requests.send(Request {
-                is_from_cron: true,
-                ..Request::default()
-            });
+impl Scheduler {
+    pub(super) fn new(context: Context, cron: Cron) -> Self {
+        let (requests, queue) = mpsc::unbounded_channel();
+        let runs = Runs {
+            requests,
+            progress: watch::Sender::default(),
+        };
+        Self {
+            context,
+            cron,
+            queue,
+            runs,
         }
-    })?;
-    let jobs = JobScheduler::new().await?;
-    jobs.add(job).await?;
-    jobs.start().await?;
-    Ok(jobs)
+    }
+
+    pub(super) fn runs(&self) -> Runs {
+        self.runs.clone()
+    }
+
+    /// Executes one run at startup, and then one for the queued requests, until shutdown.
+    pub(super) async fn run(mut self) {
+        let stop = self.context.stop.clone();
+        let remove_watch = adopt::remove_abandoned_watch(&self.context.database);
+        stop.run_until_cancelled(remove_watch).await;
+
+        let mut requests = vec![Request::default()];
+        while !stop.is_cancelled() {
+            if !requests.is_empty() {
+                let result = self.run_once(&mut requests).await;
+                self.runs.note_end(result.err());
+                requests.clear();
+            }
+
+            tokio::select! {
+                _ = self.queue.recv_many(&mut requests, usize::MAX) => {}
+                () = sleep(IDLE_HEARTBEAT) => self.context.database.heartbeat.beat(),
+                () = stop.cancelled() => {}
+            }
+        }
+    }
+
+    async fn run_once(&self, requests: &mut [Request]) -> Result<RunRecord> {
+        let run = Run::begin(&self.context, trigger(requests, &self.cron)).await;
+
+        let id = match &run {
+            Ok(run) => {
+                self.runs.note_beginning(run.id);
+                Ok(run.id)
+            }
+            Err(error) => Err(error.clone()),
+        };
+        for request in requests {
+            if let Some(operator) = request.begun.take() {
+                let _ = operator.send(id.clone());
+            }
+        }
+
+        // Spawn the run as a separate task, so that a panic in it does not end the scheduler.
+        let task = tokio::spawn(run?.finish().in_current_span());
+        match task.await {
+            Ok(result) => result,
+            Err(panic) => Err(Error::bug(panic)),
+        }
+    }
 }
 
 impl Runs {
     /// Starts a run for an operator, unless one is in progress, and returns the run's id. An
     /// operator's run also retries failed steps whose backoff has not ended.
     pub(super) async fn request(&self) -> Result<i64> {
-        let (sender, begun) = oneshot::channel();
-        let running = self.state.borrow().running;
-        if let Some(id) = running {
+        if let Some(id) = self.progress.borrow().running {
             return Ok(id);
         }
-        let _ = self.requests.send(Request {
+
+        let (sender, begun) = oneshot::channel();
+        self.send(Request {
             begun: Some(sender),
             ..Request::default()
         });
-        let stopped = |_| Err(Error::refused("inboxd is shutting down", "Try again later"));
-        begun.await.unwrap_or_else(stopped)
+        match begun.await {
+            Ok(id) => id,
+            Err(_) => Err(Error::refused("inboxd is shutting down", "Try again later")),
+        }
     }
 
     /// Requests a new run and waits for its end. A run in progress may have missed a recent change.
     pub(super) async fn run_to_end(&self) {
         let (sender, ended) = oneshot::channel();
-        let _ = self.requests.send(Request {
+        self.send(Request {
             _ended: Some(sender),
             ..Request::default()
         });
@@ -101,75 +153,64 @@ impl Runs {
 
     /// Returns a future that is ready once a run has ended after this call.
     pub(super) fn next_end(&self) -> impl Future<Output = ()> + use<> {
-        let mut state = self.state.subscribe();
-        async move { drop(state.changed().await) }
+        let mut progress = self.progress.subscribe();
+        async move {
+            let _ = progress.changed().await;
+        }
     }
 
     /// Returns the error of the last maintenance run, if it failed or could not begin.
     pub(super) fn last_error(&self) -> Option<Error> {
-        self.state.borrow().last_error.clone()
+        self.progress.borrow().last_error.clone()
     }
 
-    async fn serve(
-        self,
-        context: Context,
-        cron: Cron,
-        mut queue: mpsc::UnboundedReceiver<Request>,
-    ) {
-        let remove_watch = adopt::remove_abandoned_watch(&context.database);
-        context.stop.run_until_cancelled(remove_watch).await;
-        let mut waiting = vec![Request::default()];
-        while !context.stop.is_cancelled() {
-            if !waiting.is_empty() {
-                let trigger = trigger(&waiting, &cron);
-                let last_error = self.run_once(&context, trigger, &mut waiting).await.err();
-                self.state.send_replace(Progress {
-                    running: None,
-                    last_error,
-                });
-                waiting.clear();
-            }
-            tokio::select! {
-                _ = queue.recv_many(&mut waiting, usize::MAX) => {}
-                () = sleep(IDLE_HEARTBEAT) => context.database.heartbeat.beat(),
-                () = context.stop.cancelled() => {}
-            }
-        }
+    /// Queues a request. After shutdown the request is dropped, which wakes its sender.
+    fn send(&self, request: Request) {
+        let _ = self.requests.send(request);
     }
 
-    async fn run_once(
-        &self,
-        context: &Context,
-        trigger: Trigger,
-        requests: &mut [Request],
-    ) -> Result<RunRecord> {
-        let run = Run::begin(context, trigger).await;
-        let id = run.as_ref().map(|run| run.id).map_err(Error::clone);
-        // Return `false` so as not to wake the callers of `next_end`: the run has only begun.
-        self.state.send_if_modified(|state| {
-            state.running = id.clone().ok();
+    fn note_beginning(&self, id: i64) {
+        self.progress.send_if_modified(|progress| {
+            progress.running = Some(id);
+            // Do not wake the callers of `next_end`: the run has only begun.
             false
         });
-        for operator in requests
-            .iter_mut()
-            .filter_map(|request| request.begun.take())
-        {
-            let _ = operator.send(id.clone());
-        }
-        // Spawn the run as a separate task, so that a panic in it does not end the scheduler.
-        let result = tokio::spawn(run?.finish().in_current_span()).await;
-        result.unwrap_or_else(|panic| Err(Error::bug(panic)))
     }
+
+    fn note_end(&self, error: Option<Error>) {
+        self.progress.send_replace(Progress {
+            running: None,
+            last_error: error,
+        });
+    }
+}
+
+/// Requests a run of each database at the times of the schedule.
+pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Result<JobScheduler> {
+    let job = Job::new(cron.pattern(), move |_, _| {
+        for runs in &databases {
+            runs.send(Request {
+                is_from_cron: true,
+                ..Request::default()
+            });
+        }
+    })?;
+
+    let jobs = JobScheduler::new().await?;
+    jobs.add(job).await?;
+    jobs.start().await?;
+    Ok(jobs)
 }
 
 /// A run counts as scheduled for ten minutes after each time of the schedule. So a restart does not
 /// miss that time, and the run that closes a day can freeze it while its pages are in memory.
 fn trigger(requests: &[Request], cron: &Cron) -> Trigger {
-    if requests.iter().any(|request| request.begun.is_some()) {
+    let is_from_operator = requests.iter().any(|request| request.begun.is_some());
+    let is_from_cron = requests.iter().any(|request| request.is_from_cron);
+
+    if is_from_operator {
         Trigger::Operator
-    } else if requests.iter().any(|request| request.is_from_cron)
-        || cron.has_just_fired(clock::now())
-    {
+    } else if is_from_cron || cron.has_just_fired(clock::now()) {
         Trigger::Schedule
     } else {
         Trigger::Service
@@ -186,11 +227,13 @@ mod tests {
         let url = ConnectionString::parse("postgres://?host=/nowhere", |_| None).unwrap();
         let database = Database::new(None, url);
         let context = Context::new(database.clone(), Default::default(), Default::default());
-        let task = tokio::spawn(new(context, Cron::default()).1);
-        for is_stuck in [false, true] {
-            sleep(Duration::from_secs(300)).await;
-            assert_eq!(database.heartbeat.age() > IDLE_HEARTBEAT, is_stuck);
-            task.abort();
-        }
+        let task = tokio::spawn(Scheduler::new(context, Cron::default()).run());
+
+        sleep(Duration::from_secs(300)).await;
+        assert!(database.heartbeat.age() <= IDLE_HEARTBEAT);
+
+        task.abort();
+        sleep(Duration::from_secs(300)).await;
+        assert!(database.heartbeat.age() > IDLE_HEARTBEAT);
     }
 }

@@ -1,17 +1,12 @@
 //! Starts the tasks of `inboxd serve`, and shuts all of them down together.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use anyhow::Context as _;
-use tokio::{net::TcpListener, time::timeout};
+use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    http,
-    managed_database::{Databases, ManagedDatabase, Tasks},
-    scheduler,
-    webhook::Receiver,
-};
+use super::{http, managed_database::ManagedDatabase, scheduler, webhook::Receiver};
 use crate::service::{config::Config, run::Context};
 
 /// How long shutdown waits for tasks. Only statements that scan whole partitions can take longer.
@@ -28,43 +23,57 @@ pub(crate) async fn serve(
     with_init: bool,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let (tokens, address) = (
-        config.http.read_tokens(&config.variables)?,
-        config.http.listen,
-    );
+    let tokens = config.http.read_tokens(&config.variables)?;
     let receiver = config.webhook.url.clone().map(Receiver::new).transpose()?;
-    let listener = TcpListener::bind(address).await.with_context(|| {
-        format!("cannot listen on {address} (INBOXD_HTTP__LISTEN sets another address)")
-    })?;
+    let listener = bind(config.http.listen).await?;
     tracing::info!(http = %listener.local_addr()?, schedule = %config.schedule.cron, "started");
-    let (stop, mut tasks) = (stop.child_token(), Tasks::new());
-    let databases = Databases::from_iter(contexts.into_iter().map(|mut context| {
+
+    let stop = stop.child_token();
+    let mut tasks = JoinSet::new();
+    let mut databases = Vec::new();
+    for mut context in contexts {
         context.stop = stop.clone();
         let webhook = receiver.as_ref().map(Receiver::webhook);
-        ManagedDatabase::start(context, config, webhook, with_init, &mut tasks)
-    }));
+        let (database, workers) = ManagedDatabase::new(context, config, webhook);
+        if with_init {
+            workers.spawn_with_init(&mut tasks);
+        } else {
+            workers.spawn(&mut tasks);
+        }
+        databases.push(database);
+    }
+
     let runs = databases.iter().map(|database| database.runs.clone());
     let _jobs = scheduler::start_cron(&config.schedule.cron, runs.collect()).await?;
-    tasks.spawn(http::listen(
-        listener,
-        http::router(databases, tokens),
-        stop.clone(),
-    ));
+
+    let router = http::router(databases.into(), tokens);
+    tasks.spawn(http::listen(listener, router, stop.clone()));
+
     supervise(tasks, &stop).await
 }
 
+async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+    TcpListener::bind(address).await.with_context(|| {
+        format!("cannot listen on {address} (INBOXD_HTTP__LISTEN sets another address)")
+    })
+}
+
 /// Waits for shutdown, then for the tasks. If a task ends early, stops the others and fails.
-async fn supervise(mut tasks: Tasks, stop: &CancellationToken) -> anyhow::Result<()> {
-    let first = stop.run_until_cancelled(tasks.join_next()).await.flatten();
-    let first = first.filter(|_| !stop.is_cancelled());
+async fn supervise(mut tasks: JoinSet<()>, stop: &CancellationToken) -> anyhow::Result<()> {
+    let first_ended = stop.run_until_cancelled(tasks.join_next()).await.flatten();
+    let is_shutdown = stop.is_cancelled();
+
     stop.cancel();
-    let rest = async { while tasks.join_next().await.is_some() {} };
-    if timeout(SHUTDOWN_TIMEOUT, rest).await.is_err() {
+    let all_ended = async { while tasks.join_next().await.is_some() {} };
+    if timeout(SHUTDOWN_TIMEOUT, all_ended).await.is_err() {
         tracing::warn!("a run or a request did not end in time");
     }
-    match first {
-        None => Ok(()),
-        Some(Ok(())) => anyhow::bail!("a task of the service ended"),
+
+    if is_shutdown {
+        return Ok(());
+    }
+    match first_ended {
         Some(Err(panic)) => Err(panic).context("a task of the service ended"),
+        Some(Ok(())) | None => anyhow::bail!("a task of the service ended"),
     }
 }

@@ -1,4 +1,4 @@
-//! `inboxd serve --init`: the service sets up each database that is not set up for this version.
+//! `inboxd serve --init`: the service sets up each database that is not set up yet.
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use tokio::time::sleep;
@@ -13,40 +13,47 @@ use crate::service::{
 
 /// Runs `init` until it succeeds, and drops `first_attempt` after its first try.
 ///
-/// If the schema `inboxd` is up to date, `init` is skipped. Otherwise a restart would replace a
+/// If the schema `inboxd` exists, `init` is skipped. Otherwise a restart would replace a
 /// dropped inbox with an empty one, or manage an unmanaged inbox again.
 pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) {
-    let (mut first_attempt, mut has_begun) = (Some(first_attempt), false);
+    let mut first_attempt = Some(first_attempt);
+    let mut needs_init = false;
     for delay in ExponentialBuilder::new().without_max_times().build() {
-        let Err(error) = attempt(context, &mut has_begun).await else {
-            break;
+        let Err(error) = attempt(context, &mut needs_init).await else {
+            return;
         };
         tracing::warn!(%error, "could not set up the database");
         drop(first_attempt.take());
-        if context
-            .stop
-            .run_until_cancelled(sleep(delay))
-            .await
-            .is_none()
-        {
-            break;
+
+        tokio::select! {
+            () = sleep(delay) => {}
+            () = context.stop.cancelled() => return,
         }
     }
 }
 
-/// An attempt can fail after it has created the schema, so `has_begun` tells the next one to go on.
-async fn attempt(context: &Context, has_begun: &mut bool) -> Result<()> {
-    let connect = context.database.connect();
-    let Some(session) = context.stop.run_until_cancelled(connect).await else {
+/// Sets up the database if it needs that. An attempt can fail after it has created the schema
+/// `inboxd`, so `needs_init` stays set for the next one.
+async fn attempt(context: &Context, needs_init: &mut bool) -> Result<()> {
+    let Some(is_set_up) = context.stop.run_until_cancelled(is_set_up(context)).await else {
         return Ok(());
     };
-    match Store::open(&mut session?).await {
-        Err(error) if error.kind == ErrorKind::NotInitialized => *has_begun = true,
-        store => drop(store?),
+    if !is_set_up? {
+        *needs_init = true;
     }
-    if *has_begun {
+
+    if *needs_init {
         init::init(context).await?;
         run::run(context).await?;
     }
     Ok(())
+}
+
+async fn is_set_up(context: &Context) -> Result<bool> {
+    let mut session = context.database.connect().await?;
+    match Store::open(&mut session).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(false),
+        Err(error) => Err(error),
+    }
 }

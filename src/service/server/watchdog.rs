@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use chrono::TimeDelta;
+use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::service::{
     config::Cron,
@@ -26,12 +26,15 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
+    /// Returns the name of a task that has had no heartbeat for too long.
     pub(super) fn stuck_task(&self) -> Option<&'static str> {
-        let tasks = [("scheduler", &self.scheduler), ("observer", &self.observer)];
-        tasks
-            .into_iter()
-            .find(|(_, heartbeat)| heartbeat.age() > STUCK_AFTER)
-            .map(|(name, _)| name)
+        if self.scheduler.age() > STUCK_AFTER {
+            Some("scheduler")
+        } else if self.observer.age() > STUCK_AFTER {
+            Some("observer")
+        } else {
+            None
+        }
     }
 }
 
@@ -41,18 +44,25 @@ pub(super) fn overdue(
     cron: &Cron,
     last_error: Option<Error>,
 ) -> Option<Problem> {
-    let last = snapshot.last_run.as_ref().map(|run| run.started_at);
-    let due = last.and_then(|last| cron.next_after(cron.next_after(last)?));
-    if due
-        .zip(snapshot.observed_at)
-        .is_some_and(|(due, now)| now <= due + OVERDUE_GRACE)
+    let now = snapshot.observed_at?;
+    if let Some(deadline) = deadline_for_next_run(snapshot, cron)
+        && now <= deadline
     {
         return None;
     }
+
     let mut problem = Problem::warning(ProblemKind::Overdue, "Maintenance does not run");
-    problem.since = snapshot.observed_at?;
-    Some(match last_error {
-        Some(error) => problem.caused_by(&error),
-        None => problem.detail("The last run has not ended."),
-    })
+    problem.since = now;
+    match last_error {
+        Some(error) => Some(problem.caused_by(&error)),
+        None => Some(problem.detail("The last run has not ended.")),
+    }
+}
+
+/// The time by which another run must have finished. `None` if no run has ever finished.
+fn deadline_for_next_run(snapshot: &Snapshot, cron: &Cron) -> Option<DateTime<Utc>> {
+    let last_run = snapshot.last_run.as_ref()?;
+    let next = cron.next_after(last_run.started_at)?;
+    let next_but_one = cron.next_after(next)?;
+    Some(next_but_one + OVERDUE_GRACE)
 }

@@ -1,7 +1,7 @@
 //! Posts each change of health to a webhook as JSON. Chat services such as Slack display `text`.
 //!
 //! Each change is posted once. If several inboxd processes run, only the holder of an advisory lock
-//! posts. The last post is stored in the database, so a restart repeats it only if that is down.
+//! posts. The last post is stored in the database, so that a restart does not repeat it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,18 +9,21 @@ use backon::{ExponentialBuilder, Retryable};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    time::timeout,
+};
 use tracing::Instrument;
 
 use crate::service::{
     error::Result,
-    health::{Problem, Snapshot, Status},
+    health::{Snapshot, Status},
     postgres::{Database, Session, Store, advisory_locks, store::webhooks},
 };
 
 /// Keeps database queries short, so that they do not delay the next health check.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_secs(10);
+const POST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_secs(2))
     .with_max_times(4);
@@ -40,6 +43,7 @@ pub(super) struct Webhook(Arc<Mutex<PostLog>>);
 struct PostLog {
     receiver: Receiver,
     is_responsible: bool,
+    /// The verdict of the last post.
     posted: String,
     /// True if this process has sent a post that is not yet recorded in the database.
     is_unsaved: bool,
@@ -49,7 +53,7 @@ impl Receiver {
     pub(super) fn new(url: SecretString) -> reqwest::Result<Self> {
         // Ignore the error: it only means that a TLS crypto provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder().timeout(TIMEOUT).build()?;
+        let client = reqwest::Client::builder().timeout(POST_TIMEOUT).build()?;
         Ok(Self { url, client })
     }
 
@@ -63,16 +67,28 @@ impl Receiver {
         })))
     }
 
-    async fn post(&self, message: &Value) -> reqwest::Result<reqwest::Response> {
-        let request = || self.client.post(self.url.expose_secret()).json(message);
-        let send = || async { request().send().await?.error_for_status() };
-        send.retry(RETRIES).await
+    /// Identifies this receiver in the database without revealing its URL, which is a secret.
+    fn id(&self) -> i32 {
+        let hash = Sha256::digest(self.url.expose_secret());
+        // The shift clears the sign bit.
+        i32::from_be_bytes([hash[0] >> 1, hash[1], hash[2], hash[3]])
+    }
+
+    async fn post_with_retries(&self, message: &Value) -> reqwest::Result<()> {
+        let post = || self.post(message);
+        post.retry(RETRIES).await
+    }
+
+    async fn post(&self, message: &Value) -> reqwest::Result<()> {
+        let request = self.client.post(self.url.expose_secret()).json(message);
+        request.send().await?.error_for_status()?;
+        Ok(())
     }
 }
 
 impl Webhook {
-    /// Posts the result of a health check in the background, if it is news. A post that fails, or
-    /// that meets another in progress, is sent after a later check.
+    /// Posts the result of a health check in the background, if it differs from the last post. If
+    /// the post fails, or another is in progress, a later health check tries again.
     pub(super) async fn update(
         &self,
         database: &Database,
@@ -82,48 +98,43 @@ impl Webhook {
         let Ok(mut log) = Arc::clone(&self.0).try_lock_owned() else {
             return;
         };
-        let line = |problem: &Problem| format!("\n• {}", problem.title);
-        let text =
-            snapshot.status.to_string() + &String::from_iter(snapshot.problems.iter().map(line));
+        let verdict = verdict(snapshot);
+
         // The process that has posted an outage posts its end, before another one can take over.
-        if let Some(session) = session.filter(|_| !log.is_unsaved || log.posted == text) {
+        let must_follow_up = log.is_unsaved && log.posted != verdict;
+        if !must_follow_up && let Some(session) = session {
             // Errors are ignored, because the health check reports them.
             let _ = timeout(DATABASE_TIMEOUT, log.synchronize(session)).await;
         }
-        if !log.is_responsible || text == log.posted {
+        if !log.is_responsible || log.posted == verdict {
             return;
         }
+
         let message = json!({
-            "text": format!("inboxd, {database}: {text}"),
+            "text": format!("inboxd, {database}: {verdict}"),
             "database": database.name,
             "status": snapshot.status,
             "problems": snapshot.problems,
         });
-        let post = async move {
-            match log.receiver.post(&message).await {
-                Ok(_) => (log.posted, log.is_unsaved) = (text, true),
-                Err(error) => {
-                    tracing::warn!(error = %error.without_url(), "could not post to the webhook")
-                }
-            }
-        };
-        tokio::spawn(post.in_current_span());
+        tokio::spawn(post_and_note(log, message, verdict).in_current_span());
+    }
+
+    pub(super) fn is_posting(&self) -> bool {
+        self.0.try_lock().is_err()
     }
 
     /// Waits for the end of the post in progress, after which the next update saves it.
-    pub(super) async fn end_of_post(&self) -> Option<()> {
-        self.0.try_lock().err()?;
-        let _ended = self.0.lock().await;
-        Some(())
+    pub(super) async fn wait_for_post(&self) {
+        let _log = self.0.lock().await;
     }
 }
 
 impl PostLog {
     /// Saves or loads the last post, and tries to become the process that posts.
     async fn synchronize(&mut self, session: &mut Session) -> Result<()> {
-        let hash = Sha256::digest(self.receiver.url.expose_secret());
-        let id = i32::from_be_bytes([hash[0] >> 1, hash[1], hash[2], hash[3]]);
+        let id = self.receiver.id();
         let has_lock = advisory_locks::try_webhook_lock(session, id).await?;
+
         let mut store = Store::open(session).await?;
         if self.is_unsaved {
             store.write(vec![webhooks::save(id, &self.posted)]).await?;
@@ -131,7 +142,29 @@ impl PostLog {
         } else if let Some(posted) = store.posted_verdict(id).await? {
             self.posted = posted;
         }
+
         self.is_responsible = has_lock;
         Ok(())
+    }
+}
+
+/// The status and the titles of the problems. A change of this text causes a post.
+fn verdict(snapshot: &Snapshot) -> String {
+    let mut lines = vec![snapshot.status.to_string()];
+    for problem in &snapshot.problems {
+        lines.push(format!("• {}", problem.title));
+    }
+    lines.join("\n")
+}
+
+async fn post_and_note(mut log: OwnedMutexGuard<PostLog>, message: Value, verdict: String) {
+    match log.receiver.post_with_retries(&message).await {
+        Ok(()) => {
+            log.posted = verdict;
+            log.is_unsaved = true;
+        }
+        Err(error) => {
+            tracing::warn!(error = %error.without_url(), "could not post to the webhook");
+        }
     }
 }

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use crate::service::error::{Error, ErrorKind};
 
-pub(super) type Answer<T> = Result<T, ApiError>;
+pub(super) type ApiResult<T> = Result<T, ApiError>;
 
 /// The body of an error response, sent as `application/problem+json`.
 #[derive(Debug, Serialize, ToSchema)]
@@ -40,12 +40,17 @@ impl ApiError {
         StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
+    /// The explanation as a sentence for a web page.
     pub(super) fn sentence(&self) -> String {
         let mut text = format!("{}.", self.detail);
         if let Some(first) = text.get_mut(..1) {
             first.make_ascii_uppercase();
         }
         text
+    }
+
+    pub(super) fn forbidden(kind: &str, detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, kind, detail)
     }
 
     pub(super) fn not_found(detail: impl Into<String>) -> Self {

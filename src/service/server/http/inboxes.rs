@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::{
     access::Authorized,
-    error::{Answer, ApiError},
+    error::{ApiError, ApiResult},
     extract::{Body, Path, Query, ReasonQuery},
 };
 use crate::service::{
@@ -32,7 +32,7 @@ pub(super) struct Reason {
 
 /// Returns the latest health check: the overall status, the problems and all inboxes.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
-pub(super) async fn status(database: Authorized) -> Answer<Json<Arc<Snapshot>>> {
+pub(super) async fn status(database: Authorized) -> ApiResult<Json<Arc<Snapshot>>> {
     Ok(Json(database.snapshot().await?))
 }
 
@@ -48,15 +48,18 @@ pub(super) struct StatusOfAll {
 
 /// Returns the latest health check of each database.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = StatusOfAll)))]
-pub(super) async fn status_of_all(all: Extension<Databases>) -> Answer<Json<StatusOfAll>> {
-    let databases = snapshots(&all).await?;
-    let status = Status::of(databases.values().flat_map(|snapshot| &snapshot.problems));
+pub(super) async fn status_of_all(
+    Extension(databases): Extension<Databases>,
+) -> ApiResult<Json<StatusOfAll>> {
+    let databases = snapshots(&databases).await?;
+    let problems = databases.values().flat_map(|snapshot| &snapshot.problems);
+    let status = Status::of(problems);
     Ok(Json(StatusOfAll { status, databases }))
 }
 
 /// Lists all inboxes.
 #[utoipa::path(get, path = "/v1/inboxes", responses((status = 200, body = Items<InboxView>)))]
-pub(super) async fn list(database: Authorized) -> Answer<Json<Items<InboxView>>> {
+pub(super) async fn list(database: Authorized) -> ApiResult<Json<Items<InboxView>>> {
     let items = database.snapshot().await?.inboxes.clone();
     Ok(Json(Items { items }))
 }
@@ -69,11 +72,12 @@ pub(super) async fn list(database: Authorized) -> Answer<Json<Items<InboxView>>>
 pub(super) async fn read(
     database: Authorized,
     Path(name): Path<QualifiedName>,
-) -> Answer<Json<InboxView>> {
+) -> ApiResult<Json<InboxView>> {
     let snapshot = database.snapshot().await?;
-    let inbox = snapshot.inboxes.iter().find(|inbox| inbox.name == name);
-    let missing = || ApiError::not_found(format!("There is no inbox {name}"));
-    inbox.cloned().map(Json).ok_or_else(missing)
+    match snapshot.inboxes.iter().find(|inbox| inbox.name == name) {
+        Some(inbox) => Ok(Json(inbox.clone())),
+        None => Err(ApiError::not_found(format!("There is no inbox {name}"))),
+    }
 }
 
 /// Lists the partitions of an inbox, including those that are missing.
@@ -84,9 +88,11 @@ pub(super) async fn read(
 pub(super) async fn partitions(
     database: Authorized,
     name: Path<QualifiedName>,
-) -> Answer<Json<Items<PartitionView>>> {
-    let items = read(database, name).await?.0.partitions;
-    Ok(Json(Items { items }))
+) -> ApiResult<Json<Items<PartitionView>>> {
+    let Json(inbox) = read(database, name).await?;
+    Ok(Json(Items {
+        items: inbox.partitions,
+    }))
 }
 
 /// Puts a day's partition on hold, so that it is not removed when it expires.
@@ -99,8 +105,8 @@ pub(super) async fn hold_day(
     database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Body(body): Body<Reason>,
-) -> Answer<Json<Reason>> {
-    let context = database.context(Some(name), &body.reason);
+) -> ApiResult<Json<Reason>> {
+    let context = database.command_context(Some(name), &body.reason);
     database.change(hold::hold(&context, day)).await?;
     Ok(Json(body))
 }
@@ -114,8 +120,8 @@ pub(super) async fn release_day(
     database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Query(query): Query<ReasonQuery>,
-) -> Answer<StatusCode> {
-    let context = database.context(Some(name), query.reason);
+) -> ApiResult<StatusCode> {
+    let context = database.command_context(Some(name), query.reason);
     database.change(hold::release(&context, day)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -130,8 +136,8 @@ pub(super) async fn acknowledge_day(
     database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
     Body(body): Body<Reason>,
-) -> Answer<StatusCode> {
-    let context = database.context(Some(name), body.reason);
+) -> ApiResult<StatusCode> {
+    let context = database.command_context(Some(name), body.reason);
     database
         .change(acknowledge::lost_days(&context, &[day]))
         .await?;
@@ -148,8 +154,8 @@ pub(super) async fn acknowledge_publication(
     database: Authorized,
     Path((name, publication)): Path<(QualifiedName, Identifier)>,
     Body(body): Body<Reason>,
-) -> Answer<StatusCode> {
-    let context = database.context(Some(name), body.reason);
+) -> ApiResult<StatusCode> {
+    let context = database.command_context(Some(name), body.reason);
     database
         .change(acknowledge::publication(&context, &publication))
         .await?;
@@ -166,9 +172,11 @@ pub(super) async fn change_policy(
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
-) -> Answer<Json<Policy>> {
+) -> ApiResult<Json<Policy>> {
     // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
-    if settings.keep_while.iter().any(|sql| !sql.is_empty()) {
+    if let Some(sql) = &settings.keep_while
+        && !sql.is_empty()
+    {
         return Err(ApiError::invalid(
             "keep_while is SQL: set it with `inboxd run --keep-while`",
         ));
@@ -181,10 +189,10 @@ pub(super) async fn change_policy(
             "table, partition_by and partition_schema cannot be changed",
         ));
     }
-    let context = database.context(Some(name), query.reason);
-    Ok(Json(
-        database.change(policy::change(&context, settings)).await?,
-    ))
+
+    let context = database.command_context(Some(name), query.reason);
+    let policy = database.change(policy::change(&context, settings)).await?;
+    Ok(Json(policy))
 }
 
 /// Stops maintaining an inbox. The table, its messages and its duplicate detection remain.
@@ -196,8 +204,8 @@ pub(super) async fn unmanage_inbox(
     database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
-) -> Answer<StatusCode> {
-    let context = database.context(Some(name), query.reason);
+) -> ApiResult<StatusCode> {
+    let context = database.command_context(Some(name), query.reason);
     database.change(unmanage::unmanage(&context)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -36,44 +36,79 @@ const MIN_LIFETIME: Duration = Duration::from_millis(500);
 /// How long requests in progress may take to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The pause after a failure to accept a connection, which would otherwise repeat at once.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+struct OpenConnection {
+    accepted_at: Instant,
+    task: JoinHandle<()>,
+}
+
+impl OpenConnection {
+    /// Closes the connection, as soon as it has had [`MIN_LIFETIME`] to end by itself.
+    async fn close(mut self) {
+        let deadline = self.accepted_at + MIN_LIFETIME;
+        if timeout_at(deadline, &mut self.task).await.is_err() {
+            self.task.abort();
+            let _cancelled = self.task.await;
+        }
+    }
+}
+
 /// Serves HTTP until shutdown. A failure to accept a connection is logged, and serving continues.
 pub(crate) async fn listen(listener: TcpListener, router: Router, shutdown: CancellationToken) {
     let limit = connection_limit();
-    let mut open: VecDeque<(Instant, JoinHandle<()>)> = VecDeque::new();
+    let mut open: VecDeque<OpenConnection> = VecDeque::new();
+
     while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "could not accept an HTTP connection");
-                sleep(Duration::from_secs(1)).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        open.retain(|(_, task)| !task.is_finished());
+
+        open.retain(|connection| !connection.task.is_finished());
         if open.len() >= limit
-            && let Some((accepted_at, mut oldest)) = open.pop_front()
-            && timeout_at(accepted_at + MIN_LIFETIME, &mut oldest)
-                .await
-                .is_err()
+            && let Some(oldest) = open.pop_front()
         {
-            oldest.abort();
-            let _cancelled = oldest.await;
+            oldest.close().await;
         }
-        let task = tokio::spawn(serve(stream, peer, router.clone(), shutdown.clone()));
-        open.push_back((Instant::now(), task));
+
+        let task = tokio::spawn(serve_connection(
+            stream,
+            peer,
+            router.clone(),
+            shutdown.clone(),
+        ));
+        open.push_back(OpenConnection {
+            accepted_at: Instant::now(),
+            task,
+        });
     }
-    for (_, task) in open {
-        let _ended = task.await;
+
+    for connection in open {
+        let _ended = connection.task.await;
     }
 }
 
+/// Half of the files that the process may open, and at most [`MAX_CONNECTIONS`].
 fn connection_limit() -> usize {
-    let files = getrlimit(Resource::Nofile).current;
-    let half = files.and_then(|files| usize::try_from(files / 2).ok());
-    half.map_or(MAX_CONNECTIONS, |half| half.min(MAX_CONNECTIONS))
+    let Some(max_files) = getrlimit(Resource::Nofile).current else {
+        return MAX_CONNECTIONS;
+    };
+    let half = usize::try_from(max_files / 2).unwrap_or(usize::MAX);
+    half.min(MAX_CONNECTIONS)
 }
 
-async fn serve(stream: TcpStream, peer: SocketAddr, router: Router, shutdown: CancellationToken) {
+async fn serve_connection(
+    stream: TcpStream,
+    peer: SocketAddr,
+    router: Router,
+    shutdown: CancellationToken,
+) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
@@ -86,12 +121,10 @@ async fn serve(stream: TcpStream, peer: SocketAddr, router: Router, shutdown: Ca
             .max_buf_size(MAX_HEADER_BYTES)
             .serve_connection(TokioIo::new(stream), service)
     );
+
     // Connection errors are not logged, because any client could flood the log with them.
-    if shutdown
-        .run_until_cancelled(&mut connection)
-        .await
-        .is_none()
-    {
+    let ended = shutdown.run_until_cancelled(&mut connection).await;
+    if ended.is_none() {
         connection.as_mut().graceful_shutdown();
         let _ended = timeout(SHUTDOWN_TIMEOUT, connection).await;
     }

@@ -1,17 +1,56 @@
 //! The HTTP endpoints that look up a processed message by its key, and delete its record.
 
 use axum::{Json, http::StatusCode};
+use serde::Deserialize;
 
 use super::{
     access::Authorized,
-    error::{Answer, ApiError},
+    error::{ApiError, ApiResult},
     extract::Query,
     inboxes::Items,
 };
 use crate::service::{commands::message, inbox::QualifiedName, postgres::messages::Message};
 
-/// The parameters of a query string, as a list, because `key` may occur several times.
-pub(super) type Pairs = Vec<(String, String)>;
+/// The parameters of a query string. They are kept as a list, because `key` may occur repeatedly.
+#[derive(Deserialize)]
+#[serde(transparent)]
+pub(super) struct MessageQuery(Vec<(String, String)>);
+
+impl MessageQuery {
+    /// The values of the key's columns, in their order.
+    pub(super) fn key(&self) -> Vec<String> {
+        self.values("key").map(str::to_owned).collect()
+    }
+
+    pub(super) fn inbox(&self) -> ApiResult<Option<QualifiedName>> {
+        let Some(name) = self.values("inbox").last() else {
+            return Ok(None);
+        };
+        match name.parse::<QualifiedName>() {
+            Ok(name) => Ok(Some(name)),
+            Err(error) => Err(ApiError::invalid(error.to_string())),
+        }
+    }
+
+    /// Removes empty values from the end. The search form has fields for the longest key of any
+    /// inbox, and a shorter key leaves the last ones empty.
+    pub(super) fn trim_end(&mut self) {
+        while self.0.last().is_some_and(|(_, value)| value.is_empty()) {
+            self.0.pop();
+        }
+    }
+
+    fn reason(&self) -> Option<&str> {
+        self.values("reason").last()
+    }
+
+    fn values(&self, wanted: &str) -> impl Iterator<Item = &str> {
+        self.0
+            .iter()
+            .filter(move |(name, _)| name == wanted)
+            .map(|(_, value)| value.as_str())
+    }
+}
 
 /// Finds a message in one inbox or in all. Give one `key` parameter for each column of the key.
 #[utoipa::path(
@@ -21,12 +60,11 @@ pub(super) type Pairs = Vec<(String, String)>;
 )]
 pub(super) async fn find_message(
     database: Authorized,
-    Query(query): Query<Pairs>,
-) -> Answer<Json<Items<Message>>> {
-    let context = database.context(inbox(&query)?, "");
-    let items = database
-        .request(message::find(&context, &values(&query, "key")))
-        .await?;
+    Query(query): Query<MessageQuery>,
+) -> ApiResult<Json<Items<Message>>> {
+    let context = database.command_context(query.inbox()?, "");
+    let key = query.key();
+    let items = database.request(message::find(&context, &key)).await?;
     Ok(Json(Items { items }))
 }
 
@@ -40,26 +78,14 @@ pub(super) async fn find_message(
 )]
 pub(super) async fn forget_message(
     database: Authorized,
-    Query(query): Query<Pairs>,
-) -> Answer<StatusCode> {
-    let reason = values(&query, "reason").pop();
-    let reason = reason.ok_or_else(|| ApiError::invalid("Add a reason"))?;
-    let context = database.context(inbox(&query)?, reason);
-    database
-        .change(message::forget(&context, &values(&query, "key")))
-        .await?;
+    Query(query): Query<MessageQuery>,
+) -> ApiResult<StatusCode> {
+    let Some(reason) = query.reason() else {
+        return Err(ApiError::invalid("Add a reason"));
+    };
+
+    let context = database.command_context(query.inbox()?, reason);
+    let key = query.key();
+    database.change(message::forget(&context, &key)).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-pub(super) fn inbox(query: &Pairs) -> Answer<Option<QualifiedName>> {
-    let name = values(query, "inbox")
-        .pop()
-        .map(|name| name.parse::<QualifiedName>());
-    name.transpose()
-        .map_err(|error| ApiError::invalid(error.to_string()))
-}
-
-pub(super) fn values(query: &Pairs, name: &str) -> Vec<String> {
-    let named = query.iter().filter(|(key, _)| key == name);
-    named.map(|(_, value)| value.clone()).collect()
 }

@@ -1,4 +1,4 @@
-//! The HTTP API. Status comes from the latest health check, and changes call `crate::service::commands`.
+//! The HTTP API. The status comes from the latest health check, and each change calls a command.
 
 mod access;
 mod error;
@@ -6,6 +6,7 @@ mod extract;
 mod inboxes;
 mod listener;
 mod messages;
+mod openapi;
 mod probes;
 mod routes;
 mod runs;

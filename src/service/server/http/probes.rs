@@ -7,7 +7,7 @@ use axum::{
 };
 use serde_json::json;
 
-use super::error::{Answer, ApiError};
+use super::error::{ApiError, ApiResult};
 use crate::service::{
     health::Status,
     server::{
@@ -16,31 +16,36 @@ use crate::service::{
     },
 };
 
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 /// The liveness probe. It passes during a database outage, because a restart would not help.
-pub(super) async fn alive(Extension(databases): Extension<Databases>) -> Answer<&'static str> {
-    match databases.iter().find_map(|one| one.watchdog.stuck_task()) {
-        None => Ok("ok"),
-        Some(task) => Err(ApiError::unavailable(format!(
-            "The {task} is stuck: restart inboxd"
-        ))),
+pub(super) async fn alive(Extension(databases): Extension<Databases>) -> ApiResult<&'static str> {
+    for database in databases.iter() {
+        if let Some(task) = database.watchdog.stuck_task() {
+            let detail = format!("The {task} is stuck: restart inboxd");
+            return Err(ApiError::unavailable(detail));
+        }
     }
+    Ok("ok")
 }
 
 /// Responds with 503 if a database is failing, and with 200 if each is healthy or has a warning.
 pub(super) async fn health(
     Extension(databases): Extension<Databases>,
-) -> Answer<impl IntoResponse> {
-    let (mut status, mut titles) = (Status::Healthy, Vec::new());
+) -> ApiResult<impl IntoResponse> {
+    let mut status = Status::Healthy;
+    let mut titles = Vec::new();
     for (name, snapshot) in snapshots(&databases).await? {
-        let prefix = if name.is_empty() { name } else { name + ": " };
         status = status.max(snapshot.status);
-        titles.extend(
-            snapshot
-                .problems
-                .iter()
-                .map(|one| prefix.clone() + &one.title),
-        );
+        for problem in &snapshot.problems {
+            if name.is_empty() {
+                titles.push(problem.title.clone());
+            } else {
+                titles.push(format!("{name}: {}", problem.title));
+            }
+        }
     }
+
     let code = match status {
         Status::Failing => StatusCode::SERVICE_UNAVAILABLE,
         Status::Healthy | Status::Warning => StatusCode::OK,
@@ -48,12 +53,10 @@ pub(super) async fn health(
     Ok((code, Json(json!({ "status": status, "problems": titles }))))
 }
 
+/// The metrics of all databases, in the text format of Prometheus.
 pub(super) async fn metrics(
     Extension(databases): Extension<Databases>,
-) -> Answer<impl IntoResponse> {
-    let content_type = [(
-        header::CONTENT_TYPE,
-        "text/plain; version=0.0.4; charset=utf-8",
-    )];
-    Ok((content_type, metrics::render(&snapshots(&databases).await?)))
+) -> ApiResult<impl IntoResponse> {
+    let text = metrics::render(&snapshots(&databases).await?);
+    Ok(([(header::CONTENT_TYPE, PROMETHEUS_TEXT)], text))
 }

@@ -9,59 +9,48 @@ use axum::{
 use tower_http::{
     add_extension::AddExtension, catch_panic::CatchPanicLayer, timeout::TimeoutLayer,
 };
-use utoipa::{
-    OpenApi,
-    openapi::{self, Type, path::Parameter},
-};
+use utoipa::openapi::OpenApi;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{access, error::ApiError, inboxes, messages, probes, runs, views};
+use super::{access, error::ApiError, inboxes, messages, openapi, probes, runs, views};
 use crate::service::{config::Token, server::managed_database::Databases};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 const MAX_BODY_BYTES: usize = 16 * 1024;
 
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "inboxd",
-        description = "Exactly-once message processing with a partitioned PostgreSQL inbox"
-    ),
-    components(schemas(ApiError))
-)]
-struct Document;
+/// Builds all routes. The database of `DATABASE_URL` has its page and API at the root. Named
+/// databases have them under `/databases/NAME/`, and the root has an overview.
+pub(crate) fn router(databases: Databases, tokens: Vec<Token>) -> Router {
+    let tokens = Arc::new(tokens);
+    let (api, mut document) = endpoints().split_for_parts();
+    openapi::add_error_responses(&mut document);
+    let database_routes = with_access_control(
+        api.merge(pages()),
+        &document,
+        &tokens,
+        "There is no such endpoint",
+    );
 
-/// Completes the description of each operation with its errors, and with a parameter if given.
-fn complete(document: &mut openapi::OpenApi, parameter: Option<Parameter>) {
-    let schema = openapi::Ref::from_schema_name("ApiError");
-    let error = openapi::ResponseBuilder::new()
-        .description("An error: its `type` is stable")
-        .content(
-            "application/problem+json",
-            openapi::Content::new(Some(schema)),
-        )
-        .build();
-    for path in document.paths.paths.values_mut() {
-        let operations = [
-            &mut path.get,
-            &mut path.put,
-            &mut path.post,
-            &mut path.patch,
-            &mut path.delete,
-        ];
-        for operation in operations.into_iter().flatten() {
-            let responses = &mut operation.responses.responses;
-            responses.insert("default".into(), error.clone().into());
-            operation
-                .parameters
-                .get_or_insert_default()
-                .extend(parameter.clone().map(Into::into));
-        }
-    }
+    let has_names = databases.iter().any(|database| database.name().is_some());
+    let root = if has_names {
+        let overview = overview(&databases, document, &tokens);
+        nest_databases(overview, &databases, database_routes)
+    } else {
+        database_routes
+    };
+
+    root.layer(Extension(databases))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .layer(TimeoutLayer::with_status_code(
+            StatusCode::GATEWAY_TIMEOUT,
+            REQUEST_TIMEOUT,
+        ))
+        .layer(CatchPanicLayer::new())
 }
 
+/// The API of one database.
 fn endpoints() -> OpenApiRouter {
-    OpenApiRouter::with_openapi(Document::openapi())
+    OpenApiRouter::with_openapi(openapi::empty_document())
         .routes(routes!(inboxes::status))
         .routes(routes!(inboxes::list))
         .routes(routes!(inboxes::read, inboxes::unmanage_inbox))
@@ -79,79 +68,63 @@ fn endpoints() -> OpenApiRouter {
         .routes(routes!(runs::pause, runs::resume))
 }
 
-/// Builds all routes. The database of `DATABASE_URL` has its page and API at the root. Named
-/// databases have them under `/databases/NAME/`, and the root has an overview.
-pub(crate) fn router(databases: Databases, tokens: Vec<Token>) -> Router {
-    let tokens = Arc::new(tokens);
-    let (api, mut document) = endpoints().split_for_parts();
-    let pages = Router::new()
+/// The web pages of one database.
+fn pages() -> Router {
+    Router::new()
         .route("/", get(views::overview))
         .route("/inbox", get(views::inbox))
         .route("/message", get(views::message))
         .route("/history", get(views::history))
-        .route("/run", get(views::run));
-    complete(&mut document, None);
-    let mut root = with_probes(
-        api.merge(pages),
-        &document,
-        &tokens,
-        "There is no such endpoint",
-    );
-    if databases[0].name().is_some() {
-        let of_one = root.with_state(());
-        root = overview(&databases, document, &tokens);
-        for database in databases.iter() {
-            let service = AddExtension::new(of_one.clone(), Databases::from([database.clone()]));
-            let page = format!("{}/", database.path());
-            root = root
-                .nest_service(&page, service)
-                .route(&database.path(), get(Redirect::to(&page)));
-        }
-    }
-    root.layer(Extension(databases))
-        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(TimeoutLayer::with_status_code(
-            StatusCode::GATEWAY_TIMEOUT,
-            REQUEST_TIMEOUT,
-        ))
-        .layer(CatchPanicLayer::new())
+        .route("/run", get(views::run))
 }
 
-fn overview(databases: &Databases, of_one: openapi::OpenApi, tokens: &Arc<Vec<Token>>) -> Router {
-    let names = databases.iter().flat_map(|database| database.name());
-    let names = openapi::ObjectBuilder::new()
-        .schema_type(Type::String)
-        .enum_values(Some(names));
-    let mut parameter = Parameter::new("database");
-    parameter.schema = Some(names.into());
-    let mut nested = Document::openapi().nest("/databases/{database}", of_one);
-    complete(&mut nested, Some(parameter));
-    let (api, mut document) = OpenApiRouter::with_openapi(Document::openapi())
+/// The page and the API about all databases.
+fn overview(databases: &Databases, database_document: OpenApi, tokens: &Arc<Vec<Token>>) -> Router {
+    let (api, mut document) = OpenApiRouter::with_openapi(openapi::empty_document())
         .routes(routes!(inboxes::status_of_all))
         .split_for_parts();
-    complete(&mut document, None);
-    let not_found = "There is no such endpoint. Each database has its own under /databases/NAME/";
-    with_probes(
+    openapi::add_error_responses(&mut document);
+
+    let names = databases.iter().filter_map(|database| database.name());
+    document.merge(openapi::nest_databases(database_document, names));
+
+    with_access_control(
         api.route("/", get(views::databases)),
-        &document.merge_from(nested),
+        &document,
         tokens,
-        not_found,
+        "There is no such endpoint. Each database has its own under /databases/NAME/",
     )
 }
 
-/// Adds the only routes that need no token: probes, metrics, static files and the OpenAPI document.
-fn with_probes(
+/// Serves `database_routes` under the path of each database, where they see only that database.
+fn nest_databases(mut root: Router, databases: &Databases, database_routes: Router) -> Router {
+    // Finish the routes now. Otherwise axum would do that again for each request.
+    let database_routes = database_routes.with_state(());
+
+    for database in databases.iter() {
+        let only_this = Databases::from([database.clone()]);
+        let service = AddExtension::new(database_routes.clone(), only_this);
+        let page = format!("{}/", database.path());
+        root = root
+            .nest_service(&page, service)
+            .route(&database.path(), get(Redirect::to(&page)));
+    }
+    root
+}
+
+/// Requires a token for the routes in `protected`, and adds the only routes that need none: probes,
+/// metrics, static files and the OpenAPI document.
+fn with_access_control(
     protected: Router,
-    document: &openapi::OpenApi,
+    document: &OpenApi,
     tokens: &Arc<Vec<Token>>,
     not_found: &'static str,
 ) -> Router {
     let document = Json(Arc::new(document.clone()));
+    let access_control = middleware::from_fn_with_state(Arc::clone(tokens), access::check);
+
     protected
-        .layer(middleware::from_fn_with_state(
-            Arc::clone(tokens),
-            access::check,
-        ))
+        .layer(access_control)
         .route("/livez", get(probes::alive))
         .route("/readyz", get(probes::alive))
         .route("/healthz", get(probes::health))
@@ -160,11 +133,13 @@ fn with_probes(
         .route("/page.js", get(views::script))
         .route("/openapi.json", get(async || document))
         .fallback(async move || ApiError::not_found(not_found))
-        .method_not_allowed_fallback(async || {
-            ApiError::new(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "method-not-allowed",
-                "See /openapi.json",
-            )
-        })
+        .method_not_allowed_fallback(method_not_allowed)
+}
+
+async fn method_not_allowed() -> ApiError {
+    ApiError::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method-not-allowed",
+        "See /openapi.json",
+    )
 }

@@ -2,14 +2,15 @@
 
 use axum::{
     Json,
-    http::{HeaderName, StatusCode, header},
+    http::{StatusCode, header},
+    response::{IntoResponse, Response},
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
     access::Authorized,
-    error::{Answer, ApiError},
+    error::{ApiError, ApiResult},
     extract::{Body, Path, Query, ReasonQuery},
     inboxes::Items,
 };
@@ -46,12 +47,13 @@ pub(super) struct Horizon {
 pub(super) async fn plan(
     database: Authorized,
     Query(Horizon { days }): Query<Horizon>,
-) -> Answer<Json<Plan>> {
+) -> ApiResult<Json<Plan>> {
     if days > MAX_FORECAST_DAYS {
         return Err(ApiError::invalid(format!(
             "days: use 0 to {MAX_FORECAST_DAYS}"
         )));
     }
+
     let steps = database
         .request(preview::preview(&database.context, days))
         .await?;
@@ -60,20 +62,21 @@ pub(super) async fn plan(
 
 /// Lists the last 50 maintenance runs that had something to do, newest first.
 #[utoipa::path(get, path = "/v1/runs", responses((status = 200, body = Items<RunRecord>)))]
-pub(super) async fn runs(database: Authorized) -> Answer<Json<Items<RunRecord>>> {
+pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord>>> {
     let items = database.request(history::runs(&database.context)).await?;
     Ok(Json(Items { items }))
 }
 
 /// Starts a maintenance run, unless one is in progress. The `Location` header points to the run.
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
-pub(super) async fn start_run(database: Authorized) -> Answer<Started> {
+pub(super) async fn start_run(database: Authorized) -> ApiResult<RunStarted> {
     let id = database.runs.request().await?;
-    let context = database.context(None, "");
+    let description = format!("start run {id}");
+    let context = database.command_context(None, "");
     database
-        .request(history::record(&context, format!("start run {id}")))
+        .request(history::record(&context, description))
         .await?;
-    Ok(started(&database, id))
+    Ok(RunStarted::new(&database, id))
 }
 
 /// Reinstalls an inbox's guard trigger, and starts a run that rebuilds its duplicate filter.
@@ -85,17 +88,30 @@ pub(super) async fn repair(
     database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
-) -> Answer<Started> {
-    let context = database.context(Some(name), query.reason);
+) -> ApiResult<RunStarted> {
+    let context = database.command_context(Some(name), query.reason);
     database.request(repair::repair(&context)).await?;
-    Ok(started(&database, database.runs.request().await?))
+    let id = database.runs.request().await?;
+    Ok(RunStarted::new(&database, id))
 }
 
-type Started = (StatusCode, [(HeaderName, String); 1]);
+/// The response 202, whose `Location` header points to a run that has begun.
+pub(super) struct RunStarted {
+    location: String,
+}
 
-fn started(database: &Authorized, run: i64) -> Started {
-    let location = format!("{}/v1/runs/{run}", database.path());
-    (StatusCode::ACCEPTED, [(header::LOCATION, location)])
+impl RunStarted {
+    fn new(database: &Authorized, run: i64) -> Self {
+        Self {
+            location: format!("{}/v1/runs/{run}", database.path()),
+        }
+    }
+}
+
+impl IntoResponse for RunStarted {
+    fn into_response(self) -> Response {
+        (StatusCode::ACCEPTED, [(header::LOCATION, self.location)]).into_response()
+    }
 }
 
 /// Returns one maintenance run with its steps.
@@ -103,20 +119,25 @@ fn started(database: &Authorized, run: i64) -> Started {
     get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
     responses((status = 200, body = RunRecord))
 )]
-pub(super) async fn read_run(database: Authorized, Path(id): Path<i64>) -> Answer<Json<RunRecord>> {
-    Ok(Json(
-        database
-            .request(history::run(&database.context, id))
-            .await?,
-    ))
+pub(super) async fn read_run(
+    database: Authorized,
+    Path(id): Path<i64>,
+) -> ApiResult<Json<RunRecord>> {
+    let run = database
+        .request(history::run(&database.context, id))
+        .await?;
+    Ok(Json(run))
 }
 
 /// Pauses the maintenance of all inboxes. Inserts are not affected.
 #[utoipa::path(
     put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Pause))
 )]
-pub(super) async fn pause(database: Authorized, Body(pause): Body<Pause>) -> Answer<Json<Pause>> {
-    let context = database.context(None, &pause.reason);
+pub(super) async fn pause(
+    database: Authorized,
+    Body(pause): Body<Pause>,
+) -> ApiResult<Json<Pause>> {
+    let context = database.command_context(None, &pause.reason);
     database
         .change(pause::pause(&context, |_| pause.until))
         .await?;
@@ -128,9 +149,10 @@ pub(super) async fn pause(database: Authorized, Body(pause): Body<Pause>) -> Ans
 pub(super) async fn resume(
     database: Authorized,
     Query(query): Query<ReasonQuery>,
-) -> Answer<StatusCode> {
-    let context = database.context(None, query.reason);
-    if !database.change(pause::resume(&context)).await? {
+) -> ApiResult<StatusCode> {
+    let context = database.command_context(None, query.reason);
+    let was_paused = database.change(pause::resume(&context)).await?;
+    if !was_paused {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }
     Ok(StatusCode::NO_CONTENT)
@@ -161,13 +183,16 @@ pub(super) struct EventQuery {
 pub(super) async fn events(
     database: Authorized,
     Query(EventQuery { inbox, before }): Query<EventQuery>,
-) -> Answer<Json<Events>> {
-    let context = database.context(inbox, "");
+) -> ApiResult<Json<Events>> {
+    let context = database.command_context(inbox, "");
     let items = database
         .request(history::events(&context, before, EVENTS_PER_PAGE.into()))
         .await?;
-    let next_cursor = items
-        .get(usize::from(EVENTS_PER_PAGE) - 1)
-        .map(|event| event.id);
+
+    let is_full_page = items.len() == usize::from(EVENTS_PER_PAGE);
+    let next_cursor = match items.last() {
+        Some(oldest) if is_full_page => Some(oldest.id),
+        _ => None,
+    };
     Ok(Json(Events { items, next_cursor }))
 }

@@ -10,9 +10,11 @@ use serde::Deserialize;
 
 use super::{
     access::Authorized,
-    error::{Answer, ApiError},
+    error::{ApiError, ApiResult},
     extract::{Path, Query},
-    inboxes, messages, runs,
+    inboxes,
+    messages::{self, MessageQuery},
+    runs::{self, EventQuery},
 };
 use crate::service::{
     inbox::QualifiedName,
@@ -29,10 +31,8 @@ use crate::service::{
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     connect-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-type View = Answer<Response>;
-
 /// A page's query string. The handler gets parse errors too, so that it can show them as HTML.
-type Input<T> = Answer<Query<T>>;
+type Input<T> = ApiResult<Query<T>>;
 
 #[derive(Deserialize)]
 pub(super) struct ByName {
@@ -44,75 +44,95 @@ pub(super) struct ById {
     id: i64,
 }
 
-pub(super) async fn databases(all: Extension<Databases>) -> View {
-    render(StatusCode::OK, &DatabasesPage::new(snapshots(&all).await?))
+pub(super) async fn databases(Extension(databases): Extension<Databases>) -> ApiResult<Response> {
+    let page = DatabasesPage::new(snapshots(&databases).await?);
+    render(StatusCode::OK, &page)
 }
 
-pub(super) async fn overview(database: Authorized) -> View {
-    let frame = &frame(&database).await?;
-    show(frame, Ok(OverviewPage { frame }))
+pub(super) async fn overview(database: Authorized) -> ApiResult<Response> {
+    let frame = frame(&database).await?;
+    render(StatusCode::OK, &OverviewPage { frame: &frame })
 }
 
-pub(super) async fn inbox(database: Authorized, input: Input<ByName>) -> View {
-    let frame = &frame(&database).await?;
-    let page = async {
-        let Json(inbox) = inboxes::read(database, Path(input?.0.name)).await?;
-        Ok(InboxPage { frame, inbox })
-    };
-    show(frame, page.await)
+pub(super) async fn inbox(database: Authorized, input: Input<ByName>) -> ApiResult<Response> {
+    let frame = frame(&database).await?;
+    let page = inbox_page(&frame, database, input).await;
+    render_page_or_error(&frame, page)
+}
+
+async fn inbox_page(
+    frame: &Frame,
+    database: Authorized,
+    input: Input<ByName>,
+) -> ApiResult<InboxPage<'_>> {
+    let Query(ByName { name }) = input?;
+    let Json(inbox) = inboxes::read(database, Path(name)).await?;
+    Ok(InboxPage { frame, inbox })
 }
 
 /// The message search page. An error is shown below the form, so the user can correct the input.
 pub(super) async fn message(
     database: Authorized,
-    Query(mut query): Query<messages::Pairs>,
-) -> View {
-    // Drop trailing empty values: the form has fields for the longest key of any inbox.
-    while query.pop_if(|(_, value)| value.is_empty()).is_some() {}
-    let frame = &frame(&database).await?;
-    let key = messages::values(&query, "key");
-    let inbox = messages::inbox(&query).unwrap_or_default();
+    Query(mut query): Query<MessageQuery>,
+) -> ApiResult<Response> {
+    query.trim_end();
+    let frame = frame(&database).await?;
+    let key = query.key();
+    // The search below reports an invalid name.
+    let inbox = query.inbox().unwrap_or_default();
+
     let (status, result) = match messages::find_message(database, Query(query)).await {
         Ok(Json(found)) => (StatusCode::OK, Ok(found.items)),
         Err(error) => (error.status(), Err(error.sentence())),
     };
-    render(
-        status,
-        &MessagePage {
-            frame,
-            inbox,
-            key,
-            result,
-        },
-    )
-}
-
-pub(super) async fn history(database: Authorized, input: Input<runs::EventQuery>) -> View {
-    let frame = &frame(&database).await?;
-    let page = async {
-        let filter = input?;
-        let inbox = filter.0.inbox.clone();
-        let Json(found) = runs::events(database, filter).await?;
-        Ok(HistoryPage {
-            frame,
-            inbox,
-            events: found.items,
-            older: found.next_cursor,
-        })
+    let page = MessagePage {
+        frame: &frame,
+        inbox,
+        key,
+        result,
     };
-    show(frame, page.await)
+    render(status, &page)
 }
 
-pub(super) async fn run(database: Authorized, input: Input<ById>) -> View {
-    let frame = &frame(&database).await?;
-    let page = async {
-        let Json(run) = runs::read_run(database, Path(input?.0.id)).await?;
-        Ok(RunPage { frame, run })
-    };
-    show(frame, page.await)
+pub(super) async fn history(database: Authorized, input: Input<EventQuery>) -> ApiResult<Response> {
+    let frame = frame(&database).await?;
+    let page = history_page(&frame, database, input).await;
+    render_page_or_error(&frame, page)
 }
 
-async fn frame(database: &ManagedDatabase) -> Answer<Frame> {
+async fn history_page(
+    frame: &Frame,
+    database: Authorized,
+    input: Input<EventQuery>,
+) -> ApiResult<HistoryPage<'_>> {
+    let Query(query) = input?;
+    let inbox = query.inbox.clone();
+    let Json(events) = runs::events(database, Query(query)).await?;
+    Ok(HistoryPage {
+        frame,
+        inbox,
+        events: events.items,
+        older: events.next_cursor,
+    })
+}
+
+pub(super) async fn run(database: Authorized, input: Input<ById>) -> ApiResult<Response> {
+    let frame = frame(&database).await?;
+    let page = run_page(&frame, database, input).await;
+    render_page_or_error(&frame, page)
+}
+
+async fn run_page(
+    frame: &Frame,
+    database: Authorized,
+    input: Input<ById>,
+) -> ApiResult<RunPage<'_>> {
+    let Query(ById { id }) = input?;
+    let Json(run) = runs::read_run(database, Path(id)).await?;
+    Ok(RunPage { frame, run })
+}
+
+async fn frame(database: &ManagedDatabase) -> ApiResult<Frame> {
     Ok(Frame {
         snapshot: database.snapshot().await?,
         database: database.context.database.to_string(),
@@ -120,7 +140,7 @@ async fn frame(database: &ManagedDatabase) -> Answer<Frame> {
     })
 }
 
-fn show(frame: &Frame, page: Answer<impl Template>) -> View {
+fn render_page_or_error(frame: &Frame, page: ApiResult<impl Template>) -> ApiResult<Response> {
     match page {
         Ok(page) => render(StatusCode::OK, &page),
         Err(error) => {
@@ -130,7 +150,7 @@ fn show(frame: &Frame, page: Answer<impl Template>) -> View {
     }
 }
 
-fn render(status: StatusCode, page: &impl Template) -> View {
+fn render(status: StatusCode, page: &impl Template) -> ApiResult<Response> {
     let html = page
         .render()
         .map_err(|error| ApiError::unavailable(error.to_string()))?;

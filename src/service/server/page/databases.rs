@@ -9,7 +9,11 @@ use super::{
     text::{number, polyline, size},
     tiles::{sum, tiles},
 };
-use crate::service::health::{Snapshot, Status};
+use crate::service::{
+    format,
+    health::{Snapshot, Status},
+    server::managed_database::SnapshotsByName,
+};
 
 #[derive(Template)]
 #[template(
@@ -17,55 +21,78 @@ use crate::service::health::{Snapshot, Status};
     config = "src/service/server/page/askama.toml"
 )]
 pub(crate) struct DatabasesPage {
-    /// Has the problems and the inboxes of all databases in one snapshot.
+    /// Its snapshot has the problems and the inboxes of all databases.
     frame: Frame,
-    /// The worst first.
+    /// The name and the latest health check of each database, the worst first.
     databases: Vec<(String, Arc<Snapshot>)>,
 }
 
+/// A problem that one or more databases have.
+struct SharedProblem<'a> {
+    severity: Status,
+    title: &'a str,
+    databases: Vec<&'a str>,
+}
+
 impl DatabasesPage {
-    pub(crate) fn new(databases: BTreeMap<String, Arc<Snapshot>>) -> Self {
-        let mut all = Snapshot::default();
-        for one in databases.values() {
-            all.problems.extend_from_slice(&one.problems);
-            // The figures of a database that is down would be out of date.
-            all.inboxes
-                .extend(one.inboxes.iter().filter(|_| !one.stale).cloned());
-            all.observed_at = all.observed_at.max(one.observed_at);
-            all.status = all.status.max(one.status);
-        }
+    pub(crate) fn new(snapshots: SnapshotsByName) -> Self {
         let frame = Frame {
-            snapshot: Arc::new(all),
-            database: crate::service::format::count(databases.len(), "database"),
+            snapshot: Arc::new(merge(&snapshots)),
+            database: format::count(snapshots.len(), "database"),
             is_one_of_many: false,
         };
-        let mut databases = Vec::from_iter(databases);
+
+        let mut databases: Vec<_> = snapshots.into_iter().collect();
         databases.sort_by_key(|(_, snapshot)| Reverse(snapshot.status));
         Self { frame, databases }
     }
 
     fn summary(&self) -> String {
         let all = &self.frame.database;
-        match self
+        let affected = self
             .databases
-            .partition_point(|(_, one)| one.status != Status::Healthy)
-        {
-            0 => format!("No problem in {all}."),
-            affected => format!("{affected} of {all} affected."),
+            .iter()
+            .filter(|(_, snapshot)| snapshot.status != Status::Healthy)
+            .count();
+
+        if affected == 0 {
+            format!("No problem in {all}.")
+        } else {
+            format!("{affected} of {all} affected.")
         }
     }
 
-    /// The names of the databases for each severity and title of a problem, the worst first.
-    fn problems(&self) -> BTreeMap<(Reverse<Status>, &str), Vec<&str>> {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
+    /// Groups the problems of all databases by severity and title, the worst first.
+    fn problems(&self) -> Vec<SharedProblem<'_>> {
+        let mut groups = BTreeMap::new();
         for (name, snapshot) in &self.databases {
             for problem in &snapshot.problems {
-                let group = (Reverse(problem.severity), &*problem.title);
-                groups.entry(group).or_default().push(&**name);
+                let key = (Reverse(problem.severity), &problem.title);
+                let group = groups.entry(key).or_insert_with(|| SharedProblem {
+                    severity: problem.severity,
+                    title: &problem.title,
+                    databases: Vec::new(),
+                });
+                group.databases.push(name);
             }
         }
-        groups
+        groups.into_values().collect()
     }
+}
+
+/// Combines the health checks of all databases into one, for the headline and the tiles.
+fn merge(snapshots: &SnapshotsByName) -> Snapshot {
+    let mut merged = Snapshot::default();
+    for snapshot in snapshots.values() {
+        merged.status = merged.status.max(snapshot.status);
+        merged.observed_at = merged.observed_at.max(snapshot.observed_at);
+        merged.problems.extend_from_slice(&snapshot.problems);
+        // The figures of a database that is down would be out of date.
+        if !snapshot.stale {
+            merged.inboxes.extend_from_slice(&snapshot.inboxes);
+        }
+    }
+    merged
 }
 
 fn new_per_minute(snapshot: &Snapshot) -> String {

@@ -9,6 +9,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use askama::Template;
 use chrono::{DateTime, Utc};
+use serde_json::{Map, Value};
 use strum::VariantArray;
 
 pub(super) use self::databases::DatabasesPage;
@@ -19,7 +20,7 @@ use self::{
 use crate::service::{
     health::{InboxView, PartitionState, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
-    postgres::{Event, RunRecord, messages::Message},
+    postgres::{Event, RunRecord, messages::Message, store::runs::StepOutcome},
 };
 
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -27,6 +28,9 @@ pub(super) const SCRIPT: &str = include_str!("page.js");
 
 /// The overview draws only this many past days per inbox, because a retention can be years long.
 const PAST_DAYS: usize = 14;
+
+/// No bar is lower than this, so that an empty day is visible.
+const MIN_BAR_PERCENT: i64 = 3;
 
 /// The data of `layout.html`, which all views share.
 pub(super) struct Frame {
@@ -104,63 +108,77 @@ impl Frame {
     }
 
     fn problems(&self, inbox: &InboxView) -> Vec<&Problem> {
-        let problems = self.snapshot.problems.iter();
-        problems
+        self.snapshot
+            .problems
+            .iter()
             .filter(|problem| problem.inboxes.contains(&inbox.name))
             .collect()
     }
 
     /// Formats a time as `21:24`, with the date in front if it is not today.
     fn time(&self, instant: &DateTime<Utc>) -> String {
-        let is_today =
-            self.snapshot.observed_at.map(Day::containing) == Some(Day::containing(*instant));
-        instant
-            .format(if is_today { "%H:%M" } else { "%a %-d %b %H:%M" })
-            .to_string()
+        let today = self.snapshot.observed_at.map(Day::containing);
+        let is_today = today == Some(Day::containing(*instant));
+        let pattern = if is_today { "%H:%M" } else { "%a %-d %b %H:%M" };
+        instant.format(pattern).to_string()
     }
 
+    /// The form that searches one inbox, or all of them. Its fields are filled in with `values`.
     fn search_form(&self, inbox: &Option<QualifiedName>, values: &[String]) -> SearchForm {
-        let is_searched = |view: &&InboxView| inbox.iter().all(|name| view.name == *name);
-        let searched = self.snapshot.inboxes.iter().filter(is_searched);
-        let mut keys = Vec::from_iter(searched.map(|view| &view.key));
+        let mut keys: Vec<&[String]> = self
+            .snapshot
+            .inboxes
+            .iter()
+            .filter(|view| inbox.as_ref().is_none_or(|name| view.name == *name))
+            .map(|view| view.key.as_slice())
+            .collect();
         keys.dedup();
-        let field = |index: usize| {
-            let label = match (&keys[..], index) {
-                ([key], _) => key[index].clone(),
-                (_, 0) => "key".into(),
-                _ => format!("part {}, if it has one", index + 1),
-            };
-            let value = values.get(index).cloned().unwrap_or_default();
-            Field { label, value }
-        };
-        let length = keys.iter().map(|key| key.len()).max().unwrap_or(1);
+
+        let longest_key = keys.iter().map(|key| key.len()).max().unwrap_or(1);
+        let fields = (0..longest_key)
+            .map(|index| Field {
+                label: field_label(&keys, index),
+                value: values.get(index).cloned().unwrap_or_default(),
+            })
+            .collect();
         SearchForm {
             inbox: inbox.clone(),
-            fields: (0..length).map(field).collect(),
+            fields,
         }
     }
 }
 
 impl OverviewPage<'_> {
     fn summary(&self) -> String {
-        let inboxes = &self.frame.snapshot.inboxes;
-        let failing = inboxes.iter().filter(|one| one.status == Status::Failing);
-        let (affected, all) = (failing.count(), inboxes.len());
-        match self.frame.snapshot.observed_at {
-            None => "The inboxes have not been read yet.".into(),
-            Some(at) if self.frame.snapshot.stale => {
-                format!(
-                    "{affected} of {all} inboxes affected. Below: the last known state, of {} UTC.",
-                    at.format("%H:%M:%S")
-                )
-            }
-            Some(_) if affected > 0 => format!("{affected} of {all} inboxes affected."),
-            Some(_) if all == 0 => "No inbox accepts messages.".into(),
-            Some(_) if all == 1 => "The inbox accepts messages.".into(),
-            Some(_) => format!("All {all} inboxes accept messages."),
+        let snapshot = &self.frame.snapshot;
+        let Some(observed_at) = snapshot.observed_at else {
+            return "The inboxes have not been read yet.".into();
+        };
+
+        let all = snapshot.inboxes.len();
+        let affected = snapshot
+            .inboxes
+            .iter()
+            .filter(|inbox| inbox.status == Status::Failing)
+            .count();
+
+        if snapshot.stale {
+            let time = observed_at.format("%H:%M:%S");
+            format!(
+                "{affected} of {all} inboxes affected. Below: the last known state, of {time} UTC."
+            )
+        } else if affected > 0 {
+            format!("{affected} of {all} inboxes affected.")
+        } else if all == 0 {
+            "No inbox accepts messages.".into()
+        } else if all == 1 {
+            "The inbox accepts messages.".into()
+        } else {
+            format!("All {all} inboxes accept messages.")
         }
     }
 
+    /// The inboxes, the worst first.
     fn inboxes(&self) -> Vec<&InboxView> {
         let mut inboxes: Vec<&InboxView> = self.frame.snapshot.inboxes.iter().collect();
         inboxes.sort_by_key(|inbox| Reverse(inbox.status));
@@ -170,51 +188,87 @@ impl OverviewPage<'_> {
 
 impl InboxPage<'_> {
     fn tiles(&self) -> [Tile; 5] {
-        tiles(
-            std::slice::from_ref(&self.inbox),
-            &self.frame.snapshot.observed_at,
-        )
+        let inboxes = std::slice::from_ref(&self.inbox);
+        tiles(inboxes, &self.frame.snapshot.observed_at)
     }
 
-    /// The height of a day's bar in percent of the tallest. At least 3, so an empty day is visible.
+    /// The height of a day's bar, in percent of the tallest.
     fn bar_height(&self, day: &PartitionView) -> i64 {
-        let days = self.inbox.partitions.iter();
-        let most = days.filter_map(|day| day.rows_estimate).fold(1, Ord::max);
-        (100 * day.rows_estimate.unwrap_or_default() / most).max(3)
+        let most_rows = self
+            .inbox
+            .partitions
+            .iter()
+            .filter_map(|partition| partition.rows_estimate)
+            .max()
+            .unwrap_or_default();
+        let rows = day.rows_estimate.unwrap_or_default();
+
+        let percent = 100 * rows / most_rows.max(1);
+        percent.max(MIN_BAR_PERCENT)
     }
 
     /// The day that a partition's button applies to. An adopted table is one partition for many
     /// days, so if one of those is on hold, the button must release that day.
-    fn day_to_act_on(&self, row: &PartitionView) -> Option<Day> {
-        let is_within =
-            |day: &&Day| row.from < Some(day.end()) && row.to.is_none_or(|to| day.start() < to);
-        self.inbox.holds.keys().find(is_within).copied().or(row.day)
+    fn day_to_act_on(&self, partition: &PartitionView) -> Option<Day> {
+        let held = self.inbox.holds.keys().find(|day| covers(partition, day));
+        held.copied().or(partition.day)
     }
 
     /// Lists the inbox's settings under the names that the configuration file uses.
     fn policy(&self) -> Vec<(String, String)> {
-        let mut policy = serde_json::json!(self.inbox.policy);
-        policy["retention"] = self.inbox.retention().into();
-        policy["partition_by"] = self.inbox.partition_by.to_string().into();
-        let settings = policy.as_object().into_iter().flatten();
+        let mut settings = match serde_json::json!(self.inbox.policy) {
+            Value::Object(settings) => settings,
+            _ => Map::new(),
+        };
+        settings.insert("retention".into(), self.inbox.retention().into());
+        settings.insert(
+            "partition_by".into(),
+            self.inbox.partition_by.to_string().into(),
+        );
+
         settings
-            .map(|(key, value)| (key.clone(), unquoted(value)))
+            .into_iter()
+            .map(|(name, value)| (name, unquoted(&value)))
             .collect()
     }
 }
 
 impl MessagePage<'_> {
+    /// The query string that identifies a message in the API.
     fn query(&self, message: &Message) -> String {
-        let key = Vec::from_iter(self.key.iter().map(url_encode)).join("&key=");
-        format!("inbox={}&key={key}", url_encode(&message.inbox))
+        let inbox = url_encode(&message.inbox);
+        let key: Vec<String> = self.key.iter().map(url_encode).collect();
+        format!("inbox={inbox}&key={}", key.join("&key="))
     }
+}
+
+/// The label of a search field. It names the column if all searched inboxes have the same key.
+fn field_label(keys: &[&[String]], index: usize) -> String {
+    if let [key] = keys {
+        key[index].clone()
+    } else if index == 0 {
+        "key".into()
+    } else {
+        format!("part {}, if it has one", index + 1)
+    }
+}
+
+/// Whether the range of a partition includes any part of a day.
+fn covers(partition: &PartitionView, day: &Day) -> bool {
+    let starts_in_time = partition.from.is_none_or(|from| from < day.end());
+    let lasts_long_enough = partition.to.is_none_or(|to| day.start() < to);
+    starts_in_time && lasts_long_enough
 }
 
 /// The number of old partitions that the overview leaves out. It never leaves out a partition that
 /// is held, lost or expiring, or any later one.
 fn hidden_days(inbox: &InboxView) -> usize {
     let is_past = |day: &PartitionView| day.state == PartitionState::Past;
-    let past = inbox.partitions.iter().filter(|day| is_past(day)).count();
-    let first_other = inbox.partitions.iter().position(|day| !is_past(day));
-    past.saturating_sub(PAST_DAYS).min(first_other.unwrap_or(0))
+    let past_days = inbox.partitions.iter().filter(|day| is_past(day)).count();
+    let surplus = past_days.saturating_sub(PAST_DAYS);
+
+    match inbox.partitions.iter().position(|day| !is_past(day)) {
+        Some(first_to_show) => surplus.min(first_to_show),
+        None => 0,
+    }
 }

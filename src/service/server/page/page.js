@@ -9,6 +9,8 @@
 const REFRESH_MS = 3000;
 const TIMEOUT_MS = 10000;
 const RESULT_MS = 15000;
+const RUN_POLL_MS = 500;
+const HOUR_MS = 3600_000;
 const NO_ANSWER = 'inboxd does not answer. This is its last known state.';
 
 const byId = (id) => document.getElementById(id);
@@ -19,7 +21,9 @@ let resultTimer;
 
 // Returns a page's HTML for comparison, without the "as of" time, which changes on every refresh.
 function content(page) {
-  return page.getElementById('state').outerHTML.replace(page.getElementById('age')?.outerHTML, '');
+  const html = page.getElementById('state').outerHTML;
+  const age = page.getElementById('age');
+  return age ? html.replace(age.outerHTML, '') : html;
 }
 
 function show(text) {
@@ -27,35 +31,53 @@ function show(text) {
   message.textContent = text;
 }
 
+// Sends a request to the API. Throws an error with the API's explanation if it fails.
 async function call(method, url, body) {
-  const headers = body && { 'content-type': 'application/json' };
-  const response = await fetch(url, { method, headers, body: body && JSON.stringify(body) });
+  const request = { method };
+  if (body) {
+    request.headers = { 'content-type': 'application/json' };
+    request.body = JSON.stringify(body);
+  }
+
+  const response = await fetch(url, request);
   if (response.ok) return response;
+
   const problem = await response.json().catch(() => ({}));
   throw new Error(problem.detail ?? `The request has failed with status ${response.status}.`);
 }
 
 async function refresh() {
-  const signal = AbortSignal.timeout(TIMEOUT_MS);
-  const html = await (await fetch(location.href, { signal })).text();
-  const page = new DOMParser().parseFromString(html, 'text/html');
-  const isInUse = document.activeElement?.closest('form') || !getSelection().isCollapsed;
+  const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const page = new DOMParser().parseFromString(await response.text(), 'text/html');
   document.title = page.title;
+
   if (content(page) === currentContent) {
     byId('age')?.replaceWith(page.getElementById('age'));
     return;
   }
-  // While the user types or selects text, replace the page only if the health status has changed.
-  if (isInUse && byId('state').className === page.getElementById('state').className) return;
 
+  // While the user types or selects text, replace the page only if the health status has changed.
+  const isInUse = document.activeElement?.closest('form') || !getSelection().isCollapsed;
+  const hasSameStatus = byId('state').className === page.getElementById('state').className;
+  if (isInUse && hasSameStatus) return;
+
+  replaceState(page);
+}
+
+// Shows the content of a newly loaded page. Keeps the focus, and the text in the search form.
+function replaceState(page) {
   currentContent = content(page);
-  const controls = () => [...document.querySelectorAll('#state :is(a, button, input)')];
   const focused = controls().indexOf(document.activeElement);
   for (const input of page.querySelectorAll('[name=key]')) {
     input.value = byId(input.id)?.value ?? '';
   }
+
   byId('state').replaceWith(page.getElementById('state'));
   controls()[focused]?.focus({ preventScroll: true });
+}
+
+function controls() {
+  return [...document.querySelectorAll('#state :is(a, button, input)')];
 }
 
 // Asks for a reason in a dialog. Returns the request body, or undefined if the user cancels.
@@ -67,13 +89,15 @@ async function confirmWithReason(button) {
   byId('effect').textContent = button.dataset.effect;
   byId('confirm').textContent = button.textContent.replace('…', '');
   byId('hours').hidden = !hasHours;
+
   dialog.returnValue = '';
   dialog.showModal();
   await new Promise((resolve) => dialog.addEventListener('close', resolve, { once: true }));
   if (dialog.returnValue !== 'confirm') return;
+
   const { hours, reason } = Object.fromEntries(new FormData(form));
   // Count the pause from the database's time, because the browser's clock may be wrong.
-  const until = new Date(Date.parse(byId('age')?.dateTime) + hours * 3600_000);
+  const until = new Date(Date.parse(byId('age')?.dateTime) + hours * HOUR_MS);
   return hasHours ? { reason, until } : { reason };
 }
 
@@ -86,34 +110,54 @@ async function outcomeOfRun(location) {
     if (error) return `Run ${id} has failed: ${error}`;
     if (steps.length) return `Run ${id}: ${done} steps done, ${failed} failed.`;
     if (state !== 'running') return `Run ${id} had nothing to do.`;
-    await new Promise((resolve) => setTimeout(resolve, 500));
+
+    await new Promise((resolve) => setTimeout(resolve, RUN_POLL_MS));
   }
 }
 
+// Sends the request of a button, and shows its result.
 async function act(button) {
   const [method, path] = button.dataset.request.split(' ');
   const url = new URL(path, location.href);
-  const body = button.dataset.title && (await confirmWithReason(button));
-  if (button.dataset.title && !body) return;
-  if (body && method === 'DELETE') url.searchParams.set('reason', body.reason);
+
+  let body;
+  if (button.dataset.title) {
+    const confirmation = await confirmWithReason(button);
+    if (!confirmation) return;
+    if (method === 'DELETE') {
+      url.searchParams.set('reason', confirmation.reason);
+    } else {
+      body = confirmation;
+    }
+  }
+
   show('Working…');
-  const response = await call(method, url, method === 'DELETE' ? undefined : body);
+  const response = await call(method, url, body);
   const result = button.dataset.done ?? (await outcomeOfRun(response.headers.get('location')));
+
   getSelection().removeAllRanges();
   await refresh();
   show(result);
   resultTimer = setTimeout(() => show(''), RESULT_MS);
 }
 
+async function refreshIfLive() {
+  if (document.hidden || !document.querySelector('[data-live]')) return;
+  try {
+    await refresh();
+    if (message.textContent === NO_ANSWER) show('');
+  } catch {
+    show(NO_ANSWER);
+  }
+}
+
 document.addEventListener('click', ({ target }) => {
   if (target === message) show('');
   if (!target.dataset?.request) return;
+  // fetch throws a TypeError if it cannot reach the service.
   act(target).catch((error) => show(error instanceof TypeError ? NO_ANSWER : error.message));
 });
 
-setInterval(() => {
-  if (document.hidden || !document.querySelector('[data-live]')) return;
-  refresh().then(() => message.textContent === NO_ANSWER && show(''), () => show(NO_ANSWER));
-}, REFRESH_MS);
+setInterval(refreshIfLive, REFRESH_MS);
 
 document.documentElement.classList.add('script');

@@ -5,29 +5,50 @@ use serde_json::Value;
 
 use crate::service::format;
 
-/// Returns the SVG points of a 110 by 22 chart of messages per minute, oldest at the left.
+/// Stands for a figure that is unknown, or a setting that is not set.
+pub(super) const DASH: &str = "–";
+
+/// The area for the line of a chart, within the `viewBox` of 110 by 22 in `parts.html`.
+const CHART_WIDTH: f64 = 110.0;
+const CHART_HEIGHT: f64 = 18.0;
+const CHART_BASELINE: f64 = 20.0;
+
+/// Returns the SVG points of a chart of messages per minute, the oldest at the left.
 pub(super) fn polyline(minutes: &[u64]) -> String {
     let highest = minutes.iter().max().copied().unwrap_or_default().max(1);
-    let point = |(index, minute): (usize, &u64)| {
-        let x = 110.0 * index as f64 / (minutes.len().max(2) - 1) as f64;
-        let y = 20.0 - 18.0 * *minute as f64 / highest as f64;
-        format!("{x:.1},{y:.1}")
-    };
-    Vec::from_iter(minutes.iter().enumerate().map(point)).join(" ")
+    let segments = minutes.len().saturating_sub(1).max(1);
+
+    let mut points = Vec::new();
+    for (index, &messages) in minutes.iter().enumerate() {
+        let x = CHART_WIDTH * index as f64 / segments as f64;
+        let y = CHART_BASELINE - CHART_HEIGHT * messages as f64 / highest as f64;
+        points.push(format!("{x:.1},{y:.1}"));
+    }
+    points.join(" ")
 }
 
 /// Formats a count with thousands separators, such as `3,410`, or as a dash if it is unknown.
 pub(super) fn number(count: &Option<impl ToString>) -> String {
     let Some(count) = count else {
-        return "–".into();
+        return DASH.into();
     };
+
     let digits = count.to_string();
-    let groups = digits.as_bytes().rchunks(3).rev();
-    Vec::from_iter(groups.map(String::from_utf8_lossy)).join(",")
+    let groups: Vec<_> = digits
+        .as_bytes()
+        .rchunks(3)
+        .rev()
+        .map(String::from_utf8_lossy)
+        .collect();
+    groups.join(",")
 }
 
+/// Formats a number of bytes with its unit, or as a dash if it is unknown.
 pub(super) fn size(bytes: &Option<i64>) -> String {
-    bytes.map_or("–".into(), format::bytes)
+    match bytes {
+        Some(bytes) => format::bytes(*bytes),
+        None => DASH.into(),
+    }
 }
 
 /// Percent-encodes a value for use in a URL. The templates do the HTML escaping themselves.
@@ -40,9 +61,10 @@ pub(super) fn unquoted(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Array(items) if !items.is_empty() => {
-            Vec::from_iter(items.iter().map(unquoted)).join(", ")
+            let items: Vec<String> = items.iter().map(unquoted).collect();
+            items.join(", ")
         }
-        Value::Array(_) | Value::Null => "–".into(),
+        Value::Array(_) | Value::Null => DASH.into(),
         other => other.to_string(),
     }
 }

@@ -1,8 +1,10 @@
 //! The tiles at the top of the web page, with the key figures of one inbox or of all inboxes.
 
+use std::ops::Add;
+
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::text::{number, size};
+use super::text::{DASH, number, size};
 use crate::service::{
     format::{self, date},
     health::{InboxView, Measure, PartitionState, PartitionView},
@@ -15,93 +17,150 @@ pub(super) struct Tile {
     pub(super) label: String,
     /// The reason why this figure is unknown for at least one of the inboxes.
     pub(super) unknown: Option<&'static str>,
+    /// The values of the tile's chart. Empty if it has none.
     pub(super) minutes: Vec<u64>,
 }
 
 pub(super) fn tiles(inboxes: &[InboxView], now: &Option<DateTime<Utc>>) -> [Tile; 5] {
-    let tile = |measure: Measure, value, label: &str| Tile {
-        value,
-        label: label.into(),
-        unknown: inboxes
-            .iter()
-            .find_map(|inbox| inbox.unknown.get(&measure).copied()),
-        minutes: Vec::new(),
-    };
-    let new = number(&sum(inboxes, |inbox| inbox.new_per_minute));
-    let duplicates = number(&sum(inboxes, |inbox| inbox.duplicates_per_minute));
-    let vacuums = sum(inboxes, |inbox| inbox.vacuums);
-    let vacuums = vacuums.map(|count| format!("dead rows; {}", format::count(count, "vacuum")));
-    let bytes = size(&sum(inboxes, |inbox| inbox.bytes));
-    let dead_rows = number(&sum(inboxes, |inbox| inbox.dead_rows));
-    let runway = now.and_then(|now| runway(inboxes, now));
     [
-        Tile {
-            minutes: last_hour(inboxes),
-            ..tile(Measure::NewPerMinute, new, "new messages / min")
-        },
-        tile(
-            Measure::DuplicatesPerMinute,
-            duplicates,
-            "duplicates skipped / min",
-        ),
-        runway.unwrap_or(tile(Measure::Bytes, "–".into(), "partitions ready")),
-        tile(Measure::Bytes, bytes, &next_removal(inboxes)),
-        tile(
-            Measure::DeadRows,
-            dead_rows,
-            vacuums.as_deref().unwrap_or("dead rows"),
-        ),
+        new_messages(inboxes),
+        duplicates(inboxes),
+        runway(inboxes, *now),
+        disk(inboxes),
+        dead_rows(inboxes),
     ]
 }
 
+fn new_messages(inboxes: &[InboxView]) -> Tile {
+    Tile {
+        value: number(&sum(inboxes, |inbox| inbox.new_per_minute)),
+        label: "new messages / min".into(),
+        unknown: why_unknown(inboxes, Measure::NewPerMinute),
+        minutes: last_hour(inboxes),
+    }
+}
+
+fn duplicates(inboxes: &[InboxView]) -> Tile {
+    Tile {
+        value: number(&sum(inboxes, |inbox| inbox.duplicates_per_minute)),
+        label: "duplicates skipped / min".into(),
+        unknown: why_unknown(inboxes, Measure::DuplicatesPerMinute),
+        ..Tile::default()
+    }
+}
+
+/// Shows how long it is until the first inbox runs out of partitions.
+fn runway(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
+    let shortest = inboxes
+        .iter()
+        .filter_map(|inbox| inbox.runway_seconds)
+        .min();
+    let (Some(seconds), Some(now)) = (shortest, now) else {
+        return Tile {
+            value: DASH.into(),
+            label: "partitions ready".into(),
+            unknown: why_unknown(inboxes, Measure::Bytes),
+            ..Tile::default()
+        };
+    };
+
+    let runway = TimeDelta::seconds(seconds);
+    let value = if runway.is_zero() {
+        "none".into()
+    } else {
+        format::rounded(runway)
+    };
+    Tile {
+        value,
+        label: runway_label(inboxes, now + runway),
+        ..Tile::default()
+    }
+}
+
+fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>) -> String {
+    // The runway is rounded to seconds, so `end` is up to a second away from midnight.
+    let before_end = end - TimeDelta::seconds(1);
+    let after_end = end + TimeDelta::seconds(1);
+
+    let is_day_missing = partitions(inboxes)
+        .filter(|partition| partition.state == PartitionState::Missing)
+        .any(|partition| partition.from.is_some_and(|from| from >= before_end));
+    if is_day_missing {
+        format!("partitions ready; {} is missing", date(after_end))
+    } else {
+        format!("partitions ready, until {}", date(before_end))
+    }
+}
+
+fn disk(inboxes: &[InboxView]) -> Tile {
+    let label = match partitions(inboxes).filter_map(removal_day).min() {
+        Some(day) => {
+            let freed = format::bytes(bytes_removed_on(inboxes, day));
+            format!("on disk; next removal {}, {freed}", date(day.start()))
+        }
+        None => "on disk".into(),
+    };
+    Tile {
+        value: size(&sum(inboxes, |inbox| inbox.bytes)),
+        label,
+        unknown: why_unknown(inboxes, Measure::Bytes),
+        ..Tile::default()
+    }
+}
+
+fn dead_rows(inboxes: &[InboxView]) -> Tile {
+    let label = match sum(inboxes, |inbox| inbox.vacuums) {
+        Some(vacuums) => format!("dead rows; {}", format::count(vacuums, "vacuum")),
+        None => "dead rows".into(),
+    };
+    Tile {
+        value: number(&sum(inboxes, |inbox| inbox.dead_rows)),
+        label,
+        unknown: why_unknown(inboxes, Measure::DeadRows),
+        ..Tile::default()
+    }
+}
+
 /// Sums a field over the inboxes for which it is known. Returns `None` if it is known for none.
-pub(super) fn sum<T: std::ops::Add<Output = T>>(
+pub(super) fn sum<T: Add<Output = T>>(
     inboxes: &[InboxView],
     field: fn(&InboxView) -> Option<T>,
 ) -> Option<T> {
     inboxes.iter().filter_map(field).reduce(T::add)
 }
 
-fn last_hour(inboxes: &[InboxView]) -> Vec<u64> {
-    let hours = || inboxes.iter().map(|inbox| &inbox.last_hour);
-    let minutes = hours().map(Vec::len).max().unwrap_or_default();
-    let total = |ago| hours().filter_map(|hour| hour.iter().nth_back(ago)).sum();
-    (0..minutes).rev().map(total).collect()
+fn why_unknown(inboxes: &[InboxView], measure: Measure) -> Option<&'static str> {
+    inboxes
+        .iter()
+        .find_map(|inbox| inbox.unknown.get(&measure).copied())
 }
 
-fn days(inboxes: &[InboxView]) -> impl Iterator<Item = &PartitionView> {
+/// Adds up the messages per minute of all inboxes, the oldest minute first. The lists can differ in
+/// length, and all end at the present.
+fn last_hour(inboxes: &[InboxView]) -> Vec<u64> {
+    let longest = inboxes.iter().map(|inbox| inbox.last_hour.len()).max();
+    let mut totals = vec![0; longest.unwrap_or_default()];
+
+    for inbox in inboxes {
+        let newest_first = inbox.last_hour.iter().rev();
+        for (total, messages) in totals.iter_mut().rev().zip(newest_first) {
+            *total += messages;
+        }
+    }
+    totals
+}
+
+fn partitions(inboxes: &[InboxView]) -> impl Iterator<Item = &PartitionView> {
     inboxes.iter().flat_map(|inbox| &inbox.partitions)
 }
 
-/// Builds the tile that shows how long it is until the first inbox runs out of partitions.
-fn runway(inboxes: &[InboxView], now: DateTime<Utc>) -> Option<Tile> {
-    const SECOND: TimeDelta = TimeDelta::seconds(1);
-    let seconds = inboxes.iter().filter_map(|one| one.runway_seconds).min()?;
-    let end = now + TimeDelta::seconds(seconds);
-    let is_missing = |day: &PartitionView| {
-        day.state == PartitionState::Missing && day.from >= Some(end - SECOND)
-    };
-    Some(Tile {
-        value: if seconds == 0 {
-            "none".into()
-        } else {
-            format::rounded(end - now)
-        },
-        label: if days(inboxes).any(is_missing) {
-            format!("partitions ready; {} is missing", date(end + SECOND))
-        } else {
-            format!("partitions ready, until {}", date(end - SECOND))
-        },
-        ..Tile::default()
-    })
+fn removal_day(partition: &PartitionView) -> Option<Day> {
+    partition.removal_at.map(Day::containing)
 }
 
-fn next_removal(inboxes: &[InboxView]) -> String {
-    let removal_day = |day: &PartitionView| day.removal_at.map(Day::containing);
-    let Some(next) = days(inboxes).filter_map(removal_day).min() else {
-        return "on disk".into();
-    };
-    let removed = days(inboxes).filter(|day| removal_day(day) == Some(next));
-    let freed = format::bytes(removed.filter_map(|day| day.bytes).sum());
-    format!("on disk; next removal {}, {freed}", date(next.start()))
+fn bytes_removed_on(inboxes: &[InboxView], day: Day) -> i64 {
+    partitions(inboxes)
+        .filter(|partition| removal_day(partition) == Some(day))
+        .filter_map(|partition| partition.bytes)
+        .sum()
 }

@@ -1,0 +1,76 @@
+//! The parts of the OpenAPI document that all endpoints share. Each handler describes the rest.
+
+use utoipa::{
+    OpenApi as _,
+    openapi::{
+        Content, ObjectBuilder, OpenApi, Ref, ResponseBuilder, Type,
+        path::{Operation, Parameter},
+    },
+};
+
+use super::error::ApiError;
+
+#[derive(utoipa::OpenApi)]
+#[openapi(
+    info(
+        title = "inboxd",
+        description = "Exactly-once message processing with a partitioned PostgreSQL inbox"
+    ),
+    components(schemas(ApiError))
+)]
+struct Document;
+
+/// A document with the title and the schema of errors, and no endpoints yet.
+pub(super) fn empty_document() -> OpenApi {
+    Document::openapi()
+}
+
+/// Declares that each operation can respond with an [`ApiError`].
+pub(super) fn add_error_responses(document: &mut OpenApi) {
+    let schema = Ref::from_schema_name("ApiError");
+    let error = ResponseBuilder::new()
+        .description("An error: its `type` is stable")
+        .content("application/problem+json", Content::new(Some(schema)))
+        .build();
+
+    for operation in operations(document) {
+        let responses = &mut operation.responses.responses;
+        responses.insert("default".into(), error.clone().into());
+        // An operation without parameters has an empty list of them.
+        operation.parameters.get_or_insert_default();
+    }
+}
+
+/// Moves the endpoints of one database under `/databases/{database}`, which takes one of `names`.
+pub(super) fn nest_databases<'a>(
+    database_document: OpenApi,
+    names: impl Iterator<Item = &'a str>,
+) -> OpenApi {
+    let schema = ObjectBuilder::new()
+        .schema_type(Type::String)
+        .enum_values(Some(names));
+    let mut parameter = Parameter::new("database");
+    parameter.schema = Some(schema.into());
+
+    let mut document = empty_document().nest("/databases/{database}", database_document);
+    for operation in operations(&mut document) {
+        let parameters = operation.parameters.get_or_insert_default();
+        parameters.push(parameter.clone().into());
+    }
+    document
+}
+
+fn operations(document: &mut OpenApi) -> Vec<&mut Operation> {
+    let mut operations = Vec::new();
+    for path in document.paths.paths.values_mut() {
+        let by_method = [
+            &mut path.get,
+            &mut path.put,
+            &mut path.post,
+            &mut path.patch,
+            &mut path.delete,
+        ];
+        operations.extend(by_method.into_iter().flatten());
+    }
+    operations
+}
