@@ -6,11 +6,11 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{
-    breaking_statements::{self, Search},
+    breaking_statements::{Search, Visibility},
     choose_key::choose_key,
     facts::{Definitions, Source},
     refusals,
-    report::{Answer, Report},
+    report::{Readiness, Report},
     step::{AdoptionStep, lock_adoptions},
     switch::Switch,
     warnings,
@@ -20,7 +20,9 @@ use super::{
 use crate::service::{
     error::{Error, Result},
     format,
-    inbox::{Bound, Day, Identifier, PartitionBy, Policy, QualifiedName, Settings, StoredPolicy},
+    inbox::{
+        Bound, Day, Identifier, PartitionBy, Policy, QualifiedName, Range, Settings, StoredPolicy,
+    },
     inspect::{Inbox, Key, Parent, Relation, fit},
     postgres::{
         Part, Session, Store, advisory_locks, catalog,
@@ -63,24 +65,36 @@ pub(crate) struct AdoptionPlan {
 }
 
 impl Adoption {
-    /// Decides, and looks for statements that would break. It changes nothing.
-    ///
-    /// With `will_watch`, the finding that it is blind is left out, because the watch is not.
-    pub(crate) async fn look(
-        &self,
-        session: &mut Session,
-        will_watch: bool,
-    ) -> Result<AdoptionPlan> {
-        let mut plan = self.plan(session).await?;
-        if let Some(source) = &plan.source {
-            let (schema, blind) = breaking_statements::visibility(session, source).await?;
-            plan.report.add(blind.filter(|_| !will_watch));
-            if let Some(schema) = schema {
-                plan.report
-                    .add(self.search().in_statistics(session, schema).await?);
-            }
-            plan.report.add(self.search().in_functions(session).await?);
+    /// Plans the adoption for `--dry-run`, which has no watch and so reports if it is blind.
+    pub(crate) async fn dry_run(&self, session: &mut Session) -> Result<AdoptionPlan> {
+        let mut plan = self.look(session).await?;
+        if self.will_watch()
+            && let Some(source) = &plan.source
+        {
+            let visibility = Visibility::read(session, source).await?;
+            plan.report.add(visibility.finding());
         }
+        Ok(plan)
+    }
+
+    /// Plans the adoption, and looks for statements that would break. It changes nothing.
+    pub(crate) async fn look(&self, session: &mut Session) -> Result<AdoptionPlan> {
+        let mut plan = self.plan(session).await?;
+        let Some(source) = &plan.source else {
+            return Ok(plan);
+        };
+
+        let visibility = Visibility::read(session, source).await?;
+        if !self.will_watch() {
+            plan.report.add(visibility.finding());
+        }
+
+        let search = self.search();
+        if let Some(schema) = visibility.schema() {
+            plan.report
+                .add(search.in_statistics(session, schema).await?);
+        }
+        plan.report.add(search.in_functions(session).await?);
         Ok(plan)
     }
 
@@ -89,62 +103,85 @@ impl Adoption {
     pub(crate) async fn apply(&self, session: &mut Session, progress: impl Fn(&str)) -> Result<()> {
         lock_adoptions(session).await?;
         watch::remove_all(session, self.lock_timeout).await?;
+
         let table = catalog::table(session, &self.name).await?;
         let will_replace_table =
             self.next_step(session).await?.is_some() && fit(&table, None).is_err();
-        let mut max_silence = None;
-        if will_replace_table && self.watch != Some(Duration::ZERO) {
+        let max_silence = if will_replace_table && self.will_watch() {
             let watch = self.watch(&table);
-            max_silence = watch
+            watch
                 .look(session, &self.search(), self.watch, &progress)
-                .await?;
-        }
-
-        advisory_locks::acquire_run_lock(session).await?;
-        Store::install(session, &[&table]).await?;
-        // The steps can take hours, and the other inboxes need their runs meanwhile.
-        advisory_locks::release_run_lock(session).await?;
-        // Each step is planned again, because the table may have changed during the last one.
-        while let Some(step) = self.next_step(session).await? {
-            progress(&step.title);
-            step.apply(session, &table).await?;
-        }
-        let event = self
-            .context
-            .event(Some(&self.name), format!("adopt {}", self.name));
-        store::write(session, vec![event]).await?;
-
-        let Some(max_silence) = max_silence else {
-            return Ok(());
+                .await?
+        } else {
+            None
         };
-        progress("confirm that inserts go on");
-        let inbox = catalog::table(session, &self.name).await?;
-        match self.watch(&inbox).sees_insert(session, max_silence).await {
-            Ok(true) => {}
-            Ok(false) => return Err(self.inserts_have_stopped(&inbox, max_silence)),
-            Err(error) => tracing::warn!(
-                "{} is adopted, but check yourself that its inserts go on: {error}",
-                self.name
-            ),
+
+        self.apply_steps(session, &table, &progress).await?;
+
+        if let Some(max_silence) = max_silence {
+            progress("confirm that inserts go on");
+            self.confirm_inserts(session, max_silence).await?;
         }
         Ok(())
     }
 
+    async fn apply_steps(
+        &self,
+        session: &mut Session,
+        table: &Parent,
+        progress: &impl Fn(&str),
+    ) -> Result<()> {
+        advisory_locks::acquire_run_lock(session).await?;
+        Store::install(session, &[table]).await?;
+        // The steps can take hours, and the other inboxes need their runs meanwhile.
+        advisory_locks::release_run_lock(session).await?;
+
+        // Each step is planned again, because the table may have changed during the last one.
+        while let Some(step) = self.next_step(session).await? {
+            progress(&step.title);
+            step.apply(session, table).await?;
+        }
+
+        let description = format!("adopt {}", self.name);
+        let event = self.context.event(Some(&self.name), description);
+        store::write(session, vec![event]).await
+    }
+
+    /// Fails if the new inbox gets no insert within `max_silence`.
+    async fn confirm_inserts(&self, session: &mut Session, max_silence: Duration) -> Result<()> {
+        let inbox = catalog::table(session, &self.name).await?;
+        match self.watch(&inbox).sees_insert(session, max_silence).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(self.inserts_have_stopped(&inbox, max_silence)),
+            Err(error) => {
+                tracing::warn!(
+                    "{} is adopted, but check yourself that its inserts go on: {error}",
+                    self.name
+                );
+                Ok(())
+            }
+        }
+    }
+
     fn inserts_have_stopped(&self, inbox: &Parent, silence: Duration) -> Error {
-        let (name, flag) = (&self.name, format::inbox_flag(&self.name));
-        let way_back = format!("go back at once with `inboxd adopt --undo {flag}`, or ");
-        Error::refused(
-            format!(
-                "{name} is an inbox now, but its inserts have stopped: they were flowing before, \
-                 and none has succeeded for {} s",
-                silence.as_secs()
-            ),
-            format!(
-                "Look for errors in the consumers' logs. Then {}correct the consumers and run \
-                 `inboxd run`",
-                if inbox.is_guarded() { &way_back } else { "" }
-            ),
-        )
+        let message = format!(
+            "{} is an inbox now, but its inserts have stopped: they were flowing before, and none \
+             has succeeded for {} s",
+            self.name,
+            silence.as_secs()
+        );
+
+        let mut hint = String::from("Look for errors in the consumers' logs. Then ");
+        if inbox.is_guarded() {
+            let flag = format::inbox_flag(&self.name);
+            hint += &format!("go back at once with `inboxd adopt --undo {flag}`, or ");
+        }
+        hint += "correct the consumers and run `inboxd run`";
+        Error::refused(message, hint)
+    }
+
+    fn will_watch(&self) -> bool {
+        self.watch != Some(Duration::ZERO)
     }
 
     fn search(&self) -> Search<'_> {
@@ -175,74 +212,103 @@ impl Adoption {
             let key = self.key_of_partitioned(&table, key)?;
             return self.plan_to_manage(session, table, key).await;
         }
-        let source = Source::read(session, &table).await?;
-        let mut plan = AdoptionPlan {
-            bytes: source.bytes,
-            ..AdoptionPlan::default()
+        self.plan_to_replace(session, &table).await
+    }
+
+    /// For a table that does not have the shape of an inbox, so that a new one must take its name.
+    async fn plan_to_replace(&self, session: &mut Session, table: &Parent) -> Result<AdoptionPlan> {
+        let source = Source::read(session, table).await?;
+        let mut report = Report::default();
+        let Some(key) = self.decide(table, &source, &mut report) else {
+            return Ok(AdoptionPlan {
+                report,
+                bytes: source.bytes,
+                ..AdoptionPlan::default()
+            });
         };
-        let Some(key) = self.decide(&table, &source, &mut plan.report) else {
-            return Ok(plan);
-        };
-        let mut inbox = self.describe(&table, &source, key);
+
+        let mut inbox = self.describe(table, &source, key);
         schemas::choose(session, &mut inbox, &[]).await?;
         let server = catalog::server_state(session).await?;
-        plan.steps = prepare(session, &inbox).await?;
+
+        let mut steps = prepare(session, &inbox).await?;
         let switch = Switch {
-            table: &table,
+            table,
             inbox: &inbox,
             source: &source,
-            definitions: Definitions::read(session, &table).await?,
+            definitions: Definitions::read(session, table).await?,
             original: session
-                .describe(sql_file!("catalog/original"), &table)
+                .describe(sql_file!("catalog/original"), table)
                 .await?,
             today: Day::containing(server.now),
             lock_timeout: self.lock_timeout,
         };
-        plan.steps.extend(switch.steps());
-        plan.report.add(warnings::of_usage(&inbox, &source));
-        plan.report.add(warnings::of_structure(&inbox, &source));
-        plan.report.notes = warnings::notes(&inbox, &source, &server);
-        if let Some(server) = catalog::recent_wraparound(session).await {
-            let advice = server.advise([(inbox.name(), inbox.policy())].into_iter());
-            plan.report
-                .notes
-                .extend(advice.into_iter().map(|one| one.text));
-        }
-        plan.worth = worth::assess(session, &table, &source, &self.settings).await?;
-        (plan.key, plan.source) = (inbox.key.names(), Some(source));
-        Ok(plan)
+        steps.extend(switch.steps());
+
+        report.add(warnings::of_usage(&inbox, &source));
+        report.add(warnings::of_structure(&inbox, &source));
+        report.notes = warnings::notes(&inbox, &source, &server);
+        report.notes.extend(wraparound_notes(session, &inbox).await);
+
+        Ok(AdoptionPlan {
+            report,
+            key: inbox.key.names(),
+            bytes: source.bytes,
+            worth: worth::assess(session, table, &source, &self.settings).await?,
+            steps,
+            source: Some(source),
+        })
     }
 
     /// The key of a table that is partitioned as an inbox is. `--key` can choose another one only
     /// for a UUIDv7 table that is not an inbox yet, and never a narrower one than the table has.
     fn key_of_partitioned(&self, table: &Parent, found: Key) -> Result<Key> {
-        let wanted = Key::new(table, &self.key);
-        if self.key.is_empty() || wanted.as_ref().is_some_and(|key| key.is_same(&found)) {
+        if self.key.is_empty() {
             return Ok(found);
         }
-        let can_choose = !table.is_guarded() && !table.is_managed();
-        let mut own = Key::all_with_id(table).into_iter();
-        let chosen = wanted.and_then(|wanted| own.find(|key| key.is_same(&wanted)));
-        chosen.filter(|_| can_choose).ok_or_else(|| {
-            Error::refused(
-                format!("the key of {} is {found}, and cannot be changed", self.name),
-                "Leave out --key",
-            )
-        })
+
+        if let Some(wanted) = Key::new(table, &self.key) {
+            if wanted.is_same(&found) {
+                return Ok(found);
+            }
+            let can_choose = !table.is_guarded() && !table.is_managed();
+            let existing = Key::all_with_id(table)
+                .into_iter()
+                .find(|key| key.is_same(&wanted));
+            if can_choose && let Some(key) = existing {
+                return Ok(key);
+            }
+        }
+        Err(Error::refused(
+            format!("the key of {} is {found}, and cannot be changed", self.name),
+            "Leave out --key",
+        ))
     }
 
     /// Adds all refusals to the report. Returns the key, unless the table is refused.
     fn decide(&self, table: &Parent, source: &Source, report: &mut Report) -> Option<Key> {
         report.add(refusals::of_table(table, source));
         report.add(refusals::of_schema(table, source, &self.settings));
-        report.add(refusals::of_subscribers(source).filter(|_| !self.are_subscribers_ready));
-        let key = choose_key(table, source, &self.key);
-        let key = key.map_err(|refusal| report.add([refusal])).ok()?;
-        report.add(match self.settings.partition_by {
-            Some(PartitionBy::MessageId) => refusals::of_uuid_key(&key, source),
-            _ => refusals::of_publication(table, &key, source),
-        });
-        (report.answer != Answer::Refused).then_some(key)
+        if !self.are_subscribers_ready {
+            report.add(refusals::of_subscribers(source));
+        }
+
+        let key = match choose_key(table, source, &self.key) {
+            Ok(key) => key,
+            Err(finding) => {
+                report.add([finding]);
+                return None;
+            }
+        };
+        match self.settings.partition_by.unwrap_or_default() {
+            PartitionBy::MessageId => report.add(refusals::of_uuid_key(&key, source)),
+            PartitionBy::InboxDay => report.add(refusals::of_publication(table, &key, source)),
+        }
+
+        if report.readiness == Readiness::Refused {
+            return None;
+        }
+        Some(key)
     }
 
     /// The inbox as it will be, with the old table as its only partition.
@@ -251,6 +317,7 @@ impl Adoption {
         if let Some(function) = source.day_function(table) {
             settings.partition_schema = Some(function.schema);
         }
+
         let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
         let parent = Parent {
             objects: None,
@@ -260,9 +327,13 @@ impl Adoption {
             ..table.clone()
         };
         let mut inbox = Inbox::planned(parent, key, stored, settings);
-        let name = inbox.parent.range_column.clone().unwrap_or_default();
-        let range_column = table.column(&name);
-        inbox.parent.policy_comment = range_column.and_then(|column| column.comment.clone());
+
+        // The policy is added to the comment that the column has already.
+        if let Some(name) = &inbox.parent.range_column
+            && let Some(column) = table.column(name)
+        {
+            inbox.parent.policy_comment = column.comment.clone();
+        }
 
         let old = source.as_partition();
         inbox.stored.other_keys = inbox.key.other_indexes(&old).count();
@@ -278,14 +349,39 @@ impl Adoption {
         table: Parent,
         key: Key,
     ) -> Result<AdoptionPlan> {
-        let mut plan = AdoptionPlan {
-            key: key.names(),
-            ..AdoptionPlan::default()
-        };
         if table.is_managed() {
-            return Ok(plan);
+            return Ok(AdoptionPlan {
+                key: key.names(),
+                ..AdoptionPlan::default()
+            });
         }
-        plan.bytes = Source::read(session, &table).await?.bytes;
+
+        let source = Source::read(session, &table).await?;
+        let today = catalog::today(session).await?;
+        let mut inbox = self.describe_partitioned(table, key, today);
+        if inbox.parent.objects.is_none() {
+            schemas::choose(session, &mut inbox, &[]).await?;
+        }
+
+        let mut steps = prepare(session, &inbox).await?;
+        steps.push(manage(&inbox));
+
+        let mut report = Report::default();
+        report.notes = vec![
+            warnings::expiry(&inbox, "Each partition"),
+            "The comments of its partitions are replaced.".into(),
+        ];
+        Ok(AdoptionPlan {
+            report,
+            key: inbox.key.names(),
+            bytes: source.bytes,
+            steps,
+            ..AdoptionPlan::default()
+        })
+    }
+
+    /// The inbox that a table with the shape of one will be, with the partitions that it has.
+    fn describe_partitioned(&self, table: Parent, key: Key, today: Day) -> Inbox {
         // Its days may have been kept for longer than the default.
         let policy = if table.partitions.is_empty() {
             Policy::default()
@@ -297,57 +393,76 @@ impl Adoption {
         if !table.is_guarded() {
             // Treat past days without a partition as removed, so that no run creates them again.
             // An empty day would accept the duplicates of its old messages.
-            let today = catalog::today(session).await?;
             stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
         }
+
         let settings = Settings {
             partition_by: table.partition_by(),
             ..self.settings.clone()
         };
-        let mut inbox = Inbox::planned(table, key, stored, settings);
-        if inbox.parent.objects.is_none() {
-            schemas::choose(session, &mut inbox, &[]).await?;
-        }
-        let mut statements = comments::store_policy(&inbox);
-        let days = inbox.parent.partitions.iter();
-        let days = days.filter(|day| day.range().is_some());
-        statements.extend(days.map(|day| comments::mark(&day.name)));
-        statements.extend([inboxes::delete(&self.name), inboxes::save(&inbox.stored)]);
-        plan.report.notes = vec![
-            warnings::expiry(&inbox, "Each partition"),
-            "The comments of its partitions are replaced.".into(),
-        ];
-        plan.steps = prepare(session, &inbox).await?;
-        plan.steps.push(AdoptionStep::online(
-            "manage the table and its partitions",
-            &inbox.parent,
-            Part::Transaction(statements),
-        ));
-        Ok(plan)
+        Inbox::planned(table, key, stored, settings)
     }
+}
+
+/// The step that stores the policy of an inbox, and marks its partitions as ours.
+fn manage(inbox: &Inbox) -> AdoptionStep {
+    let mut statements = comments::store_policy(inbox);
+    for partition in &inbox.parent.partitions {
+        if partition.range().is_some() {
+            statements.push(comments::mark(&partition.name));
+        }
+    }
+    statements.push(inboxes::delete(inbox.name()));
+    statements.push(inboxes::save(&inbox.stored));
+
+    AdoptionStep::online(
+        "manage the table and its partitions",
+        &inbox.parent,
+        Part::Transaction(statements),
+    )
 }
 
 /// The start of the last partition that does not follow another directly.
 fn end_of_last_gap(table: &Parent) -> Bound {
-    let ranges = Vec::from_iter(table.attached().filter_map(Relation::range));
-    let follows_gap = |from: &Bound| ranges.iter().all(|other| other.to != *from);
-    let starts = ranges.iter().map(|range| range.from);
-    starts.filter(follows_gap).max().unwrap_or(Bound::Min)
+    let ranges: Vec<Range> = table.attached().filter_map(Relation::range).collect();
+    ranges
+        .iter()
+        .map(|range| range.from)
+        .filter(|start| ranges.iter().all(|other| other.to != *start))
+        .max()
+        .unwrap_or(Bound::Min)
 }
 
 /// Checks the settings and the rights that later steps need, and plans the partitions' schema.
 async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>> {
-    if let Some(condition) = &inbox.policy().keep_while {
-        let validate = vec![keep_while::validate(inbox.name(), condition)];
-        let result = session.execute_as(&inbox.parent.owner, validate).await;
-        result.map_err(|error| error.context("keep_while"))?;
+    let policy = inbox.policy();
+    if let Some(condition) = &policy.keep_while {
+        let validate = keep_while::validate(inbox.name(), condition);
+        session
+            .execute_as(&inbox.parent.owner, vec![validate])
+            .await
+            .map_err(|error| error.context("keep_while"))?;
     }
-    catalog::require_roles(session, &inbox.policy().consumer_roles).await?;
-    let title = format!("create the schema {}", inbox.policy().partition_schema);
-    let script = schemas::create_for(session, inbox).await?;
-    Ok(Vec::from_iter(script.map(|script| AdoptionStep {
-        title,
+    catalog::require_roles(session, &policy.consumer_roles).await?;
+
+    let Some(script) = schemas::create_for(session, inbox).await? else {
+        return Ok(Vec::new());
+    };
+    Ok(vec![AdoptionStep {
+        title: format!("create the schema {}", policy.partition_schema),
         is_exclusive: false,
         script,
-    })))
+    }])
+}
+
+/// The advice for a server that is busy enough to vacuum the inbox's days against wraparound.
+async fn wraparound_notes(session: &mut Session, inbox: &Inbox) -> Vec<String> {
+    let Some(server) = catalog::recent_wraparound(session).await else {
+        return Vec::new();
+    };
+    server
+        .advise([(inbox.name(), inbox.policy())].into_iter())
+        .into_iter()
+        .map(|advice| advice.text)
+        .collect()
 }

@@ -4,15 +4,12 @@
 //! A finding names the role and the kind of statement. It never quotes the statement, which may
 //! contain the values of a message.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use serde::Deserialize;
 use strum::{IntoStaticStr, VariantArray};
 
-use super::{
-    facts::Source,
-    report::{Finding, Severity},
-};
+use super::{facts::Source, report::Finding};
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::{Identifier, PartitionBy, QualifiedName},
@@ -29,18 +26,41 @@ const SAMPLE_TIME: Duration = Duration::from_secs(3);
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
-pub(super) enum Kind {
+pub(super) enum BreakingKind {
     ConflictTarget,
     Upsert,
     Ctid,
 }
 
 /// The calls of one kind of statement by one role.
-#[derive(Deserialize)]
+#[derive(PartialEq, Deserialize)]
 struct Calls {
     role: Identifier,
-    kind: Kind,
+    kind: BreakingKind,
     count: i64,
+}
+
+/// A function whose text contains a statement that would break.
+#[derive(Deserialize)]
+struct FunctionUse {
+    name: String,
+    kind: BreakingKind,
+}
+
+/// How much of `pg_stat_statements` the connected role can read.
+pub(super) enum Visibility<'a> {
+    All {
+        schema: &'a Identifier,
+    },
+    /// The statements of other roles are hidden from `login`.
+    OwnOnly {
+        schema: &'a Identifier,
+        login: Identifier,
+    },
+    NotInstalled,
+    Unreadable {
+        error: String,
+    },
 }
 
 /// The search for statements that would break one table.
@@ -51,7 +71,7 @@ pub(super) struct Search<'a> {
     pub(super) is_overridden: bool,
 }
 
-impl Kind {
+impl BreakingKind {
     fn description(self) -> &'static str {
         match self {
             Self::ConflictTarget => "an insert with a conflict target, such as `on conflict (id)`",
@@ -88,24 +108,25 @@ pub(super) fn kinds_query(table: &QualifiedName) -> Sql {
 
 impl Search<'_> {
     /// A UUIDv7 inbox has a real key, so it takes conflict targets and upserts.
-    pub(super) fn breaks(&self, kind: Kind) -> bool {
-        self.partition_by == PartitionBy::InboxDay || kind == Kind::Ctid
+    pub(super) fn breaks(&self, kind: BreakingKind) -> bool {
+        self.partition_by == PartitionBy::InboxDay || kind == BreakingKind::Ctid
     }
 
     /// The finding for a statement that a role is sending now.
-    pub(super) fn in_use(&self, role: &Identifier, kind: Kind) -> Finding {
+    pub(super) fn in_use(&self, role: &Identifier, kind: BreakingKind) -> Finding {
         let cause = format!("the role {role} sends {}", kind.description());
         if self.is_overridden {
-            return Severity::Warning.finding(cause, kind.remedy());
+            return Finding::warning(cause, kind.remedy());
         }
         let remedy = format!("{}. --ignore-statements adopts regardless", kind.remedy());
-        Severity::Change.finding(cause, remedy)
+        Finding::change(cause, remedy)
     }
 
     /// Finds the functions whose text has such a statement. They may no longer be called.
     pub(super) async fn in_functions(&self, session: &mut Session) -> Result<Vec<Finding>> {
         let query = sql!(
-            "select coalesce(json_agg(distinct jsonb_build_array(name, kind)), '[]')
+            "select coalesce(
+               json_agg(distinct jsonb_build_object('name', name, 'kind', kind)), '[]')
              from (
                select oid::regprocedure::text as name,
                  coalesce(pg_get_function_sqlbody(oid), prosrc) as text
@@ -115,13 +136,16 @@ impl Search<'_> {
              ) as sent, lateral ({kinds}) as breaking",
             kinds = kinds_query(self.table),
         );
-        let mut found: Vec<(String, Kind)> = session.fetch_value(&Role::Login, query).await?;
-        found.retain(|(_, kind)| self.breaks(*kind));
-        let warning = |(name, kind): (String, Kind)| {
-            let cause = format!("the function {name} contains {}", kind.description());
-            Severity::Warning.finding(cause, kind.remedy())
-        };
-        Ok(found.into_iter().map(warning).collect())
+        let functions: Vec<FunctionUse> = session.fetch_value(&Role::Login, query).await?;
+
+        let mut found = Vec::new();
+        for FunctionUse { name, kind } in functions {
+            if self.breaks(kind) {
+                let cause = format!("the function {name} contains {}", kind.description());
+                found.push(Finding::warning(cause, kind.remedy()));
+            }
+        }
+        Ok(found)
     }
 
     /// Finds such statements in `pg_stat_statements`. It takes [`SAMPLE_TIME`] if there are any.
@@ -135,29 +159,17 @@ impl Search<'_> {
             return Ok(Vec::new());
         }
         tokio::time::sleep(SAMPLE_TIME).await;
-        let unchanged =
-            BTreeSet::from_iter(before.iter().map(|old| (&old.role, old.kind, old.count)));
-        let finding = |Calls { role, kind, count }| {
-            if !unchanged.contains(&(&role, kind, count)) {
-                return self.in_use(&role, kind);
+        let after = self.calls(session, schema).await?;
+
+        let mut found = Vec::new();
+        for calls in &after {
+            if before.contains(calls) {
+                found.push(used_earlier(&calls.role, calls.kind));
+            } else {
+                found.push(self.in_use(&calls.role, calls.kind));
             }
-            Severity::Warning.finding(
-                format!(
-                    "the role {role} has sent {}, but not just now",
-                    kind.description()
-                ),
-                format!(
-                    "Make sure that no nightly job still does. {}",
-                    kind.remedy()
-                ),
-            )
-        };
-        Ok(self
-            .calls(session, schema)
-            .await?
-            .into_iter()
-            .map(finding)
-            .collect())
+        }
+        Ok(found)
     }
 
     async fn calls(&self, session: &mut Session, schema: &Identifier) -> Result<Vec<Calls>> {
@@ -181,38 +193,77 @@ impl Search<'_> {
     }
 }
 
-/// The schema of `pg_stat_statements` if it can be read, and a finding unless it shows everything.
-pub(super) async fn visibility<'a>(
-    session: &mut Session,
-    source: &'a Source,
-) -> Result<(Option<&'a Identifier>, Option<Finding>)> {
-    let blind = |cause: &str, remedy: &str| {
-        let watch = "The adoption itself watches the statements before it changes the table";
-        let cause = format!("a dry run cannot see the consumers' statements: {cause}");
-        Some(Severity::Blind.finding(cause, format!("{remedy}. {watch}")))
-    };
-    let install =
-        "Add it to shared_preload_libraries, and run `create extension pg_stat_statements`";
-    let Some(schema) = &source.statements_schema else {
-        return Ok((None, blind("pg_stat_statements is not installed", install)));
-    };
-    let query = sql!(
-        "select exists (select from {schema}.pg_stat_statements where queryid is null
-           and dbid = (select oid from pg_database where datname = current_database()))",
-        schema
-    );
-    let login = session.backend.login.default_role.clone();
-    let grant = sql!("Run `grant pg_read_all_stats to {login}`", login).to_string();
-    Ok(match session.fetch_value(&Role::Login, query).await {
-        Ok(false) => (Some(schema), None),
-        Ok(true) => (
-            Some(schema),
-            blind("those of other roles are hidden", &grant),
+/// The warning for a statement that `pg_stat_statements` remembers, but that may have been fixed.
+fn used_earlier(role: &Identifier, kind: BreakingKind) -> Finding {
+    Finding::warning(
+        format!(
+            "the role {role} has sent {}, but not just now",
+            kind.description()
         ),
-        Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
-        Err(error) => (
-            None,
-            blind(&error.message, "Make pg_stat_statements readable"),
+        format!(
+            "Make sure that no nightly job still does. {}",
+            kind.remedy()
         ),
-    })
+    )
+}
+
+impl<'a> Visibility<'a> {
+    pub(super) async fn read(session: &mut Session, source: &'a Source) -> Result<Self> {
+        let Some(schema) = &source.statements_schema else {
+            return Ok(Self::NotInstalled);
+        };
+
+        let has_hidden_statements = sql!(
+            "select exists (select from {schema}.pg_stat_statements where queryid is null
+               and dbid = (select oid from pg_database where datname = current_database()))",
+            schema
+        );
+        match session
+            .fetch_value(&Role::Login, has_hidden_statements)
+            .await
+        {
+            Ok(false) => Ok(Self::All { schema }),
+            Ok(true) => Ok(Self::OwnOnly {
+                schema,
+                login: session.backend.login.default_role.clone(),
+            }),
+            Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+            Err(error) => Ok(Self::Unreadable {
+                error: error.message,
+            }),
+        }
+    }
+
+    /// The schema of `pg_stat_statements`. `None` if nothing of it can be read.
+    pub(super) fn schema(&self) -> Option<&'a Identifier> {
+        match self {
+            Self::All { schema } | Self::OwnOnly { schema, .. } => Some(schema),
+            Self::NotInstalled | Self::Unreadable { .. } => None,
+        }
+    }
+
+    /// Reports that statements may be missing. `None` if all of them are visible.
+    pub(super) fn finding(&self) -> Option<Finding> {
+        let (cause, remedy) = match self {
+            Self::All { .. } => return None,
+            Self::OwnOnly { login, .. } => (
+                "those of other roles are hidden",
+                sql!("Run `grant pg_read_all_stats to {login}`", login).to_string(),
+            ),
+            Self::NotInstalled => (
+                "pg_stat_statements is not installed",
+                "Add it to shared_preload_libraries, and run `create extension pg_stat_statements`"
+                    .into(),
+            ),
+            Self::Unreadable { error } => {
+                (error.as_str(), "Make pg_stat_statements readable".into())
+            }
+        };
+        Some(Finding::blind(
+            format!("a dry run cannot see the consumers' statements: {cause}"),
+            format!(
+                "{remedy}. The adoption itself watches the statements before it changes the table"
+            ),
+        ))
+    }
 }

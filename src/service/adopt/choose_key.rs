@@ -1,16 +1,16 @@
 //! Reads the key of the messages from a table's unique indexes.
 
-use super::{
-    facts::Source,
-    report::{Finding, Severity::Refusal},
-};
+use super::{facts::Source, report::Finding};
 use crate::service::{
     format,
     inbox::Identifier,
     inspect::{Column, Index, Key, Parent},
 };
 
-/// The key, or why there is none. The rules:
+/// The defaults that give each row a new value.
+const GENERATORS: [&str; 4] = ["nextval(", "random", "uuid_generate", "uuidv"];
+
+/// Returns the key, or the reason why there is none. The rules:
 ///
 /// 1. `--key` decides. It must be unique already, unless the table is partitioned.
 /// 2. Otherwise it is the only unique key, or the only one that the database does not fill.
@@ -21,68 +21,35 @@ pub(super) fn choose_key(
     source: &Source,
     wanted: &[Identifier],
 ) -> Result<Key, Finding> {
-    if let Some(index) = wanted.iter().position(|name| table.column(name).is_none()) {
-        let columns = Vec::from_iter(table.columns.iter().map(|column| &column.name.0));
-        let (part, columns) = (index + 1, format::tuple(&columns));
-        return Err(Refusal.finding(
-            format!("part {part} of --key is not one of its columns {columns}"),
-            "Correct --key",
-        ));
-    }
+    check_columns_exist(table, wanted)?;
+
     let candidates = best_candidates(table, source, wanted);
-    let columns = match &candidates[..] {
-        [index] => check_index(index, table)?,
-        [] if wanted.is_empty() => {
-            let remedy = if source.is_partitioned {
-                "Use --key to name"
-            } else {
-                "Create one on"
-            };
-            let remedy = format!("{remedy} the columns that identify a message");
-            return Err(Refusal.finding("it has no unique key", remedy));
+    let columns = match candidates.as_slice() {
+        [index] => {
+            check_index(index, table)?;
+            &index.columns
         }
+        [] if wanted.is_empty() => return Err(no_unique_key(source)),
         [] if source.is_partitioned => wanted,
         [] => {
-            let cause = format!("it has no unique key on {}", format::tuple(wanted));
-            return Err(Refusal.finding(cause, "Create it, or choose another --key"));
-        }
-        several => {
-            let keys = Vec::from_iter(
-                several
-                    .iter()
-                    .map(|index| format!("{} {}", index.name.name, format::tuple(&index.columns))),
-            );
-            return Err(Refusal.finding(
-                format!(
-                    "more than one unique key could be meant: {}",
-                    keys.join(" and ")
-                ),
-                "Name the columns that identify a message with --key. The other keys will hold \
-                 within a day only",
+            return Err(Finding::refusal(
+                format!("it has no unique key on {}", format::tuple(wanted)),
+                "Create it, or choose another --key",
             ));
         }
+        several => return Err(several_keys(several)),
     };
-    let key = Key::new(table, columns).ok_or(Refusal.finding(
-        "it has no unique key besides its time",
-        "Name the columns that identify a message with --key",
-    ))?;
-    key.columns
-        .iter()
-        .try_for_each(|column| check_column(column, source))?;
-    Ok(key)
-}
 
-fn best_candidates(table: &Parent, source: &Source, wanted: &[Identifier]) -> Vec<Index> {
-    let mut candidates = candidates(source);
-    let is_natural = |index: &Index| !is_filled_by_database(index, table);
-    if !wanted.is_empty() {
-        candidates.retain(|index| {
-            contains(&index.columns, wanted) && index.columns.len() == wanted.len()
-        });
-    } else if candidates.iter().any(is_natural) {
-        candidates.retain(is_natural);
+    let Some(key) = Key::new(table, columns) else {
+        return Err(Finding::refusal(
+            "it has no unique key besides its time",
+            "Name the columns that identify a message with --key",
+        ));
+    };
+    for column in &key.columns {
+        check_column(column, source)?;
     }
-    candidates
+    Ok(key)
 }
 
 /// The unique indexes without the partitions' time, and without those that follow from another.
@@ -93,6 +60,8 @@ pub(super) fn candidates(source: &Source) -> Vec<Index> {
             .columns
             .retain(|name| !source.time_columns.contains(name));
     }
+
+    // An index can only follow from one that comes earlier in this order.
     indexes.sort_by_key(|index| {
         (
             index.is_partial || index.has_expressions,
@@ -100,35 +69,83 @@ pub(super) fn candidates(source: &Source) -> Vec<Index> {
             index.has_other_equality,
         )
     });
+
     let mut candidates: Vec<Index> = Vec::new();
     for index in indexes {
-        let implies = |other: &Index| {
-            !other.is_partial && !other.has_expressions && contains(&index.columns, &other.columns)
-        };
-        if !candidates.iter().any(implies) {
+        if !candidates.iter().any(|earlier| implies(earlier, &index)) {
             candidates.push(index);
         }
     }
     candidates
 }
 
-fn contains(all: &[Identifier], some: &[Identifier]) -> bool {
-    some.iter().all(|name| all.contains(name))
-}
-
-/// Whether a column of the key gets a new value for each row, as a surrogate id does.
+/// Whether the index gets a new value for each row from the database, as a surrogate id does.
 pub(super) fn is_filled_by_database(index: &Index, table: &Parent) -> bool {
-    let columns = || index.columns.iter().filter_map(|name| table.column(name));
-    let calls = |column: &Column, parts: &[&str]| {
-        let text = column.default.as_deref().unwrap_or_default();
-        !text.starts_with('\'') && parts.iter().any(|part| text.contains(part))
-    };
-    columns().any(|column| {
-        column.is_identity || calls(column, &["nextval(", "random", "uuid_generate", "uuidv"])
-    }) || !index.has_expressions && columns().all(|column| calls(column, &["("]))
+    let columns: Vec<&Column> = index
+        .columns
+        .iter()
+        .filter_map(|name| table.column(name))
+        .collect();
+    if columns.iter().any(|column| has_generator(column)) {
+        return true;
+    }
+
+    // Any other function counts only if the consumer provides no part of the key.
+    !index.has_expressions && columns.iter().all(|column| default_call(column).is_some())
 }
 
-fn check_index<'a>(index: &'a Index, table: &Parent) -> Result<&'a [Identifier], Finding> {
+/// The candidates that `--key` names. Without it, those that the consumer fills, if there are any.
+fn best_candidates(table: &Parent, source: &Source, wanted: &[Identifier]) -> Vec<Index> {
+    let mut candidates = candidates(source);
+    let is_natural = |index: &Index| !is_filled_by_database(index, table);
+    if !wanted.is_empty() {
+        candidates.retain(|index| {
+            index.columns.len() == wanted.len() && contains_all(&index.columns, wanted)
+        });
+    } else if candidates.iter().any(is_natural) {
+        candidates.retain(is_natural);
+    }
+    candidates
+}
+
+/// Whether rows that are unique in `index` are always unique in `other` too.
+fn implies(index: &Index, other: &Index) -> bool {
+    !index.is_partial && !index.has_expressions && contains_all(&other.columns, &index.columns)
+}
+
+fn contains_all(columns: &[Identifier], wanted: &[Identifier]) -> bool {
+    wanted.iter().all(|name| columns.contains(name))
+}
+
+fn has_generator(column: &Column) -> bool {
+    match default_call(column) {
+        Some(call) => GENERATORS.iter().any(|name| call.contains(name)),
+        None => column.is_identity,
+    }
+}
+
+/// The column's default, if that calls a function and is not a literal.
+fn default_call(column: &Column) -> Option<&str> {
+    column
+        .default
+        .as_deref()
+        .filter(|default| !default.starts_with('\'') && default.contains('('))
+}
+
+fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Finding> {
+    let Some(position) = wanted.iter().position(|name| table.column(name).is_none()) else {
+        return Ok(());
+    };
+    let names: Vec<&String> = table.columns.iter().map(|column| &column.name.0).collect();
+    let cause = format!(
+        "part {} of --key is not one of its columns {}",
+        position + 1,
+        format::tuple(&names)
+    );
+    Err(Finding::refusal(cause, "Correct --key"))
+}
+
+fn check_index(index: &Index, table: &Parent) -> Result<(), Finding> {
     let is_nullable = Key::new(table, &index.columns).is_some_and(|key| key.is_nullable());
     let flaw = if index.is_partial {
         "is partial"
@@ -139,17 +156,22 @@ fn check_index<'a>(index: &'a Index, table: &Parent) -> Result<&'a [Identifier],
     } else if index.has_other_equality {
         "has an equality that inboxd cannot hash"
     } else {
-        return Ok(&index.columns);
+        return Ok(());
     };
-    let cause = format!("its key {} {flaw}", index.name);
-    Err(Refusal.finding(cause, "Add a plain unique key, and name it with --key"))
+    Err(Finding::refusal(
+        format!("its key {} {flaw}", index.name),
+        "Add a plain unique key, and name it with --key",
+    ))
 }
 
 fn check_column(column: &Column, source: &Source) -> Result<(), Finding> {
     if source.inaccessible_columns.contains(&column.name) {
-        let cause = format!("its owner may not use the type of {}", column.name);
-        return Err(Refusal.finding(cause, "Grant it `usage` on that type's schema"));
+        return Err(Finding::refusal(
+            format!("its owner may not use the type of {}", column.name),
+            "Grant it `usage` on that type's schema",
+        ));
     }
+
     let flaw = if column.is_generated {
         "is generated, and a trigger cannot read it"
     } else if source.unhashable_columns.contains(&column.name) {
@@ -157,6 +179,32 @@ fn check_column(column: &Column, source: &Source) -> Result<(), Finding> {
     } else {
         return Ok(());
     };
-    let cause = format!("the column {} of its key {flaw}", column.name);
-    Err(Refusal.finding(cause, "Add a key on other columns, and name it with --key"))
+    Err(Finding::refusal(
+        format!("the column {} of its key {flaw}", column.name),
+        "Add a key on other columns, and name it with --key",
+    ))
+}
+
+fn no_unique_key(source: &Source) -> Finding {
+    let remedy = if source.is_partitioned {
+        "Use --key to name the columns that identify a message"
+    } else {
+        "Create one on the columns that identify a message"
+    };
+    Finding::refusal("it has no unique key", remedy)
+}
+
+fn several_keys(indexes: &[Index]) -> Finding {
+    let keys: Vec<String> = indexes
+        .iter()
+        .map(|index| format!("{} {}", index.name.name, format::tuple(&index.columns)))
+        .collect();
+    Finding::refusal(
+        format!(
+            "more than one unique key could be meant: {}",
+            keys.join(" and ")
+        ),
+        "Name the columns that identify a message with --key. The other keys will hold within a \
+         day only",
+    )
 }

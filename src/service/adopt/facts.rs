@@ -20,7 +20,7 @@ pub(super) struct Source {
     pub(super) inaccessible_columns: Vec<Identifier>,
     /// The dates and times by which the table is partitioned.
     pub(super) time_columns: Vec<Identifier>,
-    /// Those of the table, and those of its newest partition.
+    /// The unique indexes of the table and of its newest partition.
     pub(super) unique_indexes: Vec<Index>,
     /// The table itself, or the partitions that hold its rows.
     pub(super) leaves: Vec<Leaf>,
@@ -82,6 +82,7 @@ pub(super) enum DependentKind {
     User,
 }
 
+/// How far an unfinished adoption has come.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(super) struct Progress {
     /// The `inbox_day` of all rows of the table.
@@ -108,18 +109,25 @@ impl Source {
 
     /// The default of the column that an interrupted adoption has added.
     pub(super) fn day_function(&self, table: &Parent) -> Option<QualifiedName> {
-        self.progress.and(table.default_function())
+        match self.progress {
+            Some(_) => table.default_function(),
+            None => None,
+        }
     }
 
     /// The table as the only partition of an inbox, with the unique indexes of its newest leaf.
     pub(super) fn as_partition(&self) -> Relation {
-        let mut unique = self.unique_indexes.clone();
-        let newest = self.leaves.last();
-        unique.retain(|index| newest.is_some_and(|leaf| leaf.indexes.contains(index)));
+        let newest_indexes = match self.leaves.last() {
+            Some(leaf) => leaf.indexes.as_slice(),
+            None => &[],
+        };
+        let mut unique_indexes = self.unique_indexes.clone();
+        unique_indexes.retain(|index| newest_indexes.contains(index));
+
         Relation {
             bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
             is_partitioned: self.is_partitioned,
-            unique_indexes: unique,
+            unique_indexes,
             ..Relation::default()
         }
     }
@@ -146,6 +154,10 @@ impl Definitions {
     }
 }
 
+/// Turns statements that a catalog query has built into [`Sql`].
 pub(super) fn statements(definitions: &[String]) -> Vec<Sql> {
-    Vec::from_iter(definitions.iter().map(|text| Sql::from_catalog(text)))
+    definitions
+        .iter()
+        .map(|text| Sql::from_catalog(text))
+        .collect()
 }

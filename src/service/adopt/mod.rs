@@ -19,7 +19,7 @@ mod worth;
 
 pub(crate) use self::{
     adoption::{Adoption, AdoptionPlan},
-    report::{Answer, Report},
+    report::{Readiness, Report},
     step::step_progress,
     undo::Undo,
     watch::remove_abandoned_watch,

@@ -1,4 +1,5 @@
-//! What a look at a table has found: one answer, the findings with their remedies, and notes.
+//! The result of checking a table before an adoption or an undo: whether it is ready, the findings
+//! with their remedies, and notes.
 
 use std::fmt;
 
@@ -8,8 +9,10 @@ use crate::service::error::{Error, ErrorKind, Result};
 
 #[derive(Default, Serialize)]
 pub(crate) struct Report {
-    pub(crate) answer: Answer,
-    /// In the order of their severity.
+    /// Follows from the most severe finding.
+    #[serde(rename = "answer")]
+    pub(crate) readiness: Readiness,
+    /// The most severe finding comes first.
     findings: Vec<Finding>,
     /// Consequences that apply to this table, and that need no action.
     pub(crate) notes: Vec<String>,
@@ -17,7 +20,7 @@ pub(crate) struct Report {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
+pub(crate) enum Readiness {
     #[default]
     Ready,
     /// The table fits, but its consumers, publications or subscribers must change first.
@@ -37,45 +40,35 @@ pub(super) struct Finding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "UPPERCASE")]
-pub(super) enum Severity {
-    /// The check could not see everything, so other findings may be missing.
+enum Severity {
     Blind,
     Refusal,
     Change,
     Warning,
 }
 
-impl Severity {
-    pub(super) fn finding(self, cause: impl Into<String>, remedy: impl Into<String>) -> Finding {
-        Finding {
-            severity: self,
-            cause: cause.into(),
-            remedy: remedy.into(),
-        }
-    }
-}
-
 impl Report {
     pub(super) fn add(&mut self, findings: impl IntoIterator<Item = Finding>) {
         for finding in findings {
-            self.answer = self.answer.max(match finding.severity {
-                Severity::Refusal => Answer::Refused,
-                Severity::Change => Answer::ReadyAfterChanges,
-                Severity::Blind | Severity::Warning => Answer::Ready,
-            });
+            self.readiness = self.readiness.max(finding.severity.readiness());
             self.findings.push(finding);
         }
         self.findings.sort_by_key(|finding| finding.severity);
     }
 
-    pub(crate) fn is_blind(&self) -> bool {
-        let first = self.findings.first();
-        first.is_some_and(|finding| finding.severity == Severity::Blind)
+    pub(crate) fn is_ready(&self) -> bool {
+        self.readiness == Readiness::Ready
     }
 
-    /// Fails with `summary` and the findings, unless the answer is "ready".
+    pub(crate) fn is_blind(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| finding.severity == Severity::Blind)
+    }
+
+    /// Fails with `summary` and the findings, unless the table is ready.
     pub(super) fn require_ready(mut self, summary: impl fmt::Display) -> Result<()> {
-        if self.answer == Answer::Ready {
+        if self.is_ready() {
             return Ok(());
         }
         self.notes.clear();
@@ -94,11 +87,53 @@ impl fmt::Display for Report {
             writeln!(f, "  {:7}  {}", finding.severity, finding.cause)?;
             writeln!(f, "           {}.", finding.remedy)?;
         }
+
         if !self.notes.is_empty() {
             writeln!(f, "\nGood to know:")?;
         }
-        self.notes
-            .iter()
-            .try_for_each(|note| writeln!(f, "  - {note}"))
+        for note in &self.notes {
+            writeln!(f, "  - {note}")?;
+        }
+        Ok(())
+    }
+}
+
+impl Finding {
+    /// The check could not see everything, so other findings may be missing.
+    pub(super) fn blind(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Severity::Blind, cause, remedy)
+    }
+
+    /// The table itself does not fit.
+    pub(super) fn refusal(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Severity::Refusal, cause, remedy)
+    }
+
+    /// The table fits, but something else must change first.
+    pub(super) fn change(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Severity::Change, cause, remedy)
+    }
+
+    /// The operator should check something, but the command goes on.
+    pub(super) fn warning(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Severity::Warning, cause, remedy)
+    }
+
+    fn new(severity: Severity, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            severity,
+            cause: cause.into(),
+            remedy: remedy.into(),
+        }
+    }
+}
+
+impl Severity {
+    fn readiness(self) -> Readiness {
+        match self {
+            Self::Refusal => Readiness::Refused,
+            Self::Change => Readiness::ReadyAfterChanges,
+            Self::Blind | Self::Warning => Readiness::Ready,
+        }
     }
 }

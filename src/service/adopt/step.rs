@@ -26,6 +26,7 @@ pub(crate) struct AdoptionStep {
 }
 
 impl AdoptionStep {
+    /// A step that blocks no insert, and so may take as long as it needs.
     pub(super) fn online(title: impl Into<String>, table: &Parent, part: Part) -> Self {
         let script = Script::new(Role::owner(&table.owner), vec![part]);
         Self {
@@ -35,15 +36,17 @@ impl AdoptionStep {
         }
     }
 
-    /// One transaction, which needs the table for itself only during the `locked` statements.
+    /// One transaction that runs `before`, and then `locked` under an exclusive lock on the table.
+    /// Inserts wait at most `lock_timeout` for it.
     pub(super) fn exclusive(
         title: impl Into<String>,
-        facts: &Parent,
-        timeout: Duration,
+        parent: &Parent,
+        lock_timeout: Duration,
         before: Vec<Sql>,
         locked: Vec<Sql>,
     ) -> Self {
-        let table = &facts.name;
+        let table = &parent.name;
+
         // This waits for a vacuum or an index build, without blocking inserts.
         let mut statements = vec![sql!(
             "lock table {table} in share update exclusive mode",
@@ -55,7 +58,7 @@ impl AdoptionStep {
             // Consumers would wait until the disk and the replicas have answered.
             sql!("set local synchronous_commit = off"),
             // One statement follows, so this limits how long inserts wait in all.
-            sql!("set local statement_timeout = {timeout}", timeout),
+            sql!("set local statement_timeout = {lock_timeout}", lock_timeout),
             sql!(
                 "do $body$ begin
 lock table {table} in access exclusive mode;
@@ -65,21 +68,22 @@ end $body$",
                 locked = Sql::join(locked, ";\n"),
             ),
         ]);
+
         Self {
             is_exclusive: true,
-            ..Self::online(title, facts, Part::Transaction(statements))
+            ..Self::online(title, parent, Part::Transaction(statements))
         }
     }
 
     pub(super) async fn apply(&self, session: &mut Session, table: &Parent) -> Result<()> {
-        let count = if self.is_exclusive { LOCK_RETRIES } else { 0 };
-        let result = retries::execute(session, &self.script, table, count).await;
-        result.map_err(|error| match error.kind {
-            ErrorKind::Busy => error
+        let retries = if self.is_exclusive { LOCK_RETRIES } else { 0 };
+        match retries::execute(session, &self.script, table, retries).await {
+            Ok(()) => Ok(()),
+            Err(error) if error.kind == ErrorKind::Busy => Err(error
                 .context(&self.title)
-                .with_hint("Try again later, or allow a longer --lock-timeout"),
-            _ => error.context(&self.title),
-        })
+                .with_hint("Try again later, or allow a longer --lock-timeout")),
+            Err(error) => Err(error.context(&self.title)),
+        }
     }
 }
 
@@ -87,7 +91,9 @@ end $body$",
 /// the last statement of one that was killed.
 pub(super) async fn lock_adoptions(session: &mut Session) -> Result<()> {
     advisory_locks::acquire_adoption_lock(session).await?;
-    // If this process is killed, its statement then ends soon. Not every platform has this setting.
+
+    // With this setting, the server ends a long statement soon after this process is killed. An
+    // error is ignored, because not every platform has the setting.
     let check = sql!("select set_config('client_connection_check_interval', '5s', false)");
     let _ = session.fetch_value::<String>(&Role::Login, check).await;
     Ok(())

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::service::{
     inbox::{Bound, Day, Identifier, PartitionBy, QualifiedName, Range},
-    inspect::{Inbox, Parent, ReplicaIdentity},
+    inspect::{Inbox, Index, Key, Parent, ReplicaIdentity},
     plan::Target,
     postgres::{
         Part, Sql,
@@ -43,23 +43,17 @@ pub(super) struct Switch<'a> {
 impl Switch<'_> {
     /// The steps that are left.
     pub(super) fn steps(&self) -> Vec<AdoptionStep> {
-        let Source {
-            leaves, progress, ..
-        } = self.source;
-        let mut steps = Vec::from_iter(leaves.iter().flat_map(|leaf| self.index(leaf)));
-        if self.is_guarded() && progress.is_none() {
-            steps.push(self.add_column());
+        let mut steps = Vec::new();
+        for leaf in &self.source.leaves {
+            steps.extend(self.index_key(leaf));
         }
-        if self.is_guarded() && progress.is_none_or(|progress| !progress.is_validated) {
-            let validate = sql!(
-                "alter table {table} validate constraint inboxd_adopt",
-                table = self.table.name
-            );
-            steps.push(AdoptionStep::online(
-                "read the old rows once",
-                self.table,
-                Part::Transaction(vec![validate]),
-            ));
+
+        if self.is_guarded() {
+            match self.source.progress {
+                None => steps.extend([self.add_column(), self.validate()]),
+                Some(progress) if !progress.is_validated => steps.push(self.validate()),
+                Some(_) => {}
+            }
         }
         steps.push(self.switch());
         steps
@@ -71,39 +65,57 @@ impl Switch<'_> {
 
     /// The `inbox_day` of all rows of the old table.
     fn old_day(&self) -> Day {
-        let new = self
-            .today
-            .plus(if self.source.is_partitioned { -1 } else { 1 });
-        self.source.progress.map_or(new, |progress| progress.day)
+        match self.source.progress {
+            Some(progress) => progress.day,
+            None if self.source.is_partitioned => self.today.plus(-1),
+            None => self.today.plus(1),
+        }
     }
 
-    /// The guard searches each partition by the key.
-    fn index(&self, leaf: &Leaf) -> Vec<AdoptionStep> {
+    /// The first day that takes new rows after the switch.
+    fn first_open_day(&self) -> Day {
+        if self.source.is_partitioned {
+            self.today.max(self.old_day().plus(1))
+        } else {
+            self.old_day()
+        }
+    }
+
+    /// Builds an index on the key unless the leaf has one. The guard searches each leaf by the key.
+    fn index_key(&self, leaf: &Leaf) -> Vec<AdoptionStep> {
         let key = &self.inbox.key;
-        let on_key = leaf.indexes.iter().filter(|index| {
-            let first = index.columns.get(..key.columns.len()).unwrap_or_default();
-            key.is_within(first)
-                && !(index.has_other_equality || index.is_partial || index.has_expressions)
-        });
-        if on_key.clone().any(|index| index.is_valid) {
+        let existing: Vec<&Index> = leaf
+            .indexes
+            .iter()
+            .filter(|index| can_search_by(index, key))
+            .collect();
+        if existing.iter().any(|index| index.is_valid) {
             return Vec::new();
         }
-        let step =
-            |title, statement| AdoptionStep::online(title, self.table, Part::Standalone(statement));
-        let drop_invalid = on_key.map(|index| {
-            step(
-                format!("drop the unfinished index {}", index.name),
-                sql!("drop index concurrently {index}", index = index.name),
-            )
-        });
+
+        let mut steps = Vec::new();
+        for index in existing {
+            let drop = sql!("drop index concurrently {index}", index = index.name);
+            let title = format!("drop the unfinished index {}", index.name);
+            steps.push(AdoptionStep::online(
+                title,
+                self.table,
+                Part::Standalone(drop),
+            ));
+        }
+
         let create = sql!(
             "create index concurrently on {leaf} ({key})",
             leaf = leaf.name,
             key = key.names()
         );
-        drop_invalid
-            .chain([step(format!("index the key of {}", leaf.name), create)])
-            .collect()
+        let title = format!("index the key of {}", leaf.name);
+        steps.push(AdoptionStep::online(
+            title,
+            self.table,
+            Part::Standalone(create),
+        ));
+        steps
     }
 
     fn add_column(&self) -> AdoptionStep {
@@ -124,52 +136,38 @@ impl Switch<'_> {
         )
     }
 
+    /// Validates the check on `inbox_day`, so that the attach need not read the rows under a lock.
+    fn validate(&self) -> AdoptionStep {
+        let validate = sql!(
+            "alter table {table} validate constraint inboxd_adopt",
+            table = self.table.name
+        );
+        AdoptionStep::online(
+            "read the old rows once",
+            self.table,
+            Part::Transaction(vec![validate]),
+        )
+    }
+
+    /// The last step, in which the inbox takes the place of the table.
     fn switch(&self) -> AdoptionStep {
-        let (inbox, old) = (self.inbox, self.inbox.object_names().adopted());
-        let old_end = self.old_day().plus(1);
-        let first_open = if self.source.is_partitioned {
-            self.today.max(old_end)
-        } else {
-            self.old_day()
-        };
+        let inbox = self.inbox;
+        let old = inbox.object_names().adopted();
+
         let mut before = vec![inboxes::delete(inbox.name()), inboxes::save(&inbox.stored)];
-        let mut locked = [
-            statements(&self.definitions.drop_properties),
-            self.replace_table(&old),
-            statements(&self.definitions.indexes_and_foreign_keys),
-            self.attach(&old, old_end),
-            statements(&self.definitions.properties),
-            comments::store_policy(inbox),
-            triggers::create_ctid_check(inbox),
-        ]
-        .concat();
         before.extend(triggers::create_change_function(inbox));
-        locked.extend(triggers::create_on_day(inbox, &old));
         if self.is_guarded() {
-            before.extend(guard::create(inbox, first_open));
-            locked.push(sql!(
-                "alter table {old} drop constraint inboxd_adopt, alter inbox_day drop default",
-                old
-            ));
-            locked.push(guard::triggers(inbox));
+            before.extend(guard::create(inbox, self.first_open_day()));
         }
-        if self.is_guarded() && !self.source.is_partitioned {
-            // This comment follows the inbox through dumps, and ends with it.
-            locked.push(sql!(
-                "comment on trigger inboxd_guard on {inbox} is {original}",
-                inbox = inbox.name(),
-                original = format!("Before the adoption: {}", self.original),
-            ));
-        }
-        if self.source.is_partitioned {
-            locked.extend(partitions::create_day(inbox, first_open));
-        }
+
         let title = format!(
             "make {} an inbox, with the old table as its partition {old}",
             inbox.name()
         );
+        let locked = self.switch_under_lock(&old);
         let mut step =
             AdoptionStep::exclusive(title, self.table, self.lock_timeout, before, locked);
+
         for membership in &self.source.memberships {
             let name = &membership.publication;
             step.script.as_login.extend([
@@ -180,13 +178,47 @@ impl Switch<'_> {
         step
     }
 
-    /// Makes the old table the partition for all days before `end`.
-    fn attach(&self, old: &QualifiedName, end: Day) -> Vec<Sql> {
+    /// The statements of the switch that inserts wait for. `old` is the old table's new name.
+    fn switch_under_lock(&self, old: &QualifiedName) -> Vec<Sql> {
+        let inbox = self.inbox;
+        let mut locked = statements(&self.definitions.drop_properties);
+        locked.extend(self.set_identity_of_leaves());
+        locked.extend(self.replace_table(old));
+        locked.extend(statements(&self.definitions.indexes_and_foreign_keys));
+        locked.extend(self.attach(old));
+        locked.extend(statements(&self.definitions.properties));
+        locked.extend(comments::store_policy(inbox));
+        locked.extend(triggers::create_ctid_check(inbox));
+        locked.extend(triggers::create_on_day(inbox, old));
+
+        if self.is_guarded() {
+            locked.push(sql!(
+                "alter table {old} drop constraint inboxd_adopt, alter inbox_day drop default",
+                old
+            ));
+            locked.push(guard::triggers(inbox));
+        }
+
+        if self.source.is_partitioned {
+            locked.extend(partitions::create_day(inbox, self.first_open_day()));
+        } else if self.is_guarded() {
+            // This comment follows the inbox through dumps, and ends with it.
+            locked.push(sql!(
+                "comment on trigger inboxd_guard on {inbox} is {original}",
+                inbox = inbox.name(),
+                original = format!("Before the adoption: {}", self.original),
+            ));
+        }
+        locked
+    }
+
+    /// Makes the old table the partition for all days up to its own.
+    fn attach(&self, old: &QualifiedName) -> Vec<Sql> {
         let target = Target {
             partition: old.clone(),
             range: Range {
                 from: Bound::Min,
-                to: Bound::At(end.start()),
+                to: Bound::At(self.old_day().end()),
             },
         };
         vec![
@@ -195,50 +227,86 @@ impl Switch<'_> {
         ]
     }
 
-    /// Puts an empty partitioned table in the place of the old one.
-    fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
-        let (table, in_transit) = (&self.table.name, self.table.name.sibling(IN_TRANSIT));
-        // Logical replication sees a move as a delete, for which it needs an identity.
-        let identity = if self.is_guarded() {
+    /// The inbox's replica identity. Logical replication sees a move as a delete, which needs one.
+    fn replica_identity(&self) -> ReplicaIdentity {
+        if self.is_guarded() {
             self.inbox.parent.needed_identity()
         } else {
             self.table.replica_identity
-        };
-        let all_need_full = identity == ReplicaIdentity::Full
-            && self.inbox.parent.identity_of_day(true) == identity;
-        let leaves = self.source.leaves.iter();
-        let without_identity = leaves.filter(|leaf| all_need_full || !leaf.has_replica_identity);
-        let make_full = |leaf: &Leaf| alter::replica_identity(&leaf.name, ReplicaIdentity::Full);
-        let mut statements = Vec::from_iter(without_identity.map(make_full));
-        let tablespace = self.table.tablespace.as_ref();
-        let tablespace = tablespace.map(|name| sql!(" tablespace {name}", name));
-        statements.extend([
+        }
+    }
+
+    /// Sets `replica identity full` on the leaves that have no identity, or on all of them if the
+    /// inbox needs that.
+    fn set_identity_of_leaves(&self) -> Vec<Sql> {
+        let has_index = true;
+        let all_need_full = self.replica_identity() == ReplicaIdentity::Full
+            && self.inbox.parent.identity_of_day(has_index) == ReplicaIdentity::Full;
+        self.source
+            .leaves
+            .iter()
+            .filter(|leaf| all_need_full || !leaf.has_replica_identity)
+            .map(|leaf| alter::replica_identity(&leaf.name, ReplicaIdentity::Full))
+            .collect()
+    }
+
+    /// Puts an empty partitioned table in the place of the old one, which gets the name `old`.
+    fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
+        let table = &self.table.name;
+        let in_transit = table.sibling(IN_TRANSIT);
+        let mut statements = vec![
             rename(table, &in_transit),
-            sql!(
-                "create table {table} (
-  like {in_transit} including all excluding indexes excluding identity excluding statistics
-) partition by range ({column}){tablespace}",
-                table,
-                in_transit,
-                column = self.inbox.parent.range_column,
-                tablespace = tablespace.unwrap_or_default(),
-            ),
-            alter::replica_identity(table, identity),
+            self.create_parent(&in_transit),
+            alter::replica_identity(table, self.replica_identity()),
             grants::revoke_all_on_relations(&[table]),
             move_sequences(&in_transit, table),
             rename(&in_transit, old),
-            if self.is_guarded() {
-                sql!("alter table {table} drop constraint inboxd_adopt", table)
-            } else {
-                sql!(
-                    "alter table {table} add primary key ({key})",
-                    table,
-                    key = self.inbox.key.names()
-                )
-            },
-        ]);
+        ];
+
+        if self.is_guarded() {
+            // The new table has copied this check, which only the old one needs.
+            statements.push(sql!(
+                "alter table {table} drop constraint inboxd_adopt",
+                table
+            ));
+        } else {
+            let key = self.inbox.key.names();
+            statements.push(sql!(
+                "alter table {table} add primary key ({key})",
+                table,
+                key
+            ));
+        }
         statements
     }
+
+    /// Creates the partitioned table, with the columns and the checks of `model`.
+    fn create_parent(&self, model: &QualifiedName) -> Sql {
+        let tablespace = match &self.table.tablespace {
+            Some(name) => sql!(" tablespace {name}", name),
+            None => Sql::default(),
+        };
+        sql!(
+            "create table {table} (
+  like {model} including all excluding indexes excluding identity excluding statistics
+) partition by range ({column}){tablespace}",
+            table = self.table.name,
+            model,
+            column = self.inbox.parent.range_column,
+            tablespace,
+        )
+    }
+}
+
+/// Whether the index begins with the columns of the key, and compares them as the guard does.
+fn can_search_by(index: &Index, key: &Key) -> bool {
+    if index.has_other_equality || index.is_partial || index.has_expressions {
+        return false;
+    }
+    index
+        .columns
+        .get(..key.columns.len())
+        .is_some_and(|leading| key.is_within(leading))
 }
 
 /// Gives a table another name, and another schema if that differs. Its indexes move with it.
@@ -259,6 +327,7 @@ pub(super) fn rename(from: &QualifiedName, to: &QualifiedName) -> Sql {
     )
 }
 
+/// Hands the sequences of serial and identity columns over to another table.
 pub(super) fn move_sequences(from: &QualifiedName, to: &QualifiedName) -> Sql {
     sql!(
         sql_file!("adopt/move_sequences"),

@@ -4,7 +4,7 @@
 use super::{
     choose_key::{candidates, is_filled_by_database},
     facts::Source,
-    report::{Finding, Severity::Warning},
+    report::Finding,
 };
 use crate::service::{
     format,
@@ -21,7 +21,7 @@ pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     for index in candidates(source) {
         if !inbox.key.is_within(&index.columns) {
-            found.push(Warning.finding(
+            found.push(Finding::warning(
                 format!(
                     "the unique key {} will hold within a day only",
                     index.name.name
@@ -29,12 +29,13 @@ pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
                 "Make sure that nothing relies on it to refuse a value of an earlier day",
             ));
         } else if is_filled_by_database(&index, &inbox.parent) {
-            found.push(Warning.finding(
+            found.push(Finding::warning(
                 "the key has a default, so only inserts that give its value are deduplicated",
                 "Make sure that consumers insert the id of the message",
             ));
         }
     }
+
     if source.is_partitioned {
         let remedy = if source.has_partman {
             "Delete its row in pg_partman's part_config first, or run_maintenance() will fail"
@@ -42,11 +43,12 @@ pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
             "Stop whatever creates and drops its partitions"
         };
         let cause = "it has partitions of its own, which an undo does not bring back";
-        found.push(Warning.finding(cause, remedy));
+        found.push(Finding::warning(cause, remedy));
     }
+
     for time in &source.time_columns {
         if !inbox.key.names().contains(time) {
-            found.push(Warning.finding(
+            found.push(Finding::warning(
                 format!("{time} is not part of the key"),
                 "Make sure that a row which differs only in it is a duplicate",
             ));
@@ -67,19 +69,24 @@ pub(super) fn of_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
         };
         let cause = "its rows are updated, and an update does not renew a row: it expires with \
                      the day of its insert";
-        found.push(Warning.finding(cause, remedy));
+        found.push(Finding::warning(cause, remedy));
     }
+
     if source.is_rails && inbox.partition_by == PartitionBy::InboxDay {
-        found.push(Warning.finding(
+        found.push(Finding::warning(
             "this is a Rails database, where `insert(row).any?` would skip every message",
             "Set `self.primary_key` and `self.ignored_columns = [\"inbox_day\"]`, and use \
              `create!` with a rescue of `RecordNotUnique`: see docs/orms.md",
         ));
     }
+
     for (name, risk) in risky_publications(inbox) {
-        let mut refused = source.memberships.iter().filter(|one| !one.is_via_root);
-        if refused.all(|membership| membership.publication != *name) {
-            found.push(Warning.finding(
+        let is_reported_as_change = source
+            .memberships
+            .iter()
+            .any(|membership| membership.publication == *name && !membership.is_via_root);
+        if !is_reported_as_change {
+            found.push(Finding::warning(
                 format!("the publication {name} will not suit a subscriber"),
                 format!("{risk}. docs/replication.md has the remedy"),
             ));
@@ -88,8 +95,9 @@ pub(super) fn of_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
+/// The consequences of the adoption that need no action.
 pub(super) fn notes(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String> {
-    let (policy, mut notes) = (inbox.policy(), vec![expiry(inbox, "The old table")]);
+    let mut notes = vec![expiry(inbox, "The old table")];
     if source.bytes > LARGE_TABLE_BYTES {
         notes.push(format!(
             "The new days need disk space beside the old table. If that holds one retention, \
@@ -97,6 +105,7 @@ pub(super) fn notes(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec
             format::bytes(source.bytes)
         ));
     }
+
     if inbox.partition_by == PartitionBy::InboxDay {
         notes.extend(of_guard(inbox, source, server));
     } else if let Some(id) = &inbox.parent.range_column {
@@ -104,6 +113,7 @@ pub(super) fn notes(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec
             "It is partitioned by the time in {id}, which must be a UUIDv7. There is no --undo."
         ));
     }
+
     if !inbox.parent.related_tables.is_empty() {
         notes.push(format!(
             "Because of a foreign key, creating or removing a day locks {} for up to 100 ms.",
@@ -112,7 +122,7 @@ pub(super) fn notes(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec
     }
     notes.push(format!(
         "`pg_dump -n` needs the schemas {} and inboxd too.",
-        policy.partition_schema
+        inbox.policy().partition_schema
     ));
     notes
 }
@@ -124,7 +134,12 @@ fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String>
          A prepared `select *` fails until it is prepared again."
             .to_owned(),
     ];
-    let keys = Vec::from_iter(source.unique_indexes.iter().map(|index| &index.name.name));
+
+    let keys: Vec<&String> = source
+        .unique_indexes
+        .iter()
+        .map(|index| &index.name.name)
+        .collect();
     if !keys.is_empty() {
         notes.push(format!(
             "Each day has its own keys, so the table loses {}. A duplicate raises 23505 with \
@@ -133,6 +148,7 @@ fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String>
             format::list(&keys)
         ));
     }
+
     if let Some(days) = inbox.policy().partition_count() {
         notes.push(format!(
             "A `select` by the key needs {days} index lookups in place of one, one for each day. \
@@ -147,16 +163,18 @@ fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String>
     notes
 }
 
-pub(super) fn expiry(inbox: &Inbox, table: &str) -> String {
+/// The note on when messages are removed. `subject` names the table that holds the existing rows.
+pub(super) fn expiry(inbox: &Inbox, subject: &str) -> String {
+    let Some(retention) = inbox.policy().retention else {
+        return "The retention is unknown, so nothing will expire. Add --retention.".into();
+    };
+    let retention = format::duration(retention);
     let removed = match inbox.policy().on_expiry {
         OnExpiry::Drop => "dropped",
         OnExpiry::Keep => "detached",
     };
-    match inbox.policy().retention.map(format::duration) {
-        None => "The retention is unknown, so nothing will expire. Add --retention.".into(),
-        Some(retention) => format!(
-            "Messages expire after {retention} (--retention), so stop your cleanup job. {table} is \
-             {removed} with all its rows {retention} after it has taken its last one."
-        ),
-    }
+    format!(
+        "Messages expire after {retention} (--retention), so stop your cleanup job. {subject} is \
+         {removed} with all its rows {retention} after it has taken its last one."
+    )
 }

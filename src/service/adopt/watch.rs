@@ -15,12 +15,12 @@ use strum::VariantArray;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    breaking_statements::{Kind, Search, kinds_query},
+    breaking_statements::{BreakingKind, Search, kinds_query},
     report::Report,
     step::AdoptionStep,
 };
 use crate::service::{
-    error::Result,
+    error::{ErrorKind, Result},
     format,
     inbox::{Identifier, QualifiedName},
     inspect::Parent,
@@ -46,9 +46,19 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The trigger's deadline is this much later than the end of the watch, to allow for lock retries.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(60);
 
+/// How often to look whether the session of an interrupted adoption has ended.
+const REMOVAL_ATTEMPTS: u32 = 5;
+
 pub(super) struct Watch<'a> {
     pub(super) table: &'a Parent,
     pub(super) lock_timeout: Duration,
+}
+
+/// The statements that the watch's trigger fires for.
+#[derive(Clone, Copy)]
+enum Events {
+    AllChanges,
+    Inserts,
 }
 
 /// The values of the watch's sequences.
@@ -57,7 +67,22 @@ struct Reading {
     inserts: i64,
     others: i64,
     /// The role that last sent each kind of statement.
-    roles: BTreeMap<Kind, Option<Identifier>>,
+    roles: BTreeMap<BreakingKind, Option<Identifier>>,
+}
+
+/// What a watch has seen since it began.
+#[derive(Default)]
+struct Traffic {
+    elapsed: Duration,
+    inserts: i64,
+    /// The number of updates and deletes.
+    others: i64,
+    /// The value of `elapsed` when the last insert was seen.
+    last_insert: Duration,
+    /// The longest time without an insert, including that before the first and after the last.
+    longest_gap: Duration,
+    /// The statements that would break, with the roles that sent them.
+    breaking: BTreeSet<(Identifier, BreakingKind)>,
 }
 
 impl Watch<'_> {
@@ -71,61 +96,36 @@ impl Watch<'_> {
         length: Option<Duration>,
         progress: &impl Fn(&str),
     ) -> Result<Option<Duration>> {
-        let (may_end_if_idle, mut length) = (length.is_none(), length.unwrap_or(DEFAULT_LENGTH));
-        let seconds = length.as_secs();
-        self.begin(session, "insert or update or delete", length)
-            .await?;
+        let max_length = length.unwrap_or(DEFAULT_LENGTH);
+        self.begin(session, Events::AllChanges, max_length).await?;
         progress(&format!(
-            "watch the consumers' statements for up to {seconds} s (--watch)"
+            "watch the consumers' statements for up to {} s (--watch)",
+            max_length.as_secs()
         ));
-
-        let (start, mut found) = (Instant::now(), BTreeSet::new());
-        let (mut last, mut last_insert, mut last_note) = (Reading::default(), start, start);
-        let mut longest_gap = Duration::ZERO;
-        while start.elapsed() < length {
-            sleep(POLL_INTERVAL).await;
-            let reading = self.read(session).await?;
-            longest_gap = longest_gap.max(last_insert.elapsed());
-            if reading.inserts != last.inserts {
-                last_insert = Instant::now();
-            }
-            let roles = reading
-                .roles
-                .iter()
-                .filter(|(kind, _)| search.breaks(**kind));
-            found.extend(roles.filter_map(|(kind, role)| Some((role.clone()?, *kind))));
-            if !found.is_empty() && !search.is_overridden {
-                length = length.min(start.elapsed() + SHORT_LENGTH);
-            }
-            last = reading;
-            if may_end_if_idle && last.inserts + last.others == 0 && start.elapsed() > SHORT_LENGTH
-            {
-                break;
-            }
-            if last_note.elapsed() > PROGRESS_INTERVAL {
-                last_note = Instant::now();
-                progress(&format!("  {}", last.summary(start.elapsed())));
-            }
-        }
-        let watched = start.elapsed();
+        let traffic = self
+            .record_traffic(session, search, length, progress)
+            .await?;
+        // A statement that would break is reported even if the trigger cannot be removed.
         let removal = self.end(session).await;
 
         let mut report = Report::default();
-        report.add(found.iter().map(|(role, kind)| search.in_use(role, *kind)));
+        for (role, kind) in &traffic.breaking {
+            report.add([search.in_use(role, *kind)]);
+        }
         let warnings = report.to_string();
         report.require_ready(format!(
             "{} was not adopted, because these statements would fail.",
             self.table.name
         ))?;
         removal?;
-        let limit = if last.inserts + last.others == 0 {
+
+        let limit = if traffic.is_idle() {
             "So nothing is known about the consumers' statements"
         } else {
             "Jobs that did not run in this time were not checked"
         };
-        progress(format!("  {}. {limit}.\n{warnings}", last.summary(watched)).trim_end());
-        let is_flowing = last.inserts > 0 && longest_gap * 2 <= watched;
-        Ok(is_flowing.then(|| (longest_gap * 4).clamp(PROGRESS_INTERVAL, DEFAULT_LENGTH * 2)))
+        progress(format!("  {}. {limit}.\n{warnings}", traffic.summary()).trim_end());
+        Ok(traffic.max_silence())
     }
 
     /// Returns whether an insert succeeds within `max_silence`.
@@ -135,100 +135,134 @@ impl Watch<'_> {
         max_silence: Duration,
     ) -> Result<bool> {
         // A trigger on updates would also fire for the guard's moves.
-        self.begin(session, "insert", max_silence).await?;
-        let (deadline, mut has_insert) = (Instant::now() + max_silence, false);
+        self.begin(session, Events::Inserts, max_silence).await?;
+
+        let deadline = Instant::now() + max_silence;
+        let mut has_insert = false;
         while !has_insert && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             has_insert = self.read(session).await?.inserts > 0;
         }
+
         self.end(session).await?;
         Ok(has_insert)
     }
 
-    async fn begin(
+    /// Reads the watch's sequences until its time is up.
+    async fn record_traffic(
         &self,
         session: &mut Session,
-        events: &'static str,
-        length: Duration,
-    ) -> Result<()> {
-        let (table, function) = (&self.table.name, self.table.name.sibling(NAME));
-        let sequences = self.sequences();
-        let mut before = vec![sql!("drop sequence if exists {sequences}", sequences)];
-        before.extend(
-            sequences
-                .iter()
-                .map(|name| sql!("create sequence {name}", name)),
-        );
-        before.extend([
-            grants::revoke_all_on_relations(&Vec::from_iter(&sequences)),
-            sql!(
-                sql_file!("adopt/watch"),
-                function,
-                schema = table.schema,
-                breaking_kinds = kinds_query(table),
-            ),
-            grants::revoke_all_on_function(&function, ""),
-        ]);
+        search: &Search<'_>,
+        length: Option<Duration>,
+        progress: &impl Fn(&str),
+    ) -> Result<Traffic> {
+        let start = Instant::now();
+        let mut end = length.unwrap_or(DEFAULT_LENGTH);
+        let mut next_note = PROGRESS_INTERVAL;
+        let mut traffic = Traffic::default();
+        while traffic.elapsed < end {
+            sleep(POLL_INTERVAL).await;
+            let reading = self.read(session).await?;
+            traffic.add(reading, start.elapsed(), search);
+
+            if !traffic.breaking.is_empty() && !search.is_overridden {
+                end = end.min(traffic.elapsed + SHORT_LENGTH);
+            }
+            if length.is_none() && traffic.is_idle() && traffic.elapsed > SHORT_LENGTH {
+                break;
+            }
+            if traffic.elapsed > next_note {
+                progress(&format!("  {}", traffic.summary()));
+                next_note = traffic.elapsed + PROGRESS_INTERVAL;
+            }
+        }
+        Ok(traffic)
+    }
+
+    /// Installs the trigger. It switches itself off a little after `length`.
+    async fn begin(&self, session: &mut Session, events: Events, length: Duration) -> Result<()> {
+        let now = catalog::server_state(session).await?.now;
+        let events = match events {
+            Events::AllChanges => sql!("insert or update or delete"),
+            Events::Inserts => sql!("insert"),
+        };
         let trigger = sql!(
             "create or replace trigger inboxd_watch after {events} on {table}
 when (clock_timestamp() < {deadline}) execute function {function}()",
-            events = Sql::fixed(events),
-            table,
-            deadline = catalog::server_state(session).await?.now + length + DEADLINE_MARGIN,
-            function,
+            events,
+            table = self.table.name,
+            deadline = now + length + DEADLINE_MARGIN,
+            function = self.function(),
         );
+
         let step = AdoptionStep::exclusive(
             "begin the watch",
             self.table,
             self.lock_timeout,
-            before,
+            self.create_objects(),
             vec![trigger],
         );
         step.apply(session, self.table).await
     }
 
+    /// Creates the trigger's function, and the sequences in which it counts.
+    fn create_objects(&self) -> Vec<Sql> {
+        let table = &self.table.name;
+        let function = self.function();
+        let sequences = self.sequences();
+
+        let mut statements = vec![sql!("drop sequence if exists {sequences}", sequences)];
+        for name in &sequences {
+            statements.push(sql!("create sequence {name}", name));
+        }
+        let names: Vec<&QualifiedName> = sequences.iter().collect();
+        statements.push(grants::revoke_all_on_relations(&names));
+
+        statements.push(sql!(
+            sql_file!("adopt/watch"),
+            function,
+            schema = table.schema,
+            breaking_kinds = kinds_query(table),
+        ));
+        statements.push(grants::revoke_all_on_function(&function, ""));
+        statements
+    }
+
     async fn read(&self, session: &mut Session) -> Result<Reading> {
-        let value = |name| {
-            let sequence = self.sequence(name).quoted();
-            sql!("pg_sequence_last_value({sequence})", sequence)
-        };
-        let role = |kind: &Kind| {
+        let mut roles = Vec::new();
+        for kind in BreakingKind::VARIANTS {
             let name: &str = kind.into();
-            sql!(
-                "{name}, pg_get_userbyid({oid}::oid)",
-                name,
-                oid = value(name)
-            )
-        };
+            let oid = self.last_value(name);
+            roles.push(sql!("{name}, pg_get_userbyid({oid}::oid)", name, oid));
+        }
+
         let query = sql!(
             "select coalesce({inserts}, 0) as inserts, coalesce({others}, 0) as others,
                json_build_object({roles}) as roles",
-            inserts = value("inserts"),
-            others = value("others"),
-            roles = Vec::from_iter(Kind::VARIANTS.iter().map(role)),
+            inserts = self.last_value("inserts"),
+            others = self.last_value("others"),
+            roles,
         );
-        session
-            .fetch_one(&Role::owner(&self.table.owner), query)
-            .await
+        let owner = Role::owner(&self.table.owner);
+        session.fetch_one(&owner, query).await
     }
 
+    /// Removes the trigger, its function and its sequences.
     async fn end(&self, session: &mut Session) -> Result<()> {
-        let remove = sql!(
-            "drop trigger if exists inboxd_watch on {table};
-drop function if exists {function}();\ndrop sequence if exists {sequences}",
-            table = self.table.name,
-            function = self.table.name.sibling(NAME),
-            sequences = self.sequences(),
-        );
-        let title = format!("remove the watch from {}", self.table.name);
-        let step = AdoptionStep::exclusive(
-            title,
-            self.table,
-            self.lock_timeout,
-            Vec::new(),
-            vec![remove],
-        );
+        let table = &self.table.name;
+        let remove = vec![
+            sql!("drop trigger if exists inboxd_watch on {table}", table),
+            sql!("drop function if exists {name}()", name = self.function()),
+            sql!("drop sequence if exists {names}", names = self.sequences()),
+        ];
+        let title = format!("remove the watch from {table}");
+        let step =
+            AdoptionStep::exclusive(title, self.table, self.lock_timeout, Vec::new(), remove);
         step.apply(session, self.table).await
+    }
+
+    fn function(&self) -> QualifiedName {
+        self.table.name.sibling(NAME)
     }
 
     fn sequence(&self, name: &str) -> QualifiedName {
@@ -236,55 +270,99 @@ drop function if exists {function}();\ndrop sequence if exists {sequences}",
     }
 
     fn sequences(&self) -> Vec<QualifiedName> {
-        let kinds = Kind::VARIANTS.iter().map(|kind| kind.into());
-        let names = kinds.chain(["inserts", "others"]);
-        names.map(|name| self.sequence(name)).collect()
+        let mut sequences = Vec::new();
+        for kind in BreakingKind::VARIANTS {
+            sequences.push(self.sequence(kind.into()));
+        }
+        sequences.push(self.sequence("inserts"));
+        sequences.push(self.sequence("others"));
+        sequences
+    }
+
+    fn last_value(&self, name: &str) -> Sql {
+        let sequence = self.sequence(name).quoted();
+        sql!("pg_sequence_last_value({sequence})", sequence)
     }
 }
 
-impl Reading {
+impl Traffic {
+    /// Adds a reading that was taken `elapsed` after the start of the watch.
+    fn add(&mut self, reading: Reading, elapsed: Duration, search: &Search<'_>) {
+        self.elapsed = elapsed;
+        self.longest_gap = self.longest_gap.max(elapsed - self.last_insert);
+        if reading.inserts != self.inserts {
+            self.last_insert = elapsed;
+        }
+        self.inserts = reading.inserts;
+        self.others = reading.others;
+
+        for (kind, role) in reading.roles {
+            if let Some(role) = role
+                && search.breaks(kind)
+            {
+                self.breaking.insert((role, kind));
+            }
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.inserts == 0 && self.others == 0
+    }
+
+    /// How long a silence would mean that inserts have stopped. `None` if they were not flowing.
+    fn max_silence(&self) -> Option<Duration> {
+        if self.inserts == 0 || self.longest_gap * 2 > self.elapsed {
+            return None;
+        }
+        Some((self.longest_gap * 4).clamp(PROGRESS_INTERVAL, DEFAULT_LENGTH * 2))
+    }
+
     /// `15 s: 1200 inserts, 3 updates or deletes`
-    fn summary(&self, elapsed: Duration) -> String {
-        let (seconds, inserts) = (elapsed.as_secs(), format::count(self.inserts, "insert"));
-        format!("{seconds} s: {inserts}, {} updates or deletes", self.others)
+    fn summary(&self) -> String {
+        format!(
+            "{} s: {}, {} updates or deletes",
+            self.elapsed.as_secs(),
+            format::count(self.inserts, "insert"),
+            self.others
+        )
     }
 }
 
 /// Removes the watches of killed adoptions. The session must have the adoption lock.
 pub(super) async fn remove_all(session: &mut Session, lock_timeout: Duration) -> Result<()> {
     for name in watched_tables(session).await? {
-        let table = &catalog::table(session, &name).await?;
-        Watch {
-            table,
+        let table = catalog::table(session, &name).await?;
+        let watch = Watch {
+            table: &table,
             lock_timeout,
-        }
-        .end(session)
-        .await?;
+        };
+        watch.end(session).await?;
     }
     Ok(())
 }
 
 /// Removes the watch of an adoption that was interrupted, but not that of one which is running.
 pub(crate) async fn remove_abandoned_watch(database: &Database) {
-    let remove = async {
-        let session = &mut database.connect().await?;
-        // The session of an adoption that was interrupted just now needs a moment to end.
-        for _ in 0..5 {
-            if watched_tables(session).await?.is_empty() {
-                break;
-            } else if advisory_locks::try_adoption_lock(session).await? {
-                return remove_all(session, SHORT_LOCK_TIMEOUT).await;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    };
-    match remove.await {
-        Err(error) if error.kind != crate::service::error::ErrorKind::Unreachable => {
-            tracing::warn!("{error}")
-        }
-        _ => {}
+    if let Err(error) = remove_unless_adopting(database).await
+        && error.kind != ErrorKind::Unreachable
+    {
+        tracing::warn!("{error}");
     }
+}
+
+async fn remove_unless_adopting(database: &Database) -> Result<()> {
+    let mut session = database.connect().await?;
+    // The session of an adoption that was interrupted just now needs a moment to end.
+    for _ in 0..REMOVAL_ATTEMPTS {
+        if watched_tables(&mut session).await?.is_empty() {
+            return Ok(());
+        }
+        if advisory_locks::try_adoption_lock(&mut session).await? {
+            return remove_all(&mut session, SHORT_LOCK_TIMEOUT).await;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn watched_tables(session: &mut Session) -> Result<Vec<QualifiedName>> {

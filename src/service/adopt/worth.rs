@@ -11,6 +11,8 @@ use crate::service::{
     postgres::{Session, sql_file},
 };
 
+const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+
 const MANY_ROWS_PER_DAY: i64 = 1_000_000;
 const MANY_ROWS: i64 = 10_000_000;
 
@@ -29,7 +31,7 @@ struct Usage {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
+pub(crate) enum Recommendation {
     #[strum(to_string = "No: at this size you do not need inboxd.")]
     No,
     #[strum(to_string = "Yes, if the cleanup, the vacuum or the WAL of this table is in your way.")]
@@ -40,7 +42,8 @@ pub(crate) enum Answer {
 
 #[derive(Serialize)]
 pub(crate) struct Worth {
-    pub(crate) answer: Answer,
+    #[serde(rename = "answer")]
+    pub(crate) recommendation: Recommendation,
     pub(crate) reasons: Vec<String>,
 }
 
@@ -54,9 +57,10 @@ pub(super) async fn assess(
     if source.is_partitioned || !source.is_standalone {
         return Ok(None);
     }
+
     let usage = session.describe(sql_file!("catalog/usage"), table).await?;
     let retention = Policy::default().with(settings).retention;
-    let days = retention.map_or(1, |time| time.as_secs().div_ceil(86_400));
+    let days = retention.map_or(1, |time| time.as_secs().div_ceil(SECONDS_PER_DAY));
     Ok(Some(weigh(usage, days.cast_signed())))
 }
 
@@ -64,25 +68,34 @@ pub(super) async fn assess(
 /// rows do not count, because one `delete` would remove them for good.
 fn weigh(usage: Usage, retention_days: i64) -> Worth {
     let per_day = usage.rows_per_day.unwrap_or(usage.rows / retention_days);
+    let per_retention = per_day * retention_days;
     let size = format!(
         "The table has about {}. That is {} a day, or {} in {}.",
         format::count(round_number(usage.rows), "row"),
         round_number(per_day),
-        round_number(per_day * retention_days),
+        round_number(per_retention),
         format::count(retention_days, "day"),
     );
-    let (answer, reasons) = if per_day >= MANY_ROWS_PER_DAY || per_day * retention_days >= MANY_ROWS
-    {
+
+    if per_day >= MANY_ROWS_PER_DAY || per_retention >= MANY_ROWS {
         let costs = "docs/performance.md shows what an inbox saves, and what it costs.";
-        (Answer::Yes, vec![size, costs.into()])
+        Worth {
+            recommendation: Recommendation::Yes,
+            reasons: vec![size, costs.into()],
+        }
     } else if usage.is_analyzed || usage.table_bytes < SMALL_TABLE_BYTES {
         let advice =
             "A nightly DELETE is simpler, and inserts are faster: see docs/alternatives.md.";
-        (Answer::No, vec![size, advice.into()])
+        Worth {
+            recommendation: Recommendation::No,
+            reasons: vec![size, advice.into()],
+        }
     } else {
-        (Answer::Unknown, Vec::new())
-    };
-    Worth { answer, reasons }
+        Worth {
+            recommendation: Recommendation::Unknown,
+            reasons: Vec::new(),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -91,14 +104,14 @@ mod tests {
 
     #[test]
     fn the_answer_follows_from_the_rate_the_retention_and_the_statistics() {
-        for (rows, rows_per_day, days, is_analyzed, answer) in [
-            (0, None, 7, true, Answer::No),
-            (50_000_000, Some(999_999), 7, true, Answer::No),
-            (1_000_000, Some(1_000_000), 7, true, Answer::Yes),
-            (1_000_000, Some(200_000), 50, true, Answer::Yes),
-            (7_000_000, None, 7, true, Answer::Yes),
-            (7_000_000, None, 30, true, Answer::No),
-            (0, None, 7, false, Answer::Unknown),
+        for (rows, rows_per_day, days, is_analyzed, expected) in [
+            (0, None, 7, true, Recommendation::No),
+            (50_000_000, Some(999_999), 7, true, Recommendation::No),
+            (1_000_000, Some(1_000_000), 7, true, Recommendation::Yes),
+            (1_000_000, Some(200_000), 50, true, Recommendation::Yes),
+            (7_000_000, None, 7, true, Recommendation::Yes),
+            (7_000_000, None, 30, true, Recommendation::No),
+            (0, None, 7, false, Recommendation::Unknown),
         ] {
             let usage = Usage {
                 rows,
@@ -106,7 +119,8 @@ mod tests {
                 table_bytes: 4_000_000_000,
                 rows_per_day,
             };
-            assert_eq!(weigh(usage, days).answer, answer, "{rows} in {days} days");
+            let worth = weigh(usage, days);
+            assert_eq!(worth.recommendation, expected, "{rows} in {days} days");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `inboxd adopt` on the command line: it explains, asks, and shows its progress.
 
-use std::{fmt::Write, io::IsTerminal, time::Duration};
+use std::{io::IsTerminal, time::Duration};
 
 use anyhow::{Result, bail, ensure};
 use serde_json::json;
@@ -12,7 +12,7 @@ use super::{
     print::{Output, print_note},
 };
 use crate::service::{
-    adopt::{Adoption, AdoptionPlan, Answer, Report, Undo, step_progress},
+    adopt::{Adoption, AdoptionPlan, Readiness, Report, Undo, step_progress},
     format,
     inbox::QualifiedName,
     postgres::{Session, catalog},
@@ -22,22 +22,24 @@ use crate::service::{
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -> Result<Output> {
-    let session = &mut context.database.connect().await?;
-    let (mut output, answer) = if options.undo {
+    let mut session = context.database.connect().await?;
+    let (mut output, is_ready) = if options.undo {
         let undo = undo_of(context, options).await?;
-        let report = undo.look(session).await?;
-        (
-            Output::new(&report, explain_undo(&undo.name, &report))?,
-            report.answer,
-        )
+        let report = undo.look(&mut session).await?;
+        let text = explain_undo(&undo.name, &report);
+        (Output::new(&report, text)?, report.is_ready())
     } else {
-        let adoption = adoption(context, options).await?;
-        let plan = adoption.look(session, false).await?;
-        let text = explain(&adoption, &plan, options.sql);
-        (Output::new(&plan, text)?, plan.report.answer)
+        let adoption = adoption_of(context, options).await?;
+        let plan = adoption.dry_run(&mut session).await?;
+        let text = explain(&adoption, &plan, options);
+        (Output::new(&plan, text)?, plan.report.is_ready())
     };
-    if answer != Answer::Ready {
-        ensure!(is_json, "{}", output.text.trim_end());
+
+    if !is_ready {
+        // JSON stays on standard output, so that a script can read the findings.
+        if !is_json {
+            bail!("{}", output.text.trim_end());
+        }
         output.exit_code = exit_code::ERROR;
     }
     Ok(output)
@@ -45,22 +47,24 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
 
 /// Returns the context for the run that must follow, which is limited to the new inbox.
 pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Context> {
-    let adoption = adoption(context, options).await?;
-    let will_watch = options.watch != Some(Duration::ZERO);
+    let adoption = adoption_of(context, options).await?;
     let plan = adoption
-        .look(&mut context.database.connect().await?, will_watch)
+        .look(&mut context.database.connect().await?)
         .await?;
-    let text = explain(&adoption, &plan, false);
-    ensure!(plan.report.answer == Answer::Ready, "{}", text.trim_end());
+    let text = explain(&adoption, &plan, options);
+    ensure!(plan.report.is_ready(), "{}", text.trim_end());
+
     print_note(text);
     if !options.yes && !plan.steps.is_empty() {
         confirm(format!("Adopt {}?", adoption.name)).await?;
     }
-    let session = &mut context.database.connect().await?;
+
+    let mut session = context.database.connect().await?;
     let progress = tokio::spawn(show_progress(context.database.connect().await?));
-    let result = adoption.apply(session, note).await;
+    let result = adoption.apply(&mut session, note).await;
     progress.abort();
     result?;
+
     Ok(context.clone().limited_to(Some(adoption.name)))
 }
 
@@ -69,16 +73,18 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     let undo = undo_of(context, options).await?;
     let name = &undo.name;
     control_schema::restore(&mut context.database.connect().await?, &context.stop).await?;
+
     note("check whether all rows fit into one table");
     let report = undo.look(&mut context.database.connect().await?).await?;
     let text = explain_undo(name, &report);
-    ensure!(report.answer == Answer::Ready, "{}", text.trim_end());
+    ensure!(report.is_ready(), "{}", text.trim_end());
     if !report.notes.is_empty() {
         print_note(text);
         if !options.yes && std::io::stdin().is_terminal() {
             confirm(format!("Make {name} an ordinary table?")).await?;
         }
     }
+
     let has_changed = undo
         .apply(&mut context.database.connect().await?, note)
         .await?;
@@ -102,11 +108,12 @@ pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<Co
 
 /// The one table that the settings name, or else `public.inbox`.
 async fn table(context: &Context) -> Result<QualifiedName> {
-    match &context.scope.named_tables()[..] {
+    match context.scope.named_tables().as_slice() {
         [name] => Ok(name.clone()),
         [] => {
             let name = QualifiedName::default_inbox();
-            let table = catalog::find_table(&mut context.database.connect().await?, &name).await?;
+            let mut session = context.database.connect().await?;
+            let table = catalog::find_table(&mut session, &name).await?;
             ensure!(
                 table.is_some(),
                 "there is no table {name}: name yours with --inbox"
@@ -117,7 +124,7 @@ async fn table(context: &Context) -> Result<QualifiedName> {
     }
 }
 
-async fn adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
+async fn adoption_of(context: &Context, options: &Adopt) -> Result<Adoption> {
     let name = table(context).await?;
     Ok(Adoption {
         settings: context.scope.settings_for(&name),
@@ -144,48 +151,59 @@ async fn undo_of(context: &Context, options: &Adopt) -> Result<Undo> {
 }
 
 /// The answer comes first, then the findings, the notes and the steps.
-fn explain(adoption: &Adoption, plan: &AdoptionPlan, with_sql: bool) -> String {
-    let (name, key, report) = (&adoption.name, format::tuple(&plan.key), &plan.report);
-    let answer = match report.answer {
-        Answer::Refused => return format!("{name} is refused: it cannot be adopted.\n{report}"),
+fn explain(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
+    let name = &adoption.name;
+    let key = format::tuple(&plan.key);
+    let report = &plan.report;
+    let answer = match report.readiness {
+        Readiness::Refused => return format!("{name} is refused: it cannot be adopted.\n{report}"),
         _ if plan.steps.is_empty() => {
             return format!("{name} is already an inbox. Its key is {key}.");
         }
-        Answer::ReadyAfterChanges => "is ready to be adopted after these changes",
-        Answer::Ready if report.is_blind() => {
+        Readiness::ReadyAfterChanges => "is ready to be adopted after these changes",
+        Readiness::Ready if report.is_blind() => {
             "is ready to be adopted, but the check is partly blind"
         }
-        Answer::Ready => "is ready to be adopted",
+        Readiness::Ready => "is ready to be adopted",
     };
+
     let size = format::bytes(plan.bytes);
     let mut text = format!("{name} {answer}. Its key is {key}, and its size {size}.\n{report}");
     if let Some(worth) = &plan.worth {
-        let _ = writeln!(text, "\nIs it worth it? {}", worth.answer);
-        text.extend(worth.reasons.iter().map(|reason| format!("  - {reason}\n")));
+        text += &format!("\nIs it worth it? {}\n", worth.recommendation);
+        for reason in &worth.reasons {
+            text += &format!("  - {reason}\n");
+        }
     }
-    if report.answer != Answer::Ready && !with_sql {
-        return text;
+    if report.is_ready() || options.sql {
+        text += &explain_steps(plan, options);
     }
-    text += "\nSteps:\n";
-    let wait = format!(
-        " (inserts wait up to {} ms)",
-        adoption.lock_timeout.as_millis()
-    );
-    for (number, step) in (1..).zip(&plan.steps) {
-        let wait = if step.is_exclusive { &wait } else { "" };
-        let _ = writeln!(text, "  {number}. {}{wait}", step.title);
-        if with_sql {
-            let _ = writeln!(text, "\n{}", step.script);
+    text
+}
+
+fn explain_steps(plan: &AdoptionPlan, options: &Adopt) -> String {
+    let mut text = String::from("\nSteps:\n");
+    for (index, step) in plan.steps.iter().enumerate() {
+        text += &format!("  {}. {}", index + 1, step.title);
+        if step.is_exclusive {
+            text += &format!(
+                " (inserts wait up to {} ms)",
+                options.lock_timeout.as_millis()
+            );
+        }
+        text += "\n";
+        if options.sql {
+            text += &format!("\n{}\n", step.script);
         }
     }
     text
 }
 
 fn explain_undo(name: &QualifiedName, report: &Report) -> String {
-    let answer = match report.answer {
-        Answer::Ready => "is ready to become an ordinary table",
-        Answer::ReadyAfterChanges => "can become an ordinary table after these changes",
-        Answer::Refused => "is refused: it cannot become an ordinary table",
+    let answer = match report.readiness {
+        Readiness::Ready => "is ready to become an ordinary table",
+        Readiness::ReadyAfterChanges => "can become an ordinary table after these changes",
+        Readiness::Refused => "is refused: it cannot become an ordinary table",
     };
     format!("{name} {answer}.\n{report}")
 }
@@ -200,7 +218,8 @@ async fn confirm(question: String) -> Result<()> {
     BufReader::new(tokio::io::stdin())
         .read_line(&mut answer)
         .await?;
-    let is_yes = ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
+
+    let is_yes = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
     ensure!(
         is_yes,
         "nothing was changed. Add --yes to go on without this question"

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::pin::{self, RESUME};
 use crate::service::{
     adopt::{
-        report::{Finding, Report, Severity::Change},
+        report::{Finding, Report},
         step::ONLINE_TIMEOUT,
     },
     error::{Error, ErrorKind, Result},
@@ -39,7 +39,7 @@ pub(super) async fn find(session: &mut Session, inbox: &Inbox) -> Result<Vec<Fin
 
         let columns = &key.columns;
         for rows in examples {
-            findings.push(Change.finding(
+            findings.push(Finding::change(
                 format!("({columns}) must be unique, but several days have {rows}"),
                 "Delete or change all but one of these rows",
             ));

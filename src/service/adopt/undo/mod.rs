@@ -17,12 +17,7 @@ mod refusals;
 use std::time::Duration;
 
 use self::{cost::Moves, pin::RESUME};
-use super::{
-    facts::Source,
-    report::{Answer, Report},
-    step::lock_adoptions,
-    watch,
-};
+use super::{facts::Source, report::Report, step::lock_adoptions, watch};
 use crate::service::{
     error::{Error, Result},
     inbox::{Partition, QualifiedName, Stage},
@@ -54,7 +49,7 @@ impl Undo {
         let table = catalog::table(session, &self.name).await?;
         let mut report = Report::default();
         report.add(refusals::of_shape(&table));
-        if !table.is_guarded() || report.answer != Answer::Ready {
+        if !table.is_guarded() || !report.is_ready() {
             return Ok(report);
         }
 

@@ -5,10 +5,7 @@ use crate::service::{
     adopt::{
         facts::{Dependent, DependentKind, Source},
         refusals,
-        report::{
-            Finding,
-            Severity::{Change, Refusal},
-        },
+        report::Finding,
     },
     error::Result,
     format,
@@ -19,11 +16,11 @@ use crate::service::{
 
 pub(super) fn of_shape(table: &Parent) -> Option<Finding> {
     match table.partition_by() {
-        Some(PartitionBy::MessageId) => Some(Refusal.finding(
+        Some(PartitionBy::MessageId) => Some(Finding::refusal(
             "it is partitioned by UUIDv7 ids, so it has its real key and needs no undo",
             "`inboxd unmanage` ends its maintenance",
         )),
-        Some(PartitionBy::InboxDay) if !table.is_managed() => Some(Refusal.finding(
+        Some(PartitionBy::InboxDay) if !table.is_managed() => Some(Finding::refusal(
             "inboxd does not manage it",
             "Run `inboxd adopt` for it first",
         )),
@@ -33,7 +30,7 @@ pub(super) fn of_shape(table: &Parent) -> Option<Finding> {
 
 pub(super) fn of_pause(pause: &Pause) -> Finding {
     let cause = format!("maintenance is paused: {}", pause.reason);
-    Change.finding(cause, "Run `inboxd resume`")
+    Finding::change(cause, "Run `inboxd resume`")
 }
 
 /// The objects, publications, days and missing privileges that stand in the way.
@@ -53,7 +50,7 @@ pub(super) async fn of_surroundings(
         if !catalog::may_create_in(session, &table.owner.name, schema).await? {
             let grant = remedy_sql::grant_create(schema, &table.owner.name);
             let cause = format!("its owner may not create objects in the schema {schema}");
-            findings.push(Change.finding(cause, format!("Run `{grant}`")));
+            findings.push(Finding::change(cause, format!("Run `{grant}`")));
         }
     }
     Ok(findings)
@@ -92,7 +89,7 @@ pub(super) fn of_publications(source: &Source) -> Option<Finding> {
         return None;
     }
     let names = format::list(&source.publications);
-    Some(Change.finding(
+    Some(Finding::change(
         format!("the publication {names} would send each moved row as a delete and an insert"),
         "A subscriber copes with that, but change data capture may take it for a new message. \
          Take the table out of the publication, or confirm with --accept-moves",
@@ -107,12 +104,15 @@ fn of_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
         DependentKind::Rule | DependentKind::User => format!("{name} depends on it"),
         _ => return None,
     };
-    Some(Change.finding(cause, "Remove that, and create it again after the undo"))
+    Some(Finding::change(
+        cause,
+        "Remove that, and create it again after the undo",
+    ))
 }
 
 fn of_day(day: &Partition) -> Option<Finding> {
     let finding = |cause: &str, remedy: &str| {
-        Change.finding(format!("the partition {} {cause}", day.name), remedy)
+        Finding::change(format!("the partition {} {cause}", day.name), remedy)
     };
     match day.stage {
         Stage::Gone => None,
@@ -133,12 +133,12 @@ fn of_day(day: &Partition) -> Option<Finding> {
 fn of_after_triggers(triggers: &[TableObject]) -> Finding {
     let names: Vec<&Identifier> = triggers.iter().map(|trigger| &trigger.name).collect();
     let names = format::list(&names);
-    Change.finding(
+    Finding::change(
         format!("the trigger {names} would fire for each moved row"),
         "Remove it for the time of the undo, or confirm with --accept-moves",
     )
 }
 
 fn of_defect(defect: &Defect) -> Finding {
-    Change.finding(defect.to_string(), "`inboxd status` shows the remedy")
+    Finding::change(defect.to_string(), "`inboxd status` shows the remedy")
 }
