@@ -3,6 +3,7 @@
 //! ARCHITECTURE.md has a map of these modules, and says which of them may use which.
 
 mod adopt;
+mod change_policy;
 mod cli;
 mod commands;
 mod config;

@@ -22,7 +22,7 @@ ingress:
   tls: [{ hosts: [inboxd.example.org], secretName: certificate }]
 serviceMonitor: { enabled: true, labels: { release: prometheus } }
 prometheusRule: { enabled: true, labels: { release: prometheus } }
-extraArgs: [--json, --ahead=3]
+extraArgs: [--json]
 extraEnv:
   - { name: INBOXD_SCHEDULE__CRON, value: "7 * * * *" }
   - { name: INBOXD_CONSUMER_ROLES, value: inbox_consumer }

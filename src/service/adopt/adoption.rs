@@ -227,8 +227,9 @@ impl Adoption {
             });
         };
 
-        let mut inbox = self.describe(table, &source, key);
-        schemas::choose(session, &mut inbox, &[]).await?;
+        let settings = self.settings_for(table, &source);
+        let mut inbox = self.describe(table, &source, key, &settings);
+        schemas::choose(session, &mut inbox, &settings, &[]).await?;
         let server = catalog::server_state(session).await?;
 
         let mut steps = prepare(session, &inbox).await?;
@@ -311,13 +312,17 @@ impl Adoption {
         Some(key)
     }
 
-    /// The inbox as it will be, with the old table as its only partition.
-    fn describe(&self, table: &Parent, source: &Source, key: Key) -> Inbox {
+    /// An interrupted adoption goes on in the schema in which it has begun.
+    fn settings_for(&self, table: &Parent, source: &Source) -> Settings {
         let mut settings = self.settings.clone();
         if let Some(function) = source.day_function(table) {
             settings.partition_schema = Some(function.schema);
         }
+        settings
+    }
 
+    /// The inbox as it will be, with the old table as its only partition.
+    fn describe(&self, table: &Parent, source: &Source, key: Key, settings: &Settings) -> Inbox {
         let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
         let parent = Parent {
             objects: None,
@@ -360,7 +365,7 @@ impl Adoption {
         let today = catalog::today(session).await?;
         let mut inbox = self.describe_partitioned(table, key, today);
         if inbox.parent.objects.is_none() {
-            schemas::choose(session, &mut inbox, &[]).await?;
+            schemas::choose(session, &mut inbox, &self.settings, &[]).await?;
         }
 
         let mut steps = prepare(session, &inbox).await?;
@@ -400,13 +405,17 @@ impl Adoption {
             partition_by: table.partition_by(),
             ..self.settings.clone()
         };
-        Inbox::planned(table, key, stored, settings)
+        Inbox::planned(table, key, stored, &settings)
     }
 }
 
 /// The step that stores the policy of an inbox, and marks its partitions as ours.
 fn manage(inbox: &Inbox) -> AdoptionStep {
     let mut statements = comments::store_policy(inbox);
+    statements.extend(keep_while::compile(
+        inbox,
+        inbox.policy().keep_while.as_deref(),
+    ));
     for partition in &inbox.parent.partitions {
         if partition.range().is_some() {
             statements.push(comments::mark(&partition.name));

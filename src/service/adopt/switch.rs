@@ -18,7 +18,7 @@ use crate::service::{
     plan::Target,
     postgres::{
         Part, Sql,
-        ddl::{alter, comments, grants, partitions, triggers},
+        ddl::{alter, comments, grants, keep_while, partitions, triggers},
         guard, sql, sql_file,
         store::inboxes,
     },
@@ -188,6 +188,10 @@ impl Switch<'_> {
         locked.extend(self.attach(old));
         locked.extend(statements(&self.definitions.properties));
         locked.extend(comments::store_policy(inbox));
+        locked.extend(keep_while::compile(
+            inbox,
+            inbox.policy().keep_while.as_deref(),
+        ));
         locked.extend(triggers::create_ctid_check(inbox));
         locked.extend(triggers::create_on_day(inbox, old));
 

@@ -59,7 +59,7 @@ pub(super) async fn assess(
     }
 
     let usage = session.describe(sql_file!("catalog/usage"), table).await?;
-    let retention = Policy::default().with(settings).retention;
+    let retention = settings.apply_to(&Policy::default()).retention;
     let days = retention.map_or(1, |time| time.as_secs().div_ceil(SECONDS_PER_DAY));
     Ok(Some(weigh(usage, days.cast_signed())))
 }

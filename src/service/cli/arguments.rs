@@ -54,27 +54,39 @@ pub(super) enum Command {
         dry_run: bool,
 
         #[command(flatten)]
+        table: Table,
+
+        #[command(flatten)]
         settings: Settings,
     },
     /// Maintain the partitions on a schedule, and serve the web page, the HTTP API and metrics.
+    ///
+    /// It stores the settings of the configuration file and the variables once for each inbox.
     Serve(Serve),
     /// Create missing partitions and remove expired ones, once.
     ///
-    /// The exit code is 1 if the health status is failing, if a setting was not stored, or if a
-    /// partition for today or tomorrow is missing.
-    Run(Settings),
+    /// It first stores the settings of the configuration file and the variables. The exit code is 1
+    /// if the health status is failing, if a setting was not stored, or if a partition for today or tomorrow is missing.
+    Run(Table),
+    /// Show the policy of an inbox, or change it with flags.
+    ///
+    /// The policy is stored in the database. A running service follows a change within seconds.
+    #[command(after_help = "Examples:
+  inboxd policy
+  inboxd policy --inbox orders --retention 30d --reason \"longer replays\"
+  inboxd policy --all --ahead 14")]
+    Policy(Policy),
     /// Show what a run would do with these settings. Changes nothing.
     #[command(after_help = "Example:
   inboxd plan --days 30 --retention 14d")]
     Plan {
-        // `plan --sql` no longer works. The flag is parsed so that the error can say what to use.
-        #[arg(long, hide = true)]
-        sql: bool,
-
         /// Also show the steps planned for the next N days.
         #[arg(long, default_value_t = 0, value_name = "N",
             value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_FORECAST_DAYS)))]
         days: u16,
+
+        #[command(flatten)]
+        table: Table,
 
         #[command(flatten)]
         settings: Settings,
@@ -229,6 +241,9 @@ pub(super) struct Adopt {
     pub(super) lock_timeout: Duration,
 
     #[command(flatten)]
+    table: Table,
+
+    #[command(flatten)]
     settings: Settings,
 }
 
@@ -247,7 +262,28 @@ pub(super) struct Serve {
     pub(super) init: bool,
 
     #[command(flatten)]
-    settings: Settings,
+    table: Table,
+}
+
+#[derive(Args)]
+pub(super) struct Policy {
+    #[command(flatten)]
+    choice: Choice,
+
+    /// Change the policy of every inbox in the database.
+    #[arg(long, conflicts_with = "inbox")]
+    pub(super) all: bool,
+
+    #[command(flatten)]
+    pub(super) change: Settings,
+}
+
+/// `--inbox` of the commands that apply the configured settings, and that expect the table to exist.
+#[derive(Args)]
+pub(super) struct Table {
+    /// The inbox. Without it, flags and variables such as INBOXD_RETENTION apply to all inboxes.
+    #[arg(long, env = "INBOXD_TABLE", value_name = "TABLE")]
+    inbox: Option<QualifiedName>,
 }
 
 #[derive(Args)]
@@ -282,14 +318,25 @@ pub(super) struct Acknowledge {
 }
 
 impl Command {
-    /// Returns the inbox settings given as flags or environment variables, if the command has any.
+    /// The flags that outrank the configuration. Those of `inboxd policy` are a change instead.
     pub(super) fn settings(&self) -> Settings {
         match self {
-            Self::Init { settings, .. }
-            | Self::Run(settings)
-            | Self::Serve(Serve { settings, .. })
-            | Self::Plan { settings, .. }
-            | Self::Adopt(Adopt { settings, .. }) => settings.clone(),
+            Self::Init {
+                table, settings, ..
+            }
+            | Self::Plan {
+                table, settings, ..
+            }
+            | Self::Adopt(Adopt {
+                table, settings, ..
+            }) => Settings {
+                table: table.inbox.clone(),
+                ..settings.clone()
+            },
+            Self::Run(table) | Self::Serve(Serve { table, .. }) => Settings {
+                table: table.inbox.clone(),
+                ..Settings::default()
+            },
             _ => Settings::default(),
         }
     }
@@ -317,6 +364,7 @@ impl Command {
             Self::Hold(OnDay { choice, .. })
             | Self::Release(OnDay { choice, .. })
             | Self::Acknowledge(Acknowledge { choice, .. })
+            | Self::Policy(Policy { choice, .. })
             | Self::Message { choice, .. }
             | Self::Repair(choice)
             | Self::Unmanage(choice) => choice.inbox.clone(),

@@ -116,6 +116,6 @@ fn contexts(config: &Config, stop: &CancellationToken) -> Result<Vec<Context>> {
     );
     let targets = config.targets.iter().cloned();
     Ok(targets
-        .map(|(database, scope)| Context::new(database, scope, stop.clone()))
+        .map(|target| Context::new(target.database, target.scope, stop.clone()))
         .collect())
 }

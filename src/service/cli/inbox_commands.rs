@@ -1,27 +1,26 @@
 //! Executes the one-shot commands, such as `run` and `status`. Each returns both JSON and text.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::json;
 
 use super::{
     adopt_dialog,
-    arguments::{Acknowledge, Arguments, Command, OnDay},
+    arguments::{Acknowledge, Arguments, Command, OnDay, Policy},
     exit_code,
     print::{Output, print_note},
     texts,
 };
 use crate::service::{
-    commands::{acknowledge, history, hold, init, message, pause, preview, repair, unmanage},
+    commands::{
+        acknowledge, history, hold, init, message, pause, policy, preview, repair, unmanage,
+    },
     format,
     health::{Snapshot, check},
     inbox::Identifier,
     postgres::RunRecord,
     run::{self, Context},
 };
-
-const NO_SCRIPT: &str = "plan --sql was removed, because its script needed a run anyway. Review \
-    the steps with `inboxd plan`, and apply them with `inboxd run`";
 
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
     match &arguments.command {
@@ -31,22 +30,22 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
         }
         Command::Init { .. } => {
             let created = init::init(context).await?;
-            let mut output = run_and_check(context, exit_code::of_run).await?;
+            let mut output = run_and_check(context).await?;
             output.text.extend(created.first().map(texts::first_insert));
             Ok(output)
         }
-        Command::Run(_) => run_and_check(context, exit_code::of_run).await,
+        Command::Run(_) => run_and_check(context).await,
         Command::Adopt(options) if options.dry_run => {
             adopt_dialog::dry_run(context, options, arguments.json).await
         }
         Command::Adopt(options) if options.cancel => {
             let context = &adopt_dialog::cancel_undo(context, options).await?;
-            run_and_check(context, exit_code::of_run).await
+            run_and_check(context).await
         }
         Command::Adopt(options) if options.undo => adopt_dialog::undo(context, options).await,
         Command::Adopt(options) => {
             let context = &adopt_dialog::ask_and_adopt(context, options).await?;
-            let mut output = run_and_check(context, exit_code::of_run).await?;
+            let mut output = run_and_check(context).await?;
             output.text += "\nKeep the inbox ready with `inboxd serve`.";
             Ok(output)
         }
@@ -55,7 +54,8 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
             if !arguments.json {
                 print_note("inboxd: the guard is installed. Building the filter reads all days.");
             }
-            run_and_check(context, exit_code::of_repair).await
+            let record = run::run_after_repair(context).await?;
+            check_after(context, &record, exit_code::of_repair).await
         }
         Command::Status => {
             let snapshot = check::check_once(context).await;
@@ -67,7 +67,7 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
             let events = history::events(context, None, *limit).await?;
             Output::new(&events, texts::history(&events))
         }
-        Command::Plan { sql: true, .. } => bail!(NO_SCRIPT),
+        Command::Policy(options) => show_or_change_policy(context, options).await,
         Command::Plan { days, .. } => {
             let steps = preview::preview(context, *days).await?;
             Output::new(&steps, texts::plan(&steps))
@@ -131,12 +131,28 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
     }
 }
 
-/// Runs maintenance once, checks health, and records the problems found in the history.
-async fn run_and_check(
+async fn show_or_change_policy(context: &Context, options: &Policy) -> Result<Output> {
+    let policies = if options.change.is_empty() {
+        policy::show(context).await?
+    } else if options.all {
+        policy::change_all(context, &options.change).await?
+    } else {
+        vec![policy::change_one(context, &options.change).await?]
+    };
+    Output::new(&policies, texts::policies(&policies))
+}
+
+async fn run_and_check(context: &Context) -> Result<Output> {
+    let record = run::run(context).await?;
+    check_after(context, &record, exit_code::of_run).await
+}
+
+/// Checks health after a run, and records the problems found in the history.
+async fn check_after(
     context: &Context,
+    record: &RunRecord,
     exit_code: fn(&RunRecord, &Snapshot) -> u8,
 ) -> Result<Output> {
-    let record = run::run(context).await?;
     let snapshot = check::check_once(context).await;
     if !snapshot.stale {
         let findings = snapshot.findings(context.scope.clone());
@@ -144,9 +160,9 @@ async fn run_and_check(
             .record(&mut context.database.connect().await?)
             .await?;
     }
-    let text = texts::run(&record, &snapshot);
+    let text = texts::run(record, &snapshot);
     let mut output = Output::new(&json!({ "run": record, "status": snapshot }), text)?;
-    output.exit_code = exit_code(&record, &snapshot);
+    output.exit_code = exit_code(record, &snapshot);
     Ok(output)
 }
 

@@ -13,7 +13,7 @@ use tracing_subscriber::{
 use super::arguments::{Arguments, Command};
 use crate::service::config::{Config, LogFormat};
 
-/// Starts logging. `INBOXD_LOG` sets the filter, such as `debug` or `info,inboxd::service::server=debug`.
+/// Starts logging. `INBOXD_LOG` sets the filter, such as `debug` or `warn,inboxd=debug`.
 pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     let default = match arguments.command {
         Command::Serve(_) => "info",
@@ -58,7 +58,7 @@ pub(super) fn warn_of_unknown(config: &Config) {
     let known = flags
         .filter_map(|flag| flag.get_env()?.to_str())
         .chain(["INBOXD_LOG"]);
-    let known = Vec::from_iter(known.chain(config.secret_variables()));
+    let known = Vec::from_iter(known.chain(config.known_variables.iter().map(String::as_str)));
     for name in config
         .variables
         .keys()

@@ -8,7 +8,7 @@ use tabwriter::TabWriter;
 use super::embedded::Embedded;
 use crate::clock;
 use crate::service::{
-    commands::{init::Setup, preview::PlannedStep},
+    commands::{init::Setup, policy::InboxPolicy, preview::PlannedStep},
     format::{self, date, list, rounded, time},
     health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
@@ -48,6 +48,9 @@ pub(super) fn setups(setups: &[Setup]) -> String {
     let mut text = comment("After this, `inboxd run` creates the schema inboxd and the next days.");
     for setup in setups {
         text += &comment(&format!("\n{}", setup.inbox.name()));
+        if let Some(change) = &setup.policy_change {
+            text += &comment(&format!("The run then changes its policy: {change}."));
+        }
         for (name, risk) in inspect::risky_publications(&setup.inbox) {
             text += &comment(&format!(
                 "WARNING: a subscriber cannot follow the publication {name}. {risk}."
@@ -114,6 +117,55 @@ pub(super) fn status(snapshot: &Snapshot) -> String {
         snapshot,
         &String::from_utf8_lossy(&table.into_inner().unwrap_or_default()),
     )
+}
+
+pub(super) fn policies(policies: &[InboxPolicy]) -> String {
+    let sections: Vec<String> = policies.iter().map(policy).collect();
+    sections.join("\n")
+}
+
+fn policy(shown: &InboxPolicy) -> String {
+    let policy = &shown.policy;
+    let retention = policy.retention.map_or("unknown".into(), format::duration);
+    let roles = if policy.consumer_roles.is_empty() {
+        "-".into()
+    } else {
+        let names: Vec<String> = policy
+            .consumer_roles
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        names.join(", ")
+    };
+    let rows = [
+        ("retention", retention),
+        ("ahead", format::count(policy.ahead, "day")),
+        ("removal_delay", format::duration(policy.removal_delay)),
+        ("on_expiry", policy.on_expiry.to_string()),
+        ("consumer_roles", roles),
+        (
+            "keep_while",
+            policy.keep_while.clone().unwrap_or("-".into()),
+        ),
+        ("partition_by", shown.partition_by.to_string()),
+        ("partition_schema", policy.partition_schema.to_string()),
+    ];
+
+    let mut text = match &shown.change {
+        Some(change) => format!("{}: {change}\n", shown.inbox),
+        None => format!("{}\n", shown.inbox),
+    };
+    for (name, value) in rows {
+        text += &format!("  {name:18}{value}\n");
+    }
+    if let Some(change) = &shown.pending_change {
+        text += &format!(
+            "WARNING The configuration file or a variable will override this policy: {change}.\n  \
+             That happens at the next `inboxd run` or start of `inboxd serve`, unless you correct \
+             the setting there.\n"
+        );
+    }
+    text
 }
 
 pub(super) fn history(events: &[Event]) -> String {

@@ -1,8 +1,8 @@
 //! `inboxd acknowledge`: an operator accepts that a day's messages are lost, or confirms that a
 //! publication's subscribers can handle the inbox. Health checks then stop reporting the problem.
 
-use super::policy;
 use crate::service::{
+    change_policy,
     error::{Error, Result},
     inbox::{Day, Identifier, Partition, QualifiedName, Stage},
     inspect::Inbox,
@@ -65,10 +65,9 @@ pub(crate) async fn publication(
         let text = format!("no publication {publication} includes {name}");
         return Err(Error::not_found(text));
     }
-    // Start from the policy in the comment, so that this process's settings are not stored with it.
     let mut stored = parent
         .stored_policy()
-        .ok_or_else(|| policy::unreadable(name))?;
+        .ok_or_else(|| change_policy::unreadable(name))?;
     stored.acknowledged_publications.insert(publication.clone());
     let statements = vec![
         comments::replace_policy(&parent, &stored),

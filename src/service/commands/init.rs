@@ -5,10 +5,13 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::service::{
+    change_policy,
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Day, Identifier, Partition, Policy, QualifiedName, Scope, StoredPolicy},
-    inspect::{Defect, GuardDefect, Inbox, Parent, Remembered, UnusableTable, discover},
+    inbox::{Day, Identifier, Partition, Policy, QualifiedName, Scope, Settings, StoredPolicy},
+    inspect::{
+        Defect, Discovered, GuardDefect, Inbox, Parent, Remembered, UnusableTable, discover,
+    },
     postgres::{
         Role, Script, Session, Store, advisory_locks, catalog, citus,
         ddl::{default_table, grants, schemas},
@@ -27,79 +30,74 @@ pub(crate) struct Setup {
     pub(crate) inbox: Inbox,
     pub(crate) is_new: bool,
     pub(crate) scripts: Vec<Script>,
+    /// What the run after `init` changes in the policy of an existing inbox.
+    pub(crate) policy_change: Option<String>,
 }
 
-/// Sets up the inboxes and returns the new ones. The caller must start a run to create future days.
+/// Sets up the inboxes and returns the new ones. The caller must then start a run, which creates
+/// the future days, and stores the settings of existing inboxes.
 pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>> {
-    let (session, stop) = (&mut context.database.connect().await?, &context.stop);
-    let mut created = Vec::new();
-    if !advisory_locks::acquire_run_lock_unless(session, stop).await? {
-        return Ok(created);
+    let mut session = context.database.connect().await?;
+    if !advisory_locks::acquire_run_lock_unless(&mut session, &context.stop).await? {
+        return Ok(Vec::new());
     }
-    let setups = plan(session, context).await?;
+    let setups = plan(&mut session, context).await?;
     let tables: Vec<&Parent> = setups.iter().map(|setup| &setup.inbox.parent).collect();
-    Store::install(session, &tables).await?;
-    for setup in setups.iter().take_while(|_| !stop.is_cancelled()) {
-        let inbox = &setup.inbox;
-        for script in &setup.scripts {
-            let result = retries::execute(session, script, &inbox.parent, LOCK_RETRIES).await;
-            result.map_err(|error| error.context(format!("set up {}", inbox.name())))?;
+    Store::install(&mut session, &tables).await?;
+
+    let mut created = Vec::new();
+    for setup in &setups {
+        if context.stop.is_cancelled() {
+            break;
         }
+        apply(&mut session, context, setup).await?;
         if setup.is_new {
-            let name = inbox.name();
-            let event = context.event(Some(name), format!("init {name}"));
-            store::write(session, vec![inboxes::save(&inbox.stored), event]).await?;
-            created.push(inbox.name().clone());
+            created.push(setup.inbox.name().clone());
         }
     }
     Ok(created)
 }
 
+async fn apply(session: &mut Session, context: &Context, setup: &Setup) -> Result<()> {
+    let inbox = &setup.inbox;
+    let name = inbox.name();
+    for script in &setup.scripts {
+        retries::execute(session, script, &inbox.parent, LOCK_RETRIES)
+            .await
+            .map_err(|error| error.context(format!("set up {name}")))?;
+    }
+    if setup.is_new {
+        let event = context.event(Some(name), format!("init {name}"));
+        store::write(session, vec![inboxes::save(&inbox.stored), event]).await?;
+    }
+    Ok(())
+}
+
 /// Plans the setup of existing and configured inboxes, or of `public.inbox` if there are none.
 pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>> {
     let today = catalog::today(session).await?;
-    let mut context = context.clone();
     let own_inboxes = control_schema::own_inboxes(session).await?;
+    let mut context = context.clone();
     if context.scope.named_tables().is_empty() && own_inboxes.is_empty() {
         context.scope.add_table(QualifiedName::default_inbox());
     }
-    let scope = &context.scope.clone();
-    let (existing, unusable_tables) = find_inboxes(session, context, own_inboxes).await?;
-    let mut setups = Vec::<Setup>::new();
-    for inbox in existing
-        .iter()
-        .filter(|inbox| inbox.parent.owner.is_available)
-    {
-        // Always update a renamed inbox, or its guard would search a new table with the old name.
-        if scope.includes(inbox.name())
-            || inbox
-                .guard_defects()
-                .any(|found| *found == GuardDefect::Renamed)
-        {
-            setups.push(update(session, inbox.clone(), today).await?);
+    let scope = &context.scope;
+    let found = find_inboxes(session, &context, own_inboxes).await?;
+
+    let mut setups = Vec::new();
+    for inbox in &found.inboxes {
+        if inbox.parent.owner.is_available && needs_update(inbox, scope) {
+            setups.push(update(session, inbox, scope, today).await?);
         }
     }
-    let named = scope.named_tables();
-    for UnusableTable { name, defect } in unusable_tables
-        .into_iter()
-        .filter(|unusable| named.contains(&unusable.name))
-    {
-        if defect != Defect::NoTable {
-            return Err(Error::refused(
-                format!("{name}: {defect}"),
-                format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(&name)),
-            ));
+    for table in &found.unusable_tables {
+        if scope.named_tables().contains(&table.name) {
+            require_missing(table)?;
+            let settings = scope.settings_for(&table.name);
+            let mut inbox = describe_new(session, &table.name, &settings, &found, today).await?;
+            schemas::choose(session, &mut inbox, &settings, &prefixes(&setups)).await?;
+            setups.push(create(session, inbox, &settings, today).await?);
         }
-        let planned = setups.iter().map(|other| other.inbox.object_names().prefix);
-        let planned = Vec::from_iter(planned);
-        let inbox = describe_new(session, name, scope, &existing, &planned, today).await?;
-        let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
-        scripts.push(default_table::create(&inbox, today));
-        setups.push(Setup {
-            inbox,
-            is_new: true,
-            scripts,
-        });
     }
     Ok(setups)
 }
@@ -107,75 +105,160 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
 /// Finds all inboxes, including those outside the scope. Works even without the schema `inboxd`.
 async fn find_inboxes(
     session: &mut Session,
-    context: Context,
+    context: &Context,
     own_inboxes: Vec<Parent>,
-) -> Result<(Vec<Inbox>, Vec<UnusableTable>)> {
-    let context = context.limited_to(None);
+) -> Result<Discovered> {
+    let context = context.clone().limited_to(None);
     match context.observe(session).await {
+        Ok(observation) => Ok(Discovered {
+            inboxes: observation.inboxes,
+            unusable_tables: observation.unusable_tables,
+        }),
         Err(error) if error.kind == ErrorKind::NotInitialized => {
-            let mut scope = context.scope;
-            own_inboxes
-                .into_iter()
-                .for_each(|table| scope.add_table(table.name));
+            let mut names = context.scope.named_tables();
+            names.extend(own_inboxes.into_iter().map(|table| table.name));
             let now = catalog::server_state(session).await?.now;
-            let candidates = catalog::tables(session, &scope.named_tables()).await?;
-            Ok(discover(candidates, Remembered::default(), &scope, now))
+            let candidates = catalog::tables(session, &names).await?;
+            Ok(discover(candidates, Remembered::default(), &names, now))
         }
-        result => result.map(|observation| (observation.inboxes, observation.unusable_tables)),
+        Err(error) => Err(error),
     }
 }
 
-async fn update(session: &mut Session, inbox: Inbox, today: Day) -> Result<Setup> {
-    let mut scripts = Vec::from_iter(schemas::create_for(session, &inbox).await?);
-    if inbox.guard_defects().eq([&GuardDefect::Renamed]) {
-        scripts.push(steps::guard_repair_script(&inbox, today));
+/// A renamed inbox is always updated, or its guard would search a new table with the old name.
+fn needs_update(inbox: &Inbox, scope: &Scope) -> bool {
+    let is_renamed = inbox
+        .guard_defects()
+        .any(|defect| *defect == GuardDefect::Renamed);
+    scope.includes(inbox.name()) || is_renamed
+}
+
+async fn update(session: &mut Session, inbox: &Inbox, scope: &Scope, today: Day) -> Result<Setup> {
+    let mut policy_change = None;
+    if scope.includes(inbox.name()) {
+        let settings = scope.settings_for(inbox.name());
+        change_policy::check_fixed_settings(inbox, &settings)?;
+        policy_change = settings
+            .apply_to(inbox.policy())
+            .differences_from(inbox.policy());
     }
+
+    let mut scripts = Vec::new();
+    scripts.extend(schemas::create_for(session, inbox).await?);
+    if inbox.guard_defects().eq([&GuardDefect::Renamed]) {
+        scripts.push(steps::guard_repair_script(inbox, today));
+    }
+    // Only the roles that stay: one that the settings remove may no longer exist.
+    let policy = scope.settings_for(inbox.name()).apply_to(inbox.policy());
     for role in &inbox.policy().consumer_roles {
-        let grant = grants::grant_to_consumer(inbox.name(), role);
-        scripts.push(Script::transaction(
-            Role::owner(&inbox.parent.owner),
-            vec![grant],
-        ));
+        if policy.consumer_roles.contains(role) {
+            let grant = grants::grant_to_consumer(inbox.name(), role);
+            scripts.push(Script::transaction(
+                Role::owner(&inbox.parent.owner),
+                vec![grant],
+            ));
+        }
     }
     Ok(Setup {
-        inbox,
+        inbox: inbox.clone(),
         is_new: false,
         scripts,
+        policy_change,
     })
 }
 
-/// Describes an inbox to create. One that was dropped gets its old policy back. If possible, its
-/// owner is the owner of the schema `inboxd`, so that the service can maintain what a DBA creates.
+/// `init` creates a table only if it does not exist. Any other table needs an adoption.
+fn require_missing(table: &UnusableTable) -> Result<()> {
+    let UnusableTable { name, defect } = table;
+    if *defect == Defect::NoTable {
+        return Ok(());
+    }
+    Err(Error::refused(
+        format!("{name}: {defect}"),
+        format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(name)),
+    ))
+}
+
+/// The prefixes of the partitions' names that these setups use.
+fn prefixes(setups: &[Setup]) -> Vec<QualifiedName> {
+    setups
+        .iter()
+        .map(|setup| setup.inbox.object_names().prefix)
+        .collect()
+}
+
+/// Describes an inbox to create. One that was dropped gets its old policy back, and today counts
+/// as lost.
 async fn describe_new(
     session: &mut Session,
-    name: QualifiedName,
-    scope: &Scope,
-    existing: &[Inbox],
-    planned: &[QualifiedName],
+    name: &QualifiedName,
+    settings: &Settings,
+    found: &Discovered,
     today: Day,
 ) -> Result<Inbox> {
-    let (usual_owner, known): (Option<Identifier>, _) = match Store::open(session).await {
-        Ok(mut store) => (store.owner(), store.inboxes().await?),
-        Err(_) => (None, Vec::new()),
-    };
-    let is_dropped = |known: &StoredPolicy| {
-        known.table == name && existing.iter().all(|inbox| inbox.stored.id != known.id)
-    };
-    let stored = known.into_iter().find(is_dropped);
-    let was_dropped = stored.is_some();
-    let mut stored = stored
+    let dropped = policy_of_dropped(session, name, &found.inboxes).await?;
+    let was_dropped = dropped.is_some();
+    let stored = dropped
         .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
-    // Do not grant privileges to roles from the saved policy, because other roles can edit it.
-    stored.policy.consumer_roles.clear();
-    let owner = match usual_owner {
-        Some(owner) if catalog::may_create_in(session, &owner, &name.schema).await? => owner,
-        _ => session.backend.login.default_role.clone(),
-    };
-    let mut inbox = Inbox::with_default_table(stored, scope.settings_for(&name), owner);
-    inbox.parent.citus = citus::of_new_table(session, &name).await?;
-    schemas::choose(session, &mut inbox, planned).await?;
+    let owner = choose_owner(session, name).await?;
+
+    let mut inbox = Inbox::with_default_table(stored, settings, owner);
+    inbox.parent.citus = citus::of_new_table(session, name).await?;
     inbox.parent.publications = catalog::tables(session, &[]).await?.publications;
-    let lost = Partition::gone(inbox.object_names().partition(today), today.into());
-    inbox.partitions.extend(was_dropped.then_some(lost));
+    if was_dropped {
+        let partition = inbox.object_names().partition(today);
+        inbox
+            .partitions
+            .push(Partition::gone(partition, today.into()));
+    }
     Ok(inbox)
+}
+
+/// The copy of the policy of an inbox that had this name and was dropped. `None` if there is none.
+async fn policy_of_dropped(
+    session: &mut Session,
+    name: &QualifiedName,
+    existing: &[Inbox],
+) -> Result<Option<StoredPolicy>> {
+    let Ok(mut store) = Store::open(session).await else {
+        return Ok(None);
+    };
+    let is_dropped = |copy: &StoredPolicy| {
+        copy.table == *name && existing.iter().all(|inbox| inbox.stored.id != copy.id)
+    };
+    let mut dropped = store.inboxes().await?.into_iter().find(is_dropped);
+    if let Some(copy) = &mut dropped {
+        // Do not grant privileges to roles from the copy, because other roles can edit it.
+        copy.policy.consumer_roles.clear();
+    }
+    Ok(dropped)
+}
+
+/// Prefers the owner of the schema `inboxd`, so that the service can maintain what a DBA creates.
+async fn choose_owner(session: &mut Session, table: &QualifiedName) -> Result<Identifier> {
+    let usual = match Store::open(session).await {
+        Ok(store) => store.owner(),
+        Err(_) => None,
+    };
+    match usual {
+        Some(owner) if catalog::may_create_in(session, &owner, &table.schema).await? => Ok(owner),
+        _ => Ok(session.backend.login.default_role.clone()),
+    }
+}
+
+async fn create(
+    session: &mut Session,
+    inbox: Inbox,
+    settings: &Settings,
+    today: Day,
+) -> Result<Setup> {
+    let mut scripts = Vec::new();
+    scripts.extend(schemas::create_for(session, &inbox).await?);
+    scripts.push(default_table::create(&inbox, settings, today));
+    Ok(Setup {
+        inbox,
+        is_new: true,
+        scripts,
+        policy_change: None,
+    })
 }

@@ -1,41 +1,117 @@
-//! Changes an inbox's stored policy for the HTTP API. The CLI does that as part of a run instead.
+//! `inboxd policy` and `PATCH /v1/inboxes/{name}/policy`: show or change the stored policy.
+
+use serde::Serialize;
 
 use crate::service::{
+    change_policy,
     error::{Error, Result},
-    inbox::{Policy, QualifiedName, Scope, Settings},
-    plan,
-    postgres::{catalog, ddl::comments, steps},
-    run::{Context, record},
+    format,
+    inbox::{PartitionBy, Policy, QualifiedName, Settings},
+    inspect::Inbox,
+    postgres::Session,
+    run::Context,
 };
 
-/// Applies the settings to the stored policy, and returns the new policy. Later runs follow it.
-pub(crate) async fn change(context: &Context, settings: Settings) -> Result<Policy> {
+/// The policy of one inbox, after the command.
+#[derive(Debug, Serialize)]
+pub(crate) struct InboxPolicy {
+    pub(crate) inbox: QualifiedName,
+    pub(crate) partition_by: PartitionBy,
+    #[serde(flatten)]
+    pub(crate) policy: Policy,
+    /// What the command has changed. `None` if it has changed nothing.
+    pub(crate) change: Option<String>,
+    /// What the configuration file and the variables will change, once a run or a start of the
+    /// service applies them. `None` if they agree with the policy.
+    pub(crate) pending_change: Option<String>,
+}
+
+impl InboxPolicy {
+    fn new(context: &Context, inbox: &Inbox, policy: Policy, change: Option<String>) -> Self {
+        let configured = context.scope.settings_for(inbox.name());
+        Self {
+            inbox: inbox.name().clone(),
+            partition_by: inbox.partition_by,
+            pending_change: configured.apply_to(&policy).differences_from(&policy),
+            policy,
+            change,
+        }
+    }
+}
+
+/// Returns the stored policy of each inbox in the scope.
+pub(crate) async fn show(context: &Context) -> Result<Vec<InboxPolicy>> {
+    let mut session = context.database.connect().await?;
+    let inboxes = readable_inboxes(&mut session, context).await?;
+    let policies = inboxes
+        .iter()
+        .map(|inbox| InboxPolicy::new(context, inbox, inbox.policy().clone(), None))
+        .collect();
+    Ok(policies)
+}
+
+/// Changes the policy of the inbox that the scope names, or else of the database's only inbox.
+pub(crate) async fn change_one(context: &Context, settings: &Settings) -> Result<InboxPolicy> {
+    let mut session = context.database.connect().await?;
+    let inboxes = readable_inboxes(&mut session, context).await?;
+    let [inbox] = &inboxes[..] else {
+        let names: Vec<_> = inboxes.iter().map(Inbox::name).collect();
+        return Err(Error::invalid(format!(
+            "there are several inboxes: add --all, or --inbox with one of {}",
+            format::list(&names)
+        )));
+    };
+    check(inbox, settings)?;
+    change(&mut session, context, inbox, settings).await
+}
+
+/// Changes the policy of each inbox. After an error, repeating the command changes the rest.
+pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result<Vec<InboxPolicy>> {
+    let mut session = context.database.connect().await?;
+    let inboxes = readable_inboxes(&mut session, context).await?;
+    for inbox in &inboxes {
+        check(inbox, settings)?;
+    }
+
+    let mut policies = Vec::new();
+    for inbox in &inboxes {
+        match change(&mut session, context, inbox, settings).await {
+            Ok(policy) => policies.push(policy),
+            Err(error) => {
+                let attempt = format!("change {} and the inboxes after it", inbox.name());
+                return Err(error.context(attempt));
+            }
+        }
+    }
+    Ok(policies)
+}
+
+/// Returns the inboxes in the scope. Fails if there is none, or if a policy cannot be read.
+async fn readable_inboxes(session: &mut Session, context: &Context) -> Result<Vec<Inbox>> {
+    let observation = context.observe(session).await?;
+    observation.require_inbox(&context.scope)?;
+    for inbox in &observation.inboxes {
+        if inbox.parent.has_unreadable_policy() {
+            return Err(change_policy::unreadable(inbox.name()));
+        }
+    }
+    Ok(observation.inboxes)
+}
+
+fn check(inbox: &Inbox, settings: &Settings) -> Result<()> {
     if let Some((key, error)) = settings.errors().first() {
         return Err(Error::invalid(format!("{key}: {error}")));
     }
-    let roles = Policy::default().with(&settings).consumer_roles;
-    // Use a new context: the service's context applies settings only once per inbox.
-    let scope = Scope {
-        settings: vec![settings],
-        only: context.scope.only.clone(),
-    };
-    let changing = Context::new(context.database.clone(), scope, context.stop.clone());
-    let (mut session, inbox) = changing.open_inbox().await?;
-    catalog::require_roles(&mut session, &roles).await?;
-    if inbox.parent.has_unreadable_policy() {
-        return Err(unreadable(inbox.name()));
-    }
-    if let Some(step) = plan::store_policy(&inbox) {
-        let event = record::of_step(&step, steps::kind(&step.action, &inbox).history);
-        let mut statements = comments::store_policy(&inbox);
-        statements.extend(event.map(|event| event.by(&context.audit).insert()));
-        session.execute_as(&inbox.parent.owner, statements).await?;
-    }
-    Ok(inbox.stored.policy)
+    change_policy::check_fixed_settings(inbox, settings)
 }
 
-pub(super) fn unreadable(inbox: &QualifiedName) -> Error {
-    Error::invalid(format!(
-        "the stored policy of {inbox} cannot be read: `inboxd status` has the remedy"
-    ))
+async fn change(
+    session: &mut Session,
+    context: &Context,
+    inbox: &Inbox,
+    settings: &Settings,
+) -> Result<InboxPolicy> {
+    let change = change_policy::change(session, inbox, settings, &context.audit).await?;
+    let policy = settings.apply_to(inbox.policy());
+    Ok(InboxPolicy::new(context, inbox, policy, change))
 }

@@ -4,8 +4,9 @@ use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use crate::service::{
+    change_policy,
     error::{Error, Result},
-    inbox::{Day, Partition, QualifiedName},
+    inbox::{Day, Partition, QualifiedName, Scope},
     inspect::UnusableTable,
     plan::{self, Action, Phase, Step},
     postgres::ddl::keep_while,
@@ -27,7 +28,9 @@ pub(crate) struct PlannedStep {
 
 pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
     let session = &mut context.database.connect().await?;
-    let observation = context.observe(session).await?;
+    let mut observation = context.observe(session).await?;
+    pretend_settings(&mut observation, &context.scope);
+
     let mut kept = Vec::new();
     for inbox in &observation.inboxes {
         let is_expired = |day: &&Partition| !inbox.policy().retains(day, observation.now);
@@ -44,6 +47,19 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
     let forecast =
         tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept)).await;
     forecast.map_err(Error::bug)
+}
+
+/// Applies the settings to the observed inboxes, in memory only.
+fn pretend_settings(observation: &mut Observation, scope: &Scope) {
+    let conditions = observation.conditions();
+    for inbox in &mut observation.inboxes {
+        let settings = scope.settings_for(inbox.name());
+        if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
+            tracing::warn!("a setting is ignored: {error}");
+        }
+        *inbox = change_policy::preview(inbox, &settings, conditions.now);
+        inbox.stored.removed_until = plan::removed_until(inbox, conditions);
+    }
 }
 
 /// `kept` has the expired days that `keep_while` keeps at present.

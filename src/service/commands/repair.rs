@@ -15,9 +15,7 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
     advisory_locks::acquire_run_lock(session).await?;
     control_schema::restore(session, &context.stop).await?;
     let observation = context.observe(session).await?;
-    if observation.inboxes.is_empty() {
-        return observation.only_inbox(&context.scope).map(drop);
-    }
+    observation.require_inbox(&context.scope)?;
     // Record any period in which duplicates were possible, before the repair removes the evidence.
     record::observation(session, context, &observation).await?;
     for inbox in &observation.inboxes {

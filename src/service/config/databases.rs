@@ -1,13 +1,13 @@
 //! The databases to work on: the one of `DATABASE_URL`, or those of the sections `[databases.NAME]`.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{Config, Variables, load::inbox_sections, redact, tokens::read_secret};
+use super::{Variables, inbox_settings, input::read_secret, redact};
 use crate::service::{
     format,
     inbox::{Scope, Settings},
@@ -15,6 +15,13 @@ use crate::service::{
 };
 
 const URL_VARIABLE: &str = "DATABASE_URL";
+
+/// A database, with the settings for its inboxes.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) database: Database,
+    pub(crate) scope: Scope,
+}
 
 #[derive(Default, Deserialize)]
 #[serde(
@@ -29,92 +36,131 @@ pub(super) struct Section {
     inbox: Vec<Map<String, Value>>,
 }
 
-impl Config {
-    /// Fills in `self.targets` with all databases, or with the one that `--database` names.
-    pub(super) fn find_databases(
-        &mut self,
-        only: Option<&str>,
-        variables: &Variables,
-        errors: &mut Vec<String>,
-    ) -> Result<()> {
-        let names = Vec::from_iter(self.databases.keys());
-        match only.filter(|only| !self.databases.contains_key(*only)) {
-            Some(_) if names.is_empty() => bail!("--database needs a section [databases.NAME]"),
-            Some(only) => bail!(
-                "there is no database {}, only {}",
-                redact(only),
-                format::list(&names)
-            ),
-            None => {}
-        }
-        let parse = |url: SecretString| {
-            ConnectionString::parse(url.expose_secret(), |name| variables.get(name).cloned())
-                .map_err(anyhow::Error::msg)
-        };
-        let mut sections = self.databases.values();
-        let is_taken = sections.any(|one| one.variable.as_deref() == Some(URL_VARIABLE));
-        let (key, url) = match variables.get(URL_VARIABLE).filter(|_| !is_taken) {
-            Some(url) => (URL_VARIABLE, Some(url.as_str().into())),
-            None => ("database.url", self.database.url.take()),
-        };
-        match url.map(parse) {
-            // If one of the two won silently, a command could change the wrong database.
-            Some(_) if !names.is_empty() => errors.push(format!(
-                "{key} and [databases] are both set: remove one of them"
-            )),
-            Some(Ok(url)) => self
-                .targets
-                .push((Database::new(None, url), self.scope.clone())),
-            Some(Err(error)) => errors.push(format!("{key}: {error}")),
-            None => {}
-        }
-        for (name, section) in &self.databases {
-            let key = format!("databases.{}", redact(name));
-            let own = inbox_sections(&format!("{key}.inbox"), &section.inbox, errors);
-            if only.is_none_or(|only| only == name) {
-                match check_name(name).and_then(|()| parse(section.url(variables)?)) {
-                    Ok(url) => {
-                        let database = Database::new(Some(name.clone()), url);
-                        self.targets
-                            .push((database, with_own(self.scope.clone(), own)));
-                    }
-                    Err(error) => errors.push(format!("{key}: {error:#}")),
-                }
+impl Section {
+    fn url(&self, variables: &Variables) -> Result<SecretString> {
+        match (&self.url, &self.file, &self.variable) {
+            (Some(url), None, None) => Ok(url.clone()),
+            (None, Some(_), None) | (None, None, Some(_)) => {
+                read_secret(self.file.as_deref(), self.variable.as_deref(), variables)
+                    .context("read the URL")
             }
+            _ => bail!("set exactly one of url, variable and file"),
         }
-        Ok(())
     }
 }
 
-impl Section {
-    fn url(&self, variables: &Variables) -> Result<SecretString> {
-        let sources = [
-            self.url.is_some(),
-            self.file.is_some(),
-            self.variable.is_some(),
-        ];
-        let count = sources.into_iter().filter(|is_set| *is_set).count();
-        ensure!(count == 1, "set exactly one of url, variable and file");
-        match &self.url {
-            Some(url) => Ok(url.clone()),
-            None => read_secret(&self.file, &self.variable, variables).context("read the URL"),
+/// The parts of the configuration that describe databases and their inboxes.
+pub(super) struct Sources<'a> {
+    /// The setting `database.url`.
+    pub(super) url: Option<&'a SecretString>,
+    pub(super) databases: &'a BTreeMap<String, Section>,
+    pub(super) variables: &'a Variables,
+    /// The sections `[[inbox]]` that apply in every database.
+    pub(super) inbox_sections: &'a [Settings],
+    /// The settings of flags and environment variables.
+    pub(super) overrides: &'a Settings,
+}
+
+impl Sources<'_> {
+    /// Returns all databases, or the one that `only` names. Invalid ones are added to `errors`.
+    pub(super) fn targets(
+        &self,
+        only: Option<&str>,
+        errors: &mut Vec<String>,
+    ) -> Result<Vec<Target>> {
+        if let Some(name) = only {
+            self.require_database(name)?;
         }
+
+        let mut targets = Vec::new();
+        match self.unnamed_target() {
+            Ok(target) => targets.extend(target),
+            Err(error) => errors.push(format!("{error:#}")),
+        }
+        for (name, section) in self.databases {
+            let key = format!("databases.{}", redact(name));
+            let own =
+                inbox_settings::from_sections(&format!("{key}.inbox"), &section.inbox, errors);
+            if only.is_some_and(|only| only != name) {
+                continue;
+            }
+            match self.named_target(name, section, own) {
+                Ok(target) => targets.push(target),
+                Err(error) => errors.push(format!("{key}: {error:#}")),
+            }
+        }
+        Ok(targets)
+    }
+
+    /// A database's own sections outrank the common ones. Flags and variables outrank both.
+    pub(super) fn scope(&self, own_sections: Vec<Settings>) -> Scope {
+        let mut settings = self.inbox_sections.to_vec();
+        settings.extend(own_sections);
+        settings.push(self.overrides.clone());
+        Scope {
+            settings,
+            only: None,
+        }
+    }
+
+    fn require_database(&self, name: &str) -> Result<()> {
+        let names: Vec<_> = self.databases.keys().collect();
+        ensure!(
+            !names.is_empty(),
+            "--database needs a section [databases.NAME]"
+        );
+        ensure!(
+            self.databases.contains_key(name),
+            "there is no database {}, only {}",
+            redact(name),
+            format::list(&names)
+        );
+        Ok(())
+    }
+
+    /// The database of `DATABASE_URL` or of `database.url`. `None` if neither is set.
+    fn unnamed_target(&self) -> Result<Option<Target>> {
+        let belongs_to_section = self
+            .databases
+            .values()
+            .any(|section| section.variable.as_deref() == Some(URL_VARIABLE));
+        let (key, url) = match (self.variables.get(URL_VARIABLE), self.url) {
+            (Some(url), _) if !belongs_to_section => (URL_VARIABLE, url.as_str()),
+            (_, Some(url)) => ("database.url", url.expose_secret()),
+            (_, None) => return Ok(None),
+        };
+        // If one of the two won silently, a command could change the wrong database.
+        ensure!(
+            self.databases.is_empty(),
+            "{key} and [databases] are both set: remove one of them"
+        );
+        Ok(Some(Target {
+            database: Database::new(None, self.parse(url).context(key)?),
+            scope: self.scope(Vec::new()),
+        }))
+    }
+
+    fn named_target(&self, name: &str, section: &Section, own: Vec<Settings>) -> Result<Target> {
+        check_name(name)?;
+        let url = section.url(self.variables)?;
+        Ok(Target {
+            database: Database::new(Some(name.into()), self.parse(url.expose_secret())?),
+            scope: self.scope(own),
+        })
+    }
+
+    fn parse(&self, url: &str) -> Result<ConnectionString> {
+        ConnectionString::parse(url, |name| self.variables.get(name).cloned())
+            .map_err(anyhow::Error::msg)
     }
 }
 
 /// The name is a part of URLs and of environment variables.
 fn check_name(name: &str) -> Result<()> {
-    let is_plain = |one: char| matches!(one, 'a'..='z' | '0'..='9' | '_' | '-');
+    let is_plain = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '_' | '-');
     ensure!(
-        name.starts_with(|one: char| one != '-') && name.chars().all(is_plain),
+        !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain),
         "name the database with lowercase letters, digits, _ and -"
     );
     Ok(())
-}
-
-/// A database's own sections override the common ones. Flags come last, and override both.
-fn with_own(mut scope: Scope, own: Vec<Settings>) -> Scope {
-    let flags = scope.settings.pop();
-    scope.settings.extend(own.into_iter().chain(flags));
-    scope
 }

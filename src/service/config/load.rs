@@ -1,37 +1,63 @@
 //! Loads and validates the configuration, and reports all invalid settings in one error.
 
-use std::path::Path;
+use std::{ops::RangeInclusive, path::Path, time::Duration};
 
 use anyhow::{Result, ensure};
 use secrecy::{ExposeSecret, SecretString};
-use serde_json::{Map, Value};
 
-use super::{Config, Variables, file};
-use crate::service::inbox::{QualifiedName, Settings};
+use super::{
+    Variables,
+    databases::{Sources, Target},
+    file::{File, Log, Observer, Schedule, UrlSection},
+    inbox_settings,
+    tokens::Http,
+};
+use crate::service::inbox::{Scope, Settings};
+
+const OBSERVER_INTERVALS: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(60);
+
+pub(crate) struct Config {
+    /// The databases to work on, sorted by name.
+    pub(crate) targets: Vec<Target>,
+    /// The settings of inboxes that apply in every database.
+    pub(crate) scope: Scope,
+    pub(crate) schedule: Schedule,
+    pub(crate) observer: Observer,
+    pub(crate) log: Log,
+    pub(crate) http: Http,
+    pub(crate) webhook: UrlSection,
+    pub(crate) variables: Variables,
+    /// The environment variables that hold the settings of inboxes, tokens or URLs.
+    pub(crate) known_variables: Vec<String>,
+}
 
 impl Config {
+    /// `database` is the value of `--database`.
     pub(crate) fn load(
         path: Option<&Path>,
         variables: Variables,
         flags: Settings,
         database: Option<&str>,
     ) -> Result<Self> {
-        let (mut config, mut errors) = (Self::read(path, &variables)?, Vec::new());
-        config.scope.settings = inbox_sections("inbox", &config.inbox, &mut errors);
-        for (key, error) in flags.errors() {
-            let (flag, variable) = (key.replace("table", "inbox"), key.to_uppercase());
-            errors.push(format!(
-                "--{} or INBOXD_{variable}: {error}",
-                flag.replace('_', "-")
-            ));
-        }
-        config.scope.settings.push(flags);
-        config.find_databases(database, &variables, &mut errors)?;
-        config.variables = variables;
-        if !(100..=60_000).contains(&config.observer.interval().as_millis()) {
+        let file = File::read(path, &variables)?;
+        let mut errors = Vec::new();
+
+        let sections = inbox_settings::from_sections("inbox", &file.inbox, &mut errors);
+        let overrides = inbox_settings::from_flags_and_variables(flags, &variables, &mut errors);
+        let sources = Sources {
+            url: file.database.url.as_ref(),
+            databases: &file.databases,
+            variables: &variables,
+            inbox_sections: &sections,
+            overrides: &overrides,
+        };
+        let targets = sources.targets(database, &mut errors)?;
+
+        if !OBSERVER_INTERVALS.contains(&file.observer.interval()) {
             errors.push("observer.interval: use 100ms to 60s".into());
         }
-        if !config.webhook.url.iter().all(is_web_url) {
+        if !file.webhook.url.as_ref().is_none_or(is_web_url) {
             errors.push("webhook.url: expected a URL that begins with https:// or http://".into());
         }
         ensure!(
@@ -39,41 +65,32 @@ impl Config {
             "the configuration is invalid:\n  {}",
             errors.join("\n  ")
         );
-        Ok(config)
+
+        Ok(Self {
+            targets,
+            scope: sources.scope(Vec::new()),
+            known_variables: known_variables(&file),
+            schedule: file.schedule,
+            observer: file.observer,
+            log: file.log,
+            http: file.http,
+            webhook: file.webhook,
+            variables,
+        })
     }
 }
 
-/// Parses the `[[inbox]]` sections one setting at a time, so that every invalid setting is
-/// reported. A section without `table` applies to `public.inbox`.
-pub(super) fn inbox_sections(
-    path: &str,
-    sections: &[Map<String, Value>],
-    errors: &mut Vec<String>,
-) -> Vec<Settings> {
-    let mut all: Vec<Settings> = Vec::new();
-    for (index, section) in sections.iter().cloned().enumerate() {
-        let mut settings = Settings::default();
-        for setting in section {
-            match file::deserialize(Map::from_iter([setting])) {
-                Ok(one) => settings = settings.or(one),
-                Err(error) => errors.push(format!("{path}[{index}].{error}")),
-            }
-        }
-        for (key, error) in settings.errors() {
-            errors.push(format!("{path}[{index}].{key}: {error}"));
-        }
-        let table = settings
-            .table
-            .get_or_insert_with(QualifiedName::default_inbox);
-        if all.iter().any(|other| other.table.as_ref() == Some(table)) {
-            errors.push(format!("{path}[{index}]: {table} is configured twice"));
-        }
-        all.push(settings);
-    }
-    all
+fn known_variables(file: &File) -> Vec<String> {
+    let sections = file.databases.values();
+    let of_urls = sections.filter_map(|section| section.variable.clone());
+    let of_tokens = file.http.token_variables().map(String::from);
+    inbox_settings::variable_names()
+        .chain(of_urls)
+        .chain(of_tokens)
+        .collect()
 }
 
 fn is_web_url(url: &SecretString) -> bool {
-    let parsed = reqwest::Url::parse(url.expose_secret());
-    parsed.is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+    reqwest::Url::parse(url.expose_secret())
+        .is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
 }

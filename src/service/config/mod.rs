@@ -5,6 +5,8 @@
 mod cron;
 mod databases;
 mod file;
+mod inbox_settings;
+mod input;
 mod load;
 #[cfg(test)]
 mod tests;
@@ -12,6 +14,8 @@ mod tokens;
 
 pub(crate) use self::{
     cron::Cron,
-    file::{Config, LogFormat, Variables, redact},
+    file::LogFormat,
+    input::{Variables, redact},
+    load::Config,
     tokens::Token,
 };

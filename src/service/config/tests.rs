@@ -18,7 +18,8 @@ fn read(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
 }
 
 fn policy(config: Config) -> Policy {
-    Policy::unknown().with(&config.scope.settings_for(&QualifiedName::default_inbox()))
+    let settings = config.scope.settings_for(&QualifiedName::default_inbox());
+    settings.apply_to_new(&Policy::unknown())
 }
 
 #[test]
@@ -30,7 +31,7 @@ fn a_variable_outranks_the_file() {
     ];
     let config = read(file, &variables).unwrap();
     assert_eq!(
-        config.targets[0].0.to_string(),
+        config.targets[0].database.to_string(),
         "database variable at h:5432"
     );
     assert_eq!(config.schedule.cron.to_string(), "5 * * * *");
@@ -51,7 +52,6 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
             "[[inbox]]\nretention = 'secret'",
             "retention: expected a duration",
         ),
-        ("[[inbox]]\nmaintenance = 'secret'", "`inboxd pause`"),
         ("http.listen = 'secret'", "http.listen: expected an address"),
         (
             "http.admin_tokens = ['secret']",
@@ -71,6 +71,43 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
         ("\nwebhook.url = secret", "line 2"),
     ] {
         let error = format!("{:#}", read(file, &[]).err().unwrap());
+        assert!(
+            error.contains(expected) && !error.contains("secret"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn each_setting_of_an_inbox_is_also_a_variable() {
+    let variables = [
+        ("INBOXD_RETENTION", "30d"),
+        ("INBOXD_AHEAD", "3"),
+        ("INBOXD_REMOVAL_DELAY", "0s"),
+        ("INBOXD_ON_EXPIRY", "keep"),
+        ("INBOXD_CONSUMER_ROLES", "billing, mail"),
+        ("INBOXD_PARTITION_SCHEMA", "2027"),
+        ("INBOXD_KEEP_WHILE", "true"),
+    ];
+    let file = "[[inbox]]
+        retention = '30d'
+        ahead = 3
+        removal_delay = '0s'
+        on_expiry = 'keep'
+        consumer_roles = ['billing', 'mail']
+        partition_schema = '2027'
+        keep_while = 'true'";
+    assert_eq!(
+        policy(read("[[inbox]]\nahead = 9", &variables).unwrap()),
+        policy(read(file, &[]).unwrap())
+    );
+
+    for (name, value, expected) in [
+        ("INBOXD_AHEAD", "secret", "INBOXD_AHEAD: expected a number"),
+        ("INBOXD_AHEAD", "0", "INBOXD_AHEAD: use 1 to 366 days"),
+        ("INBOXD_ON_EXPIRY", "secret", "expected `drop` or `keep`"),
+    ] {
+        let error = read("", &[(name, value)]).err().unwrap().to_string();
         assert!(
             error.contains(expected) && !error.contains("secret"),
             "{error}"

@@ -2,11 +2,11 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
-use super::Variables;
+use super::{Variables, input::read_secret};
 
 const MIN_TOKEN_CHARACTERS: usize = 16;
 
@@ -33,6 +33,12 @@ struct TokenSource {
     variable: Option<String>,
 }
 
+impl TokenSource {
+    fn read(&self, variables: &Variables) -> Result<SecretString> {
+        read_secret(self.file.as_deref(), self.variable.as_deref(), variables)
+    }
+}
+
 /// A secret that gives access to the web page and the HTTP API.
 pub(crate) struct Token {
     /// The history records this name as the author of each command sent with the token.
@@ -55,18 +61,22 @@ impl Http {
     /// Loads the HTTP tokens. Only `inboxd serve` does, so other commands work without the secrets.
     pub(crate) fn read_tokens(&self, variables: &Variables) -> Result<Vec<Token>> {
         let mut tokens = Vec::new();
-        for (kind, variable, sources, may_change) in [
-            ("read", READ_TOKEN, &self.read_tokens, false),
-            ("admin", ADMIN_TOKEN, &self.admin_tokens, true),
+        for (kind, variable, sources) in [
+            ("read", READ_TOKEN, &self.read_tokens),
+            ("admin", ADMIN_TOKEN, &self.admin_tokens),
         ] {
+            let may_change = variable == ADMIN_TOKEN;
             if let Some(text) = variables.get(variable) {
-                tokens.push(Token::new(kind, text.trim().into(), may_change).context(variable)?);
+                let token = Token::new(kind, text.trim().into(), may_change).context(variable)?;
+                tokens.push(token);
             }
             for (index, source) in sources.iter().enumerate() {
-                let token = read_secret(&source.file, &source.variable, variables)
-                    .and_then(|secret| Token::new(&source.name, secret, may_change));
                 // The error gives the entry's index, not its name, which may be a misplaced token.
-                tokens.push(token.context(format!("http.{kind}_tokens[{index}]"))?);
+                let token = source
+                    .read(variables)
+                    .and_then(|secret| Token::new(&source.name, secret, may_change))
+                    .with_context(|| format!("http.{kind}_tokens[{index}]"))?;
+                tokens.push(token);
             }
         }
         Ok(tokens)
@@ -90,19 +100,4 @@ impl Token {
             may_change,
         })
     }
-}
-
-pub(super) fn read_secret(
-    file: &Option<PathBuf>,
-    variable: &Option<String>,
-    variables: &Variables,
-) -> Result<SecretString> {
-    let text = match (file, variable) {
-        (Some(file), None) => &std::fs::read_to_string(file).context("cannot read the file")?,
-        (None, Some(name)) => variables
-            .get(name)
-            .context("the environment variable is not set")?,
-        _ => bail!("set either file or variable"),
-    };
-    Ok(text.trim().into())
 }

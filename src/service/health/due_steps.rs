@@ -131,15 +131,31 @@ impl<'a> DueSteps<'a> {
     }
 
     fn failed_configuration(&self) -> Option<Problem> {
-        if !self.has_failed(Phase::Configure) || self.inbox.days_without_change_trigger().is_some()
-        {
-            return None;
-        }
         let problem = Problem::warning(
             ProblemKind::Configuration,
             "the policy or privileges cannot be changed",
         );
-        Some(self.with_cause(Phase::Configure, problem))
+        if self.has_failed(Phase::Configure) && self.inbox.days_without_change_trigger().is_none() {
+            return Some(self.with_cause(Phase::Configure, problem));
+        }
+        let error = self.error_of_settings()?;
+        Some(
+            problem
+                .detail("No day is removed until the configured settings are stored.")
+                .caused_by(error)
+                .remedy("Correct the configuration file or the variables, or remove the cause."),
+        )
+    }
+
+    /// Why the last run could not store its settings. No plan has that step, because reading an
+    /// inbox does not look at settings.
+    fn error_of_settings(&self) -> Option<&'a Error> {
+        self.last_run?
+            .steps
+            .iter()
+            .filter(|record| record.step.inbox == *self.inbox.name())
+            .filter(|record| record.step.action == Action::StorePolicy)
+            .find_map(StepRecord::error)
     }
 
     fn blocked_removal(&self) -> Option<Problem> {

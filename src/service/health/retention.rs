@@ -15,7 +15,7 @@ pub(super) fn unknown(inbox: &Inbox) -> Option<Problem> {
         Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
             .detail("No policy is stored with the table, so no day is removed.")
             .remedy(format!(
-                "Store yours, as in `inboxd init {} --retention 30d --on-expiry drop`.",
+                "Store yours, as in `inboxd policy {} --retention 30d --on-expiry drop`.",
                 format::inbox_flag(inbox.name())
             ))
     })
@@ -49,7 +49,7 @@ pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
         format::count(days.len(), "day"),
     );
     let undo = format!(
-        "inboxd run {} --retention {}",
+        "inboxd policy {} --retention {}",
         format::inbox_flag(inbox.name()),
         format::duration(change.from).replace(' ', "")
     );

@@ -14,9 +14,7 @@ pub(crate) struct Inbox {
     pub(crate) parent: Parent,
     pub(crate) partition_by: PartitionBy,
     pub(crate) key: Key,
-    /// The settings that this process was given in flags, variables or the configuration file.
-    pub(crate) settings: Settings,
-    /// The stored policy with this process's settings applied. The next run stores the result.
+    /// The stored policy with its bookkeeping brought up to date. The next run stores the result.
     pub(crate) stored: StoredPolicy,
     /// The partitions, sorted by range. A default partition is not included.
     pub(crate) partitions: Vec<Partition>,
@@ -32,20 +30,19 @@ impl Inbox {
         mut table: Parent,
         key: Key,
         mut stored: StoredPolicy,
-        settings: Settings,
+        settings: &Settings,
     ) -> Self {
         let partition_by = settings.partition_by.unwrap_or_default();
         table.range_column = match partition_by {
             PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
             PartitionBy::MessageId => table.range_column.take().or_else(|| key.id_column()),
         };
-        stored.policy = stored.policy.with(&settings);
+        stored.policy = settings.apply_to_new(&stored.policy);
         stored.key = key.names();
         Self {
             parent: table,
             partition_by,
             key,
-            settings,
             stored,
             partitions: Vec::new(),
             abandoned_days: Vec::new(),
@@ -57,7 +54,7 @@ impl Inbox {
     /// Describes the table that `inboxd init` will create, whose key is `message_id uuid`.
     pub(crate) fn with_default_table(
         stored: StoredPolicy,
-        settings: Settings,
+        settings: &Settings,
         owner: Identifier,
     ) -> Self {
         let id = Column {
@@ -225,7 +222,7 @@ impl Inbox {
     pub(crate) fn example(name: &str, policy: Policy, days: impl IntoIterator<Item = Day>) -> Self {
         let stored = StoredPolicy::new(uuid::Uuid::nil(), name.parse().unwrap(), policy);
         let mut inbox =
-            Self::with_default_table(stored, Settings::default(), Identifier::default());
+            Self::with_default_table(stored, &Settings::default(), Identifier::default());
         inbox.parent.owner_may_create = true;
         inbox.parent.policy_comment = Some(inbox.stored.to_comment(None));
         let names = inbox.object_names();

@@ -27,17 +27,6 @@ pub(crate) struct Policy {
     pub(crate) partition_schema: Identifier,
     /// An SQL condition. An expired partition is not removed while one of its rows matches it.
     pub(crate) keep_while: Option<String>,
-    #[serde(default, skip_serializing)]
-    pub(crate) maintenance: Maintenance,
-}
-
-/// A removed setting that 0.3 stored. Its other value, `report`, deliberately fails to parse, so
-/// that an upgrade does not start to drop partitions where inboxd only used to report.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Maintenance {
-    #[default]
-    Apply,
 }
 
 /// The column by which an inbox is partitioned.
@@ -55,8 +44,9 @@ pub(crate) enum PartitionBy {
     MessageId,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, Display, ValueEnum)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum OnExpiry {
     /// Drop the day.
     Drop,
@@ -74,7 +64,6 @@ impl Default for Policy {
             consumer_roles: Vec::new(),
             partition_schema: Identifier("inboxd_partitions".into()),
             keep_while: None,
-            maintenance: Maintenance::Apply,
         }
     }
 }
@@ -101,6 +90,20 @@ impl Policy {
 
     pub(crate) fn retains(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
         self.expires_at(partition).is_none_or(|end| now < end)
+    }
+
+    /// Describes a change, such as `retention changes from "30days" to "7days"`. `None` if the two
+    /// policies are equal.
+    pub(crate) fn differences_from(&self, old: &Self) -> Option<String> {
+        let old = serde_json::json!(old);
+        let new = serde_json::json!(self);
+        let mut changes = Vec::new();
+        for (key, value) in new.as_object()? {
+            if old[key] != *value {
+                changes.push(format!("{key} changes from {} to {value}", old[key]));
+            }
+        }
+        (!changes.is_empty()).then(|| changes.join(", "))
     }
 
     /// The settings that are out of range, each with its accepted range.

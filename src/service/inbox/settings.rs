@@ -8,61 +8,48 @@ use serde::Deserialize;
 use super::{Identifier, OnExpiry, PartitionBy, Policy, QualifiedName};
 use crate::service::duration;
 
-const NO_REPORT_MODE: &str = "this setting was removed: delete it. `inboxd plan` shows the steps \
-    without applying them, and `inboxd pause` keeps the service from applying them";
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args)]
 #[serde(default, deny_unknown_fields)]
 #[command(next_help_heading = "Policy (stored in the database; what is left out stays as it is)")]
 pub(crate) struct Settings {
     /// The inbox. Without it, the settings apply to all inboxes.
-    #[arg(long = "inbox", env = "INBOXD_TABLE", value_name = "TABLE")]
+    #[arg(skip)]
     pub(crate) table: Option<QualifiedName>,
 
     /// How long a message is remembered, at least. A new inbox has 7d.
-    #[arg(long, env = "INBOXD_RETENTION", value_name = "DURATION", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     #[serde(with = "duration")]
     pub(crate) retention: Option<Duration>,
 
     /// The number of days that are created in advance. A new inbox has 7.
-    #[arg(long, env = "INBOXD_AHEAD", value_name = "DAYS")]
+    #[arg(long, value_name = "DAYS")]
     pub(crate) ahead: Option<u16>,
 
     /// How long an expired day stays, in case the retention was a mistake. A new inbox has 24h.
-    #[arg(long, env = "INBOXD_REMOVAL_DELAY", value_name = "DURATION")]
-    #[arg(value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     #[serde(with = "duration")]
     pub(crate) removal_delay: Option<Duration>,
 
     /// What becomes of an expired day. A new inbox drops it.
-    #[arg(long, env = "INBOXD_ON_EXPIRY", value_name = "ACTION")]
+    #[arg(long, value_name = "ACTION")]
     pub(crate) on_expiry: Option<OnExpiry>,
 
     /// The roles that may insert, separated by commas.
-    #[arg(
-        long,
-        env = "INBOXD_CONSUMER_ROLES",
-        value_name = "ROLES",
-        value_delimiter = ','
-    )]
+    #[arg(long, value_name = "ROLES", value_delimiter = ',')]
     pub(crate) consumer_roles: Option<Vec<String>>,
 
     /// For a new inbox: the column by which it is partitioned.
-    #[arg(long, env = "INBOXD_PARTITION_BY", value_name = "COLUMN")]
+    #[arg(long, value_name = "COLUMN")]
     pub(crate) partition_by: Option<PartitionBy>,
 
     /// For a new inbox: the schema of its partitions, instead of one that inboxd chooses.
-    #[arg(long, env = "INBOXD_PARTITION_SCHEMA", value_name = "SCHEMA")]
+    #[arg(long, value_name = "SCHEMA")]
     pub(crate) partition_schema: Option<String>,
 
     /// Keep an expired day while one of its rows matches, such as "done_at is null". An empty
     /// condition removes the stored one.
-    #[arg(long, env = "INBOXD_KEEP_WHILE", value_name = "CONDITION")]
+    #[arg(long, value_name = "CONDITION")]
     pub(crate) keep_while: Option<String>,
-
-    // This setting was removed. It is still parsed so that the error can name its replacement.
-    #[arg(long, env = "INBOXD_MAINTENANCE", hide = true)]
-    pub(crate) maintenance: Option<String>,
 }
 
 impl Settings {
@@ -78,48 +65,79 @@ impl Settings {
             partition_by: self.partition_by.or(fallback.partition_by),
             partition_schema: self.partition_schema.or(fallback.partition_schema),
             keep_while: self.keep_while.or(fallback.keep_while),
-            maintenance: self.maintenance.or(fallback.maintenance),
         }
+    }
+
+    /// Whether nothing is set, except perhaps the table.
+    pub(crate) fn is_empty(&self) -> bool {
+        let only_table = Self {
+            table: self.table.clone(),
+            ..Self::default()
+        };
+        *self == only_table
     }
 
     /// The name of each invalid setting, and its error. Values are never shown: they may be secret.
     pub(crate) fn errors(&self) -> Vec<(&'static str, &'static str)> {
-        let mut errors = Policy::default().with(self).out_of_range();
-        let reason = self.table.as_ref().and_then(QualifiedName::unfit_for_inbox);
-        errors.extend(reason.map(|reason| ("table", reason)));
+        let mut errors = self.apply_to_new(&Policy::default()).out_of_range();
+        if let Some(reason) = self.table.as_ref().and_then(QualifiedName::unfit_for_inbox) {
+            errors.push(("table", reason));
+        }
         // A connection string pasted here by mistake would leak its password in PostgreSQL's error.
         let mut roles = self.consumer_roles.iter().flatten();
         if roles.any(|role| role.contains(['\0', '=', '/'])) {
             errors.push(("consumer_roles", "expected the names of roles"));
         }
-        errors.extend(
-            self.maintenance
-                .as_ref()
-                .map(|_| ("maintenance", NO_REPORT_MODE)),
-        );
         errors
     }
-}
 
-impl Policy {
-    pub(crate) fn with(&self, settings: &Settings) -> Self {
-        let (settings, mut policy) = (settings.clone(), self.clone());
-        policy.retention = settings.retention.or(policy.retention);
-        policy.ahead = settings.ahead.unwrap_or(policy.ahead);
-        policy.removal_delay = settings.removal_delay.unwrap_or(policy.removal_delay);
-        policy.on_expiry = settings.on_expiry.unwrap_or(policy.on_expiry);
-        if let Some(roles) = settings.consumer_roles {
-            let names = roles
-                .iter()
-                .map(|role| role.trim())
-                .filter(|role| !role.is_empty());
-            policy.consumer_roles = names.map(|name| Identifier(name.into())).collect();
+    /// The consumer roles without blanks. `None` if the setting is missing.
+    pub(crate) fn roles(&self) -> Option<Vec<Identifier>> {
+        let roles = self
+            .consumer_roles
+            .as_ref()?
+            .iter()
+            .map(|role| role.trim())
+            .filter(|role| !role.is_empty())
+            .map(|role| Identifier(role.into()))
+            .collect();
+        Some(roles)
+    }
+
+    /// The condition of `keep_while`. `None` if the setting is missing or empty.
+    pub(crate) fn condition(&self) -> Option<&str> {
+        self.keep_while.as_deref().filter(|sql| !sql.is_empty())
+    }
+
+    /// Returns the policy of a new inbox: `defaults`, with these settings in place of its values.
+    pub(crate) fn apply_to_new(&self, defaults: &Policy) -> Policy {
+        let mut policy = self.apply_to(defaults);
+        if let Some(schema) = &self.partition_schema {
+            policy.partition_schema = Identifier(schema.clone());
         }
-        if let Some(schema) = settings.partition_schema {
-            policy.partition_schema = Identifier(schema);
+        policy
+    }
+
+    /// Returns the policy of an existing inbox with these settings. Its schema cannot change.
+    pub(crate) fn apply_to(&self, policy: &Policy) -> Policy {
+        let mut policy = policy.clone();
+        if self.retention.is_some() {
+            policy.retention = self.retention;
         }
-        if let Some(condition) = settings.keep_while {
-            policy.keep_while = Some(condition).filter(|condition| !condition.is_empty());
+        if let Some(ahead) = self.ahead {
+            policy.ahead = ahead;
+        }
+        if let Some(delay) = self.removal_delay {
+            policy.removal_delay = delay;
+        }
+        if let Some(on_expiry) = self.on_expiry {
+            policy.on_expiry = on_expiry;
+        }
+        if let Some(roles) = self.roles() {
+            policy.consumer_roles = roles;
+        }
+        if self.keep_while.is_some() {
+            policy.keep_while = self.condition().map(String::from);
         }
         policy
     }
@@ -140,17 +158,24 @@ impl Scope {
     }
 
     pub(crate) fn settings_for(&self, inbox: &QualifiedName) -> Settings {
-        let applies = |one: &&Settings| one.table.as_ref().is_none_or(|table| table == inbox);
-        let settings = self.settings.iter().filter(applies);
-        settings.fold(Settings::default(), |lower, one| one.clone().or(lower))
+        let mut combined = Settings::default();
+        for settings in &self.settings {
+            if settings.table.as_ref().is_none_or(|table| table == inbox) {
+                combined = settings.clone().or(combined);
+            }
+        }
+        combined
     }
 
-    /// The tables that the settings name. Each is expected to be an inbox.
+    /// The tables that the settings name, sorted. Each is expected to be an inbox.
     pub(crate) fn named_tables(&self) -> Vec<QualifiedName> {
-        let tables = self.settings.iter().filter_map(|one| one.table.clone());
-        Vec::from_iter(BTreeSet::from_iter(
-            tables.filter(|table| self.includes(table)),
-        ))
+        let tables: BTreeSet<_> = self
+            .settings
+            .iter()
+            .filter_map(|settings| settings.table.clone())
+            .filter(|table| self.includes(table))
+            .collect();
+        tables.into_iter().collect()
     }
 
     /// Adds a table without settings, as an `[[inbox]]` section with only `table` would.

@@ -17,7 +17,6 @@ use super::{Bound, Identifier, Policy, QualifiedName, Settings, marker};
 #[serde(deny_unknown_fields)]
 pub(crate) struct StoredPolicy {
     /// The version of this JSON format. See [`marker::VERSION`].
-    #[serde(default)]
     pub(crate) version: u32,
     /// Identifies the inbox in the tables of the schema `inboxd`, even after a rename.
     pub(crate) id: Uuid,
@@ -77,7 +76,7 @@ impl StoredPolicy {
 
     /// Applies settings to the policy. A shorter retention is recorded, so health checks can warn.
     pub(crate) fn change(&mut self, settings: &Settings, now: DateTime<Utc>) {
-        let changed = self.policy.with(settings);
+        let changed = settings.apply_to(&self.policy);
         if let (Some(old), Some(new)) = (self.policy.retention, changed.retention)
             && old != new
         {

@@ -12,7 +12,7 @@ mod subscribers;
 
 pub(crate) use self::{
     defects::fit,
-    discovery::{Candidates, Remembered, UnusableTable, discover},
+    discovery::{Candidates, Discovered, Remembered, UnusableTable, discover},
     guard_defects::{
         CHECK_CTID, FILTER_COLUMNS, KEEP_KEY, NOTE_CHANGE, body_checksum, guard_signature,
         has_other_day_function,

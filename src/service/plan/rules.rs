@@ -2,13 +2,14 @@
 
 use super::{Action, Conditions, Phase, Step, create, expire, freeze, guard};
 use crate::service::{
-    inbox::{Policy, Stage, StoredPolicy},
+    inbox::{Stage, StoredPolicy},
     inspect::{self, Adjustment, Defect, Inbox},
 };
 
 /// Decides what a run does with one inbox, by these rules.
 ///
-/// 1. A changed policy is stored. A stored policy that cannot be parsed is left alone.
+/// 1. The bookkeeping in the stored policy is brought up to date, and a lost policy is restored
+///    from its copy. A stored policy that cannot be parsed is left alone.
 /// 2. A detached partition that has not expired, or is on hold, is attached again. A removal that
 ///    is no longer due is undone. During a pause, only unfinished removals are undone, and the plan
 ///    ends here, except for a filter that `inboxd repair` has asked for.
@@ -26,7 +27,7 @@ use crate::service::{
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
-    // A pause may protect a replication that DDL would break. So store only real policy changes.
+    // A pause may protect a replication that DDL would break. So bookkeeping waits for its end.
     let is_changed = |old: StoredPolicy| old.policy != inbox.stored.policy;
     if !conditions.is_paused || inbox.parent.stored_policy().is_none_or(is_changed) {
         steps.extend(store_policy(inbox));
@@ -68,7 +69,9 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Some(old) if old.table != inbox.stored.table => {
             format!("the inbox was renamed from {}", old.table)
         }
-        Some(old) if old.policy != inbox.stored.policy => changes(&old.policy, inbox.policy()),
+        Some(old) if old.policy != inbox.stored.policy => {
+            inbox.policy().differences_from(&old.policy)?
+        }
         Some(old) if old.key != inbox.stored.key => "a column of its key was renamed".into(),
         Some(old) if old.logins != inbox.stored.logins => "a login role has changed".into(),
         Some(old) if old.removed_until != inbox.stored.removed_until => {
@@ -83,15 +86,6 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Action::StorePolicy,
         reason,
     ))
-}
-
-/// Describes a policy change, such as `retention changes from "30days" to "7days"`.
-fn changes(old: &Policy, new: &Policy) -> String {
-    let (old, new) = (serde_json::json!(old), serde_json::json!(new));
-    let settings = new.as_object().into_iter().flatten();
-    let changed = settings.filter(|(key, new)| old[key] != **new);
-    let texts = changed.map(|(key, new)| format!("{key} changes from {} to {new}", old[key]));
-    texts.collect::<Vec<_>>().join(", ")
 }
 
 fn repair_guard(inbox: &Inbox) -> Option<Step> {

@@ -1,5 +1,6 @@
 //! A maintenance run: it reads the database, applies the steps that are due, and records them.
 
+pub(crate) mod apply_settings;
 pub(crate) mod backoff;
 mod context;
 pub(crate) mod control_schema;
@@ -10,5 +11,5 @@ pub(crate) mod record;
 pub(crate) use self::{
     context::Context,
     observe::{Metadata, Observation},
-    passes::{Run, Trigger, run},
+    passes::{Run, StartedBy, run, run_after_repair},
 };

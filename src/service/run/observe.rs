@@ -1,14 +1,12 @@
 //! Reads everything that planning and health checks need. It changes nothing in the database.
 
-use std::collections::HashSet;
-
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::Context;
 use crate::service::{
     error::{Error, Result},
     inbox::{Advice, Scope, Wraparound},
-    inspect::{Candidates, Inbox, Parent, Remembered, UnusableTable, discover},
+    inspect::{Candidates, Discovered, Inbox, Parent, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
         Pause, Session, Store,
@@ -62,7 +60,6 @@ impl Metadata {
         let mut remembered = Remembered {
             inboxes: store.inboxes().await?,
             partitions: store.partitions().await?,
-            configured: HashSet::new(),
         };
         let wraparound = store.wraparound().await?;
         let mut names = scope.named_tables();
@@ -82,15 +79,20 @@ impl Metadata {
 
     /// Read `server` before the metadata, so the observation is not dated later than its facts.
     pub(crate) async fn observe(
-        mut self,
+        self,
         session: &mut Session,
         context: &Context,
         server: ServerState,
     ) -> Result<Observation> {
         let now = server.now;
-        self.remembered.configured = context.memory().configured.clone();
-        let (inboxes, unusable_tables) =
-            discover(self.candidates, self.remembered, &context.scope, now);
+        let scope = &context.scope;
+        let Discovered {
+            mut inboxes,
+            mut unusable_tables,
+        } = discover(self.candidates, self.remembered, &scope.named_tables(), now);
+        inboxes.retain(|inbox| scope.includes(inbox.name()));
+        unusable_tables.retain(|table| scope.includes(&table.name));
+
         let mut observation = Observation {
             now,
             server,
@@ -144,24 +146,35 @@ impl Observation {
             .map_or(Vec::new(), |server| server.advise(policies))
     }
 
+    /// Fails if no inbox was observed within the scope.
+    pub(crate) fn require_inbox(&self, scope: &Scope) -> Result<()> {
+        if !self.inboxes.is_empty() {
+            return Ok(());
+        }
+        let message = match (self.unusable_tables.first(), &scope.only) {
+            (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
+            (None, Some(name)) => format!("{name} is not an inbox; `inboxd status` lists them"),
+            (None, None) => {
+                "this database has no inbox; run `inboxd init` or `inboxd adopt`".into()
+            }
+        };
+        Err(Error::not_found(message))
+    }
+
     /// Fails unless exactly one inbox was observed within the scope.
     pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox> {
+        self.require_inbox(scope)?;
         if self.inboxes.len() > 1 {
-            let names = Vec::from_iter(self.inboxes.iter().map(|inbox| inbox.name().to_string()));
-            let text = format!(
+            let names: Vec<String> = self
+                .inboxes
+                .iter()
+                .map(|inbox| inbox.name().to_string())
+                .collect();
+            return Err(Error::invalid(format!(
                 "there are several inboxes: add --inbox with one of {}",
                 names.join(", ")
-            );
-            return Err(Error::invalid(text));
+            )));
         }
-        self.inboxes.pop().ok_or_else(|| {
-            Error::not_found(match (self.unusable_tables.first(), &scope.only) {
-                (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
-                (None, Some(name)) => format!("{name} is not an inbox; `inboxd status` lists them"),
-                (None, None) => {
-                    "this database has no inbox; run `inboxd init` or `inboxd adopt`".into()
-                }
-            })
-        })
+        Ok(self.inboxes.remove(0))
     }
 }

@@ -5,9 +5,10 @@ use std::time::Instant;
 
 use chrono::{DateTime, Utc};
 
-use super::{Context, backoff, control_schema, record};
+use super::{Context, apply_settings, backoff, control_schema, record};
 use crate::service::{
     error::{ErrorKind, Result},
+    inbox::Settings,
     inspect::Inbox,
     plan::{self, Phase, Step},
     postgres::{
@@ -21,13 +22,15 @@ use crate::service::{
 const MAX_PASSES: u32 = 6;
 
 /// What has started a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Trigger {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartedBy {
     /// The service has found urgent work outside its schedule. The run freezes and removes nothing.
     Service,
     Schedule,
     /// The run also retries failed steps whose backoff has not ended.
     Operator,
+    /// As for an operator, after a command that changes no policy. The run stores no settings.
+    Repair,
 }
 
 /// A maintenance run that has its row in `inboxd.runs`. [`Run::finish`] does the work.
@@ -36,18 +39,26 @@ pub(crate) struct Run {
     context: Context,
     session: Session,
     steps: Vec<StepRecord>,
-    trigger: Trigger,
+    started_by: StartedBy,
     done: Vec<(Step, History)>,
     steps_of_last_run: Vec<StepRecord>,
 }
 
 /// Applies the steps that are due, for all inboxes in the scope.
 pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
-    Run::begin(context, Trigger::Operator).await?.finish().await
+    Run::begin(context, StartedBy::Operator)
+        .await?
+        .finish()
+        .await
+}
+
+/// Applies the steps that are due as [`run`] does, but stores none of this process's settings.
+pub(crate) async fn run_after_repair(context: &Context) -> Result<RunRecord> {
+    Run::begin(context, StartedBy::Repair).await?.finish().await
 }
 
 impl Run {
-    pub(crate) async fn begin(context: &Context, trigger: Trigger) -> Result<Self> {
+    pub(crate) async fn begin(context: &Context, started_by: StartedBy) -> Result<Self> {
         let mut session = context.database.connect().await?;
         control_schema::restore(&mut session, &context.stop).await?;
         Ok(Self {
@@ -55,7 +66,7 @@ impl Run {
             context: context.clone(),
             session,
             steps: Vec::new(),
-            trigger,
+            started_by,
             done: Vec::new(),
             steps_of_last_run: Vec::new(),
         })
@@ -82,6 +93,9 @@ impl Run {
         }
         let mut store = Store::open(&mut self.session).await?;
         self.steps_of_last_run = store.last_finished_run().await?.unwrap_or_default().steps;
+        if self.started_by != StartedBy::Repair {
+            self.apply_settings().await?;
+        }
         for pass in 0..MAX_PASSES {
             let steps_before = self.steps.len();
             self.pass(pass == 0).await?;
@@ -89,6 +103,21 @@ impl Run {
                 break;
             }
         }
+        Ok(())
+    }
+
+    async fn apply_settings(&mut self) -> Result<()> {
+        if self.context.scope.settings.iter().all(Settings::is_empty) {
+            return Ok(());
+        }
+        let inboxes = self.context.observe(&mut self.session).await?.inboxes;
+        let records = apply_settings::apply(&mut self.session, &self.context, &inboxes).await?;
+        for record in &records {
+            if record.error().is_none() {
+                self.done.push((record.step.clone(), History::Policy));
+            }
+        }
+        self.steps.extend(records);
         Ok(())
     }
 
@@ -106,6 +135,7 @@ impl Run {
         }
         due.sort_by_key(|(_, step)| step.phase);
         for (inbox, step) in due {
+            let may_remove = may_remove && !apply_settings::is_pending(&self.context, inbox);
             if step.phase == Phase::Remove && !may_remove {
                 continue;
             }
@@ -115,7 +145,7 @@ impl Run {
             if self.context.stop.is_cancelled() || self.steps.iter().any(follows_failure) {
                 continue;
             }
-            if step.phase.waits_for_schedule() && self.trigger == Trigger::Service {
+            if step.phase.waits_for_schedule() && self.started_by == StartedBy::Service {
                 // Repeat the last failure, so that its warning lasts until the next attempt.
                 let last = self
                     .steps_of_last_run
@@ -133,7 +163,10 @@ impl Run {
     /// Applies a step. A step in backoff returns its last failure, so health checks report it.
     async fn take(&mut self, step: Step, inbox: &Inbox, now: DateTime<Utc>) -> Result<StepRecord> {
         let postponed = backoff::postponed(&step, &self.steps_of_last_run, now);
-        if let Some(record) = postponed.filter(|_| self.trigger != Trigger::Operator) {
+        let is_manual = matches!(self.started_by, StartedBy::Operator | StartedBy::Repair);
+        if let Some(record) = postponed
+            && !is_manual
+        {
             return Ok(record.clone());
         }
         let (start, kind) = (Instant::now(), steps::kind(&step.action, inbox));

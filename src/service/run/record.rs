@@ -65,9 +65,6 @@ pub(crate) async fn observation(
         if conditions.clocks_agree && !conditions.is_paused {
             statements.push(partitions::save(inbox, now));
         }
-        if inbox.is_policy_stored() {
-            context.memory().configured.insert(inbox.stored.id);
-        }
     }
     let exact = observation
         .inboxes

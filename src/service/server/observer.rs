@@ -191,7 +191,7 @@ impl Observer {
             return Vec::new();
         }
 
-        let mut reasons = run_reason::of_inboxes(checked);
+        let mut reasons = run_reason::of_inboxes(&self.context, checked);
         if self.overdue(&checked.snapshot).is_some() {
             reasons.push(RunReason::Overdue);
         }

@@ -8,8 +8,9 @@ use crate::service::{
     error::Error,
     health::check::Checked,
     history::Findings,
+    inbox::QualifiedName,
     plan::{Step, plan},
-    run::backoff,
+    run::{Context, apply_settings, backoff},
 };
 
 #[derive(PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub(super) enum RunReason {
     Overdue,
     LastRunFailed,
     UrgentStep(Step),
+    /// The service has settings for this inbox, and has not stored them yet.
+    PendingSettings(QualifiedName),
     /// An inbox has begun or ceased to accept duplicates. Only a run records that in the history.
     Exposure {
         /// The exposure's key in `inboxd.problems`.
@@ -28,9 +31,14 @@ pub(super) enum RunReason {
 }
 
 /// Returns the reasons to start a run now that follow from the state of the inboxes.
-pub(super) fn of_inboxes(checked: &Checked) -> Vec<RunReason> {
+pub(super) fn of_inboxes(context: &Context, checked: &Checked) -> Vec<RunReason> {
     let mut reasons = urgent_steps(checked);
     reasons.extend(unrecorded_exposures(checked));
+    for inbox in &checked.observation.inboxes {
+        if apply_settings::is_pending(context, inbox) {
+            reasons.push(RunReason::PendingSettings(inbox.name().clone()));
+        }
+    }
     reasons
 }
 

@@ -18,7 +18,7 @@ use crate::service::{
     config::Cron,
     error::{Error, Result},
     postgres::RunRecord,
-    run::{Context, Run, Trigger},
+    run::{Context, Run, StartedBy},
 };
 
 /// How often the idle scheduler sends a heartbeat, so that `/livez` does not report it as stuck.
@@ -98,7 +98,7 @@ impl Scheduler {
     }
 
     async fn run_once(&self, requests: &mut [Request]) -> Result<RunRecord> {
-        let run = Run::begin(&self.context, trigger(requests, &self.cron)).await;
+        let run = Run::begin(&self.context, started_by(requests, &self.cron)).await;
 
         let id = match &run {
             Ok(run) => {
@@ -204,16 +204,16 @@ pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Res
 
 /// A run counts as scheduled for ten minutes after each time of the schedule. So a restart does not
 /// miss that time, and the run that closes a day can freeze it while its pages are in memory.
-fn trigger(requests: &[Request], cron: &Cron) -> Trigger {
+fn started_by(requests: &[Request], cron: &Cron) -> StartedBy {
     let is_from_operator = requests.iter().any(|request| request.begun.is_some());
     let is_from_cron = requests.iter().any(|request| request.is_from_cron);
 
     if is_from_operator {
-        Trigger::Operator
+        StartedBy::Operator
     } else if is_from_cron || cron.has_just_fired(clock::now()) {
-        Trigger::Schedule
+        StartedBy::Schedule
     } else {
-        Trigger::Service
+        StartedBy::Service
     }
 }
 

@@ -189,7 +189,7 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
 }
 
 #[tokio::test]
-async fn without_the_function_of_keep_while_days_are_kept_until_a_run_has_the_setting() {
+async fn without_the_function_of_keep_while_days_are_kept_until_the_condition_is_given_again() {
     let scenario = table_with_a_message().await;
     let condition = "--keep-while=topic is null";
     let policy = ["--retention=1d", "--removal-delay=0s", condition];
@@ -201,7 +201,8 @@ async fn without_the_function_of_keep_while_days_are_kept_until_a_run_has_the_se
     scenario.app.execute(drop).await;
     scenario.live_days(4).await;
     assert!(scenario.is_attached("inbox_adopted").await);
-    scenario.ok(&["run", condition]).await;
+    scenario.ok(&["policy", condition]).await;
+    scenario.run().await;
     assert!(!scenario.exists("inbox_adopted").await);
 }
 

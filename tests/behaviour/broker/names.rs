@@ -43,7 +43,7 @@ async fn a_second_name_is_refused_after_the_first_has_stopped() {
     let database = prepared().await;
     let role = format!("consumer_of_{}", database.name());
     database.execute(&format!("create role {role} login")).await;
-    let run = inboxd(&database, &["run", "--consumer-roles", &role]);
+    let run = inboxd(&database, &["init", "--consumer-roles", &role]);
     run.run().await.success();
     let start = async |name| {
         let pool = own_pool(&database.as_role(&role));

@@ -29,7 +29,7 @@ async fn a_message_that_was_added_to_a_detached_day_is_found_after_a_run() {
 async fn a_message_that_was_added_to_a_detached_day_during_a_run_is_found() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
-    scenario.ok(&["run", "--ahead=2"]).await;
+    scenario.ok(&["policy", "--ahead=2"]).await;
     scenario.skip_days(1);
     // The closing waits for this writer, which is not in the way of a detach.
     let writer = scenario
@@ -249,6 +249,8 @@ async fn a_policy_that_cannot_be_stored_stops_no_repair() {
     let scenario = Scenario::inbox().await;
     let damage = format!("drop trigger inboxd_change on {FIRST_PARTITION}");
     scenario.app.execute(&damage).await;
-    let run = scenario.inboxd(&["run", "--json", "--consumer-roles=typo"]);
+    let run = scenario
+        .inboxd(&["run", "--json"])
+        .env("INBOXD_CONSUMER_ROLES", "typo");
     assert_eq!(run.run().await.done("repair_change_trigger"), ["inbox"]);
 }

@@ -46,7 +46,7 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
     .run()
     .await
     .success();
-    inboxd(&database, &["run", "--ahead=2"])
+    inboxd(&database, &["init", "--ahead=2"])
         .clock(&server.clock)
         .run()
         .await

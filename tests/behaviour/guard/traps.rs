@@ -87,7 +87,8 @@ async fn a_day_is_not_opened_while_a_statement_runs_that_may_not_know_it() {
     let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
     let writer = scenario.open_transaction(&insert(2)).await;
     let last_day = "select pg_get_function_sqlbody('inbox_day'::regproc) ~ '03-06'";
-    scenario.ok(&["run", "--ahead=5"]).await;
+    scenario.ok(&["policy", "--ahead=5"]).await;
+    scenario.run().await;
     assert!(!scenario.app.value::<bool>(last_day).await);
     commit(writer).await;
 

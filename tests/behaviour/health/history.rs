@@ -136,7 +136,7 @@ async fn only_runs_that_changed_something_are_recorded_and_old_events_are_pruned
     scenario.run().await;
     only_event(&scenario, "run").await;
     scenario
-        .ok(&["run", "--retention=30d", "--reason=audit"])
+        .ok(&["policy", "--retention=30d", "--reason=audit"])
         .await;
     scenario.skip_days(89);
     scenario.run().await;

@@ -289,7 +289,7 @@ async fn with_json_errors_are_json_too() {
     for (arguments, message) in [
         (&["history", "--json"][..], "inboxd init"),
         (&["hold", "--json", "yesterday"], "YYYY-MM-DD"),
-        (&["run", "--json", "--retention=1s"], "1d to 3660d"),
+        (&["policy", "--json", "--retention=1s"], "1d to 3660d"),
     ] {
         let output = inboxd(&database, arguments).run().await;
         assert!(

@@ -25,7 +25,7 @@ const ARGUMENTS: [&str; 22] = [
     "plan --retention _",
     "plan --removal-delay _",
     "plan --on-expiry _",
-    "plan --maintenance _",
+    "policy --retention _",
     "plan --partition-by _",
     "plan --consumer-roles _",
     "adopt --dry-run --lock-timeout _",

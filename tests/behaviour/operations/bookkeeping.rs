@@ -54,7 +54,6 @@ async fn a_policy_that_cannot_be_read_is_left_alone_and_removes_nothing() {
         (r#""on_expiry":"drop""#, r#""on_expiry":"archive""#),
         (r#""ahead":7"#, r#""ahead":7,"keep_unless":"done""#),
         (r#""ahead":7"#, r#""ahead":0"#),
-        (r#""ahead":7"#, r#""ahead":7,"maintenance":"report""#),
         ("}", ""),
     ] {
         let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
@@ -150,14 +149,8 @@ async fn other_inboxes_get_their_days_during_a_long_adoption() {
     scenario
         .wait_for("select from pg_locks where not granted")
         .await;
-    assert_eq!(
-        scenario
-            .ok(&["run", "--json", "--ahead=8"])
-            .await
-            .done("create")
-            .len(),
-        1
-    );
+    scenario.ok(&["policy", "--ahead=8"]).await;
+    assert_eq!(scenario.run().await.done("create").len(), 1);
     commit(vacuum).await;
     adoption.await.unwrap().success();
 }

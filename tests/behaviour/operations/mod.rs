@@ -8,6 +8,7 @@ mod expired_days;
 mod first_start;
 mod holds;
 mod policies;
+mod policy_changes;
 mod repair;
 mod runs;
 mod schemas;

@@ -94,7 +94,8 @@ async fn an_unknown_policy_removes_nothing_until_a_retention_is_given() {
 #[tokio::test]
 async fn a_shortened_retention_is_a_warning_with_its_cost_and_can_be_undone() {
     let scenario = twenty_days_of_thirty().await;
-    scenario.ok(&["run", "--retention", "15d"]).await;
+    scenario.ok(&["policy", "--retention", "15d"]).await;
+    scenario.run().await;
     let warning = "inbox: the retention was shortened from 30 days to 15 days, which costs 2 days";
     assert_eq!(scenario.problems().await, [warning]);
     let service = scenario.inboxd(&["serve"]).start();
@@ -111,29 +112,20 @@ async fn a_shortened_retention_is_a_warning_with_its_cost_and_can_be_undone() {
 #[tokio::test]
 async fn a_shortened_retention_takes_effect_after_the_removal_delay() {
     let scenario = twenty_days_of_thirty().await;
-    scenario.ok(&["run", "--retention", "15d"]).await;
+    scenario.ok(&["policy", "--retention", "15d"]).await;
+    scenario.run().await;
     scenario.live_days(2).await;
     assert!(!scenario.exists(FIRST_PARTITION).await);
     assert_eq!(scenario.problems().await, [""; 0]);
 }
 
 #[tokio::test]
-async fn commands_that_only_read_store_no_setting() {
-    let scenario = twenty_days_of_thirty().await;
-    for command in ["status", "plan"] {
-        scenario
-            .inboxd(&[command])
-            .env("INBOXD_RETENTION", "1d")
-            .run()
-            .await;
-    }
-    assert_eq!(scenario.problems().await, [""; 0]);
-}
-
-#[tokio::test]
 async fn a_service_stores_its_settings_once_for_each_inbox() {
     let scenario = Scenario::inbox().await;
-    let _service = scenario.inboxd(&["serve", "--retention=30d"]).start();
+    let _service = scenario
+        .inboxd(&["serve"])
+        .env("INBOXD_RETENTION", "30d")
+        .start();
     let has_retention = async |table: &str, days: &str| {
         let query = format!("select where col_description('{table}'::regclass, 4) ~ '{days}days'");
         scenario.wait_for(&query).await;
@@ -141,7 +133,7 @@ async fn a_service_stores_its_settings_once_for_each_inbox() {
     has_retention("inbox", "30").await;
 
     // A later change holds, so two replicas do not change the policy back and forth.
-    scenario.ok(&["run", "--retention=20d"]).await;
+    scenario.ok(&["policy", "--retention=20d"]).await;
     scenario.ok(&["init", "--inbox=mail"]).await;
     has_retention("mail", "30").await;
     has_retention("inbox", "20").await;
@@ -153,7 +145,7 @@ async fn an_empty_variable_is_no_setting_and_a_flag_outranks_a_variable() {
     for (arguments, variable, days) in [
         (&["run", "--json"][..], "", 30),
         (&["run", "--json"], "40d", 40),
-        (&["run", "--json", "--retention=50d"], "40d", 50),
+        (&["init", "--json", "--retention=50d"], "40d", 50),
     ] {
         let run = scenario.inboxd(arguments).env("INBOXD_RETENTION", variable);
         let output = run.config("[[inbox]]").run().await.success().json();
@@ -167,7 +159,7 @@ async fn a_removed_day_of_uuidv7_ids_is_never_created_again() {
         Scenario::inbox_with(&["--partition-by", "message_id", "--retention", "2d"]).await;
     scenario.live_days(6).await;
     scenario.app.execute("drop schema inboxd cascade").await;
-    scenario.ok(&["run", "--retention", "14d"]).await;
+    scenario.ok(&["init", "--retention", "14d"]).await;
     assert_eq!(scenario.deliver(1).await, Err("23514".into()));
 }
 
@@ -276,17 +268,4 @@ async fn keywords_and_odd_characters_in_names_change_nothing() {
     for name in names {
         assert_eq!(attempt(&scenario.app, &insert(name)).await, Ok(0));
     }
-}
-
-#[tokio::test]
-async fn a_run_fails_if_it_cannot_store_a_setting() {
-    let scenario = Scenario::inbox().await;
-    let run = scenario
-        .inboxd(&["run", "--retention=30d", "--consumer-roles=typo"])
-        .run()
-        .await;
-    assert!(
-        run.code == Some(1) && run.stdout.contains("typo"),
-        "{run:?}"
-    );
 }

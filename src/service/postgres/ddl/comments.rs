@@ -1,6 +1,6 @@
 //! Writes the SQL comments in which inboxd stores an inbox's policy and each partition's state.
 
-use super::{grants, keep_while};
+use super::grants;
 use crate::service::{
     inbox::{Identifier, MARKER, Partition, PartitionMarker, QualifiedName, StoredPolicy, marker},
     inspect::{Inbox, Parent},
@@ -19,7 +19,7 @@ pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
     sql!("comment on table {partition} is null", partition)
 }
 
-/// Stores the policy, grants access to new consumer roles, and compiles the `keep_while` condition.
+/// Stores the policy, and grants access to new consumer roles.
 pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     let (table, policy) = (&inbox.parent, inbox.policy());
     let mut statements = vec![replace_policy(table, &inbox.stored)];
@@ -27,7 +27,6 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     let roles = policy.consumer_roles.iter();
     let new_roles = roles.filter(|role| !granted.contains(role));
     statements.extend(new_roles.map(|role| grants::grant_to_consumer(&table.name, role)));
-    statements.extend(keep_while::compile(inbox));
     statements
 }
 

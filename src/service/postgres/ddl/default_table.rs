@@ -2,15 +2,15 @@
 
 use uuid::Uuid;
 
-use super::{alter, comments, partitions, triggers};
+use super::{alter, comments, keep_while, partitions, triggers};
 use crate::service::{
-    inbox::{Day, PartitionBy, QualifiedName},
+    inbox::{Day, PartitionBy, QualifiedName, Settings},
     inspect::Inbox,
     postgres::{Role, Script, Sql, guard, sql},
 };
 
 /// Creates the inbox with its policy and with today's partition, in one transaction.
-pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
+pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
     let table = |last_line: Sql| {
         sql!(
             "create table {inbox} (
@@ -42,6 +42,7 @@ pub(crate) fn create(inbox: &Inbox, today: Day) -> Script {
         triggers::create_change_function(inbox),
         partitions::create_day(inbox, today),
         comments::store_policy(inbox),
+        keep_while::compile(inbox, settings.condition()),
     ];
     Script::transaction(Role::owner(&inbox.parent.owner), statements.concat())
 }

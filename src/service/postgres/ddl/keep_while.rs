@@ -6,9 +6,9 @@
 use super::grants;
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::{ObjectNames, QualifiedName, StoredPolicy},
+    inbox::{ObjectNames, QualifiedName, Settings, StoredPolicy},
     inspect::Inbox,
-    postgres::{Session, Sql, sql, sql_file},
+    postgres::{Role, Session, Sql, ToSql, sql, sql_file},
 };
 
 /// Fails if the condition is not valid SQL for this table. The check reads no rows.
@@ -25,10 +25,9 @@ pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
     )
 }
 
-/// Creates the `keep_while` function, but only if this process is configured with the condition.
-pub(crate) fn compile(inbox: &Inbox) -> Vec<Sql> {
-    let is_current = |condition: &&String| inbox.policy().keep_while.as_ref() == Some(condition);
-    let Some(condition) = inbox.settings.keep_while.as_ref().filter(is_current) else {
+/// Creates the `keep_while` function. The condition must be one that an operator has given.
+pub(crate) fn compile(inbox: &Inbox, condition: Option<&str>) -> Vec<Sql> {
+    let Some(condition) = condition else {
         return Vec::new();
     };
     let function = function(&inbox.object_names(), &inbox.stored);
@@ -39,15 +38,34 @@ pub(crate) fn compile(inbox: &Inbox) -> Vec<Sql> {
     ]
 }
 
+/// Whether the settings have a condition whose function is missing, or has another condition.
+pub(crate) async fn needs_compiling(
+    session: &mut Session,
+    inbox: &Inbox,
+    settings: &Settings,
+) -> Result<bool> {
+    let Some(condition) = settings.condition() else {
+        return Ok(false);
+    };
+    let function = function(&inbox.object_names(), &inbox.stored);
+    let query = sql!(
+        "select not exists (
+           select from pg_proc join pg_namespace on pg_namespace.oid = pronamespace
+           where nspname = {schema} and proname = {name} and strpos(prosrc, {literal}) > 0
+         )",
+        schema = function.schema,
+        name = function.name,
+        literal = condition.to_sql().to_string(),
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
 /// Returns statements that fail if a row of the partition matches `keep_while`, if that is set.
-///
-/// They first recreate the condition's function if possible, in case somebody has dropped it.
 pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
-    let mut statements = compile(inbox);
-    if inbox.policy().keep_while.is_some() {
-        statements.push(call(inbox, partition));
+    match inbox.policy().keep_while {
+        Some(_) => vec![call(inbox, partition)],
+        None => Vec::new(),
     }
-    statements
 }
 
 /// The function is named after the inbox's id, so that renaming the inbox does not lose it.

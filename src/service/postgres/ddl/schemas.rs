@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::grants;
 use crate::service::{
     error::{Error, Result},
-    inbox::{Identifier, Policy, QualifiedName},
+    inbox::{Identifier, Policy, QualifiedName, Settings},
     inspect::Inbox,
     postgres::{Role, Script, Session, sql, sql_file},
 };
@@ -84,6 +84,7 @@ pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<O
 pub(crate) async fn choose(
     session: &mut Session,
     inbox: &mut Inbox,
+    settings: &Settings,
     planned: &[QualifiedName],
 ) -> Result<()> {
     let is_planned = |inbox: &Inbox| planned.contains(&inbox.object_names().prefix);
@@ -92,7 +93,7 @@ pub(crate) async fn choose(
         .await?
         .owner_may_use
         == Some(false);
-    if inbox.settings.partition_schema.is_none()
+    if settings.partition_schema.is_none()
         && (is_closed || is_planned(inbox) || user_of_names(session, inbox).await?.is_some())
     {
         inbox.stored.policy.partition_schema = own_schema(&inbox.name().schema);

@@ -1,5 +1,5 @@
-//! Step: stores the policy in the comment on the partition column, grants access to consumer roles,
-//! and compiles the `keep_while` condition. It takes no lock that blocks an insert.
+//! Step: stores the bookkeeping in the comment on the partition column, or restores the policy from
+//! its copy. It takes no lock that blocks an insert.
 
 use super::{History, Kind};
 use crate::service::{

@@ -174,11 +174,9 @@ pub(super) async fn change_policy(
     Body(settings): Body<Settings>,
 ) -> ApiResult<Json<Policy>> {
     // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
-    if let Some(sql) = &settings.keep_while
-        && !sql.is_empty()
-    {
+    if settings.condition().is_some() {
         return Err(ApiError::invalid(
-            "keep_while is SQL: set it with `inboxd run --keep-while`",
+            "keep_while is SQL: set it with `inboxd policy --keep-while`",
         ));
     }
     if settings.table.is_some()
@@ -191,8 +189,10 @@ pub(super) async fn change_policy(
     }
 
     let context = database.command_context(Some(name), query.reason);
-    let policy = database.change(policy::change(&context, settings)).await?;
-    Ok(Json(policy))
+    let changed = database
+        .change(policy::change_one(&context, &settings))
+        .await?;
+    Ok(Json(changed.policy))
 }
 
 /// Stops maintaining an inbox. The table, its messages and its duplicate detection remain.

@@ -1,23 +1,12 @@
-//! `inboxd plan`, the dry run of `init`, and the settings that they have replaced.
+//! `inboxd plan`, and the dry run of `init`.
 
 use super::*;
 
 #[tokio::test]
-async fn a_removed_setting_is_refused_with_its_replacement() {
+async fn a_connection_string_with_keywords_is_refused_with_the_remedy() {
     let database = inbox().await;
-    let plan = || inboxd(&database, &["plan"]);
-    for program in [
-        plan().config("[[inbox]]\nmaintenance = 'report'"),
-        plan().env("INBOXD_MAINTENANCE", "report"),
-        inboxd(&database, &["serve", "--maintenance=report"]),
-    ] {
-        program.run().await.fails(1, "`inboxd pause`");
-    }
-    run(&database, &["plan", "--sql"])
-        .await
-        .fails(1, "`inboxd run`");
-    let keywords = plan().env("DATABASE_URL", "host=db user=app");
-    keywords.run().await.fails(1, "write it as a URL");
+    let plan = inboxd(&database, &["plan"]).env("DATABASE_URL", "host=db user=app");
+    plan.run().await.fails(1, "write it as a URL");
 }
 
 #[tokio::test]

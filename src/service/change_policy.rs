@@ -1,0 +1,105 @@
+//! Changes the policy of an existing inbox. [`change`] is the only function that does.
+//!
+//! Reading an inbox never changes its policy. A new inbox gets its first policy in the transaction
+//! that creates it, so that it never exists with a retention that nobody has asked for.
+
+use chrono::{DateTime, Utc};
+
+use crate::service::{
+    error::{Error, Result},
+    inbox::{QualifiedName, Settings},
+    inspect::Inbox,
+    postgres::{
+        Audit, Event, EventKind, Session, catalog,
+        ddl::{comments, keep_while},
+        store::inboxes,
+    },
+};
+
+/// Stores the settings in the inbox's policy, in one transaction that blocks no insert. It also
+/// grants access to new consumer roles, compiles `keep_while`, and writes the history.
+///
+/// Returns a description of the change, or `None` if the policy had these values already. Settings
+/// that are fixed for an existing inbox are ignored: see [`check_fixed_settings`].
+///
+/// # Errors
+/// Fails and changes nothing if the stored policy cannot be read, a role does not exist, the
+/// condition of `keep_while` is invalid, or somebody else has changed the policy meanwhile.
+pub(crate) async fn change(
+    session: &mut Session,
+    inbox: &Inbox,
+    settings: &Settings,
+    audit: &Audit,
+) -> Result<Option<String>> {
+    if inbox.parent.has_unreadable_policy() {
+        return Err(unreadable(inbox.name()));
+    }
+    let now = catalog::server_state(session).await?.now;
+    let changed = preview(inbox, settings, now);
+
+    let description = match changed.policy().differences_from(inbox.policy()) {
+        Some(differences) => differences,
+        None if keep_while::needs_compiling(session, inbox, settings).await? => {
+            "the function of keep_while is created again".into()
+        }
+        None => return Ok(None),
+    };
+    catalog::require_roles(session, &settings.roles().unwrap_or_default()).await?;
+
+    let text = format!("Policy of {}: {description}", inbox.name().short());
+    let event = Event::new(EventKind::Policy, Some(inbox.name()), text).by(audit);
+    let mut statements = comments::store_policy(&changed);
+    statements.extend(keep_while::compile(&changed, settings.condition()));
+    statements.push(inboxes::save(&changed.stored));
+    statements.push(event.insert());
+    session.execute_as(&inbox.parent.owner, statements).await?;
+    Ok(Some(description))
+}
+
+/// Returns the inbox as [`change`] would leave it, and stores nothing.
+pub(crate) fn preview(inbox: &Inbox, settings: &Settings, now: DateTime<Utc>) -> Inbox {
+    let mut changed = inbox.clone();
+    if inbox.parent.has_unreadable_policy() {
+        return changed;
+    }
+    changed.stored.change(settings, now);
+    // The observation has already counted the days that the old retention was about to remove.
+    if let Some(stored) = inbox.parent.stored_policy() {
+        changed.stored.removed_until = stored.removed_until;
+    }
+    changed
+}
+
+/// Fails if a setting that is only for a new inbox differs from what this inbox has.
+pub(crate) fn check_fixed_settings(inbox: &Inbox, settings: &Settings) -> Result<()> {
+    let name = inbox.name();
+    let schema = inbox.object_names().prefix.schema;
+    let hint = "It is only for a new inbox. Remove the setting, or correct it";
+
+    if settings
+        .partition_by
+        .is_some_and(|wanted| wanted != inbox.partition_by)
+    {
+        let message = format!(
+            "partition_by cannot change: {name} is partitioned by {}",
+            inbox.partition_by
+        );
+        return Err(Error::refused(message, hint));
+    }
+    if settings
+        .partition_schema
+        .as_ref()
+        .is_some_and(|wanted| *wanted != schema)
+    {
+        let message = format!("partition_schema cannot change: the days of {name} are in {schema}");
+        return Err(Error::refused(message, hint));
+    }
+    Ok(())
+}
+
+/// The error for a command that would overwrite a policy which it cannot read.
+pub(crate) fn unreadable(inbox: &QualifiedName) -> Error {
+    Error::invalid(format!(
+        "the stored policy of {inbox} cannot be read: `inboxd status` has the remedy"
+    ))
+}

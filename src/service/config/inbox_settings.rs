@@ -1,0 +1,102 @@
+//! Reads the settings of inboxes from the sections `[[inbox]]` and from environment variables.
+//!
+//! Each setting is parsed by itself, so that every invalid one is reported.
+
+use serde_json::{Map, Value};
+
+use super::{Variables, input};
+use crate::service::inbox::{QualifiedName, Settings};
+
+/// Each setting is also an environment variable, such as `INBOXD_RETENTION`.
+const KEYS: [&str; 9] = [
+    "table",
+    "retention",
+    "ahead",
+    "removal_delay",
+    "on_expiry",
+    "consumer_roles",
+    "partition_by",
+    "partition_schema",
+    "keep_while",
+];
+
+pub(super) fn variable_names() -> impl Iterator<Item = String> {
+    KEYS.into_iter().map(variable_name)
+}
+
+fn variable_name(key: &str) -> String {
+    format!("INBOXD_{}", key.to_uppercase())
+}
+
+/// Parses the sections `[[inbox]]` at `path`. A section without `table` applies to `public.inbox`.
+pub(super) fn from_sections(
+    path: &str,
+    sections: &[Map<String, Value>],
+    errors: &mut Vec<String>,
+) -> Vec<Settings> {
+    let mut all: Vec<Settings> = Vec::new();
+    for (index, section) in sections.iter().enumerate() {
+        let mut settings = Settings::default();
+        for (key, value) in section {
+            match parse(key, value.clone()) {
+                Ok(parsed) => settings = settings.or(parsed),
+                Err(error) => errors.push(format!("{path}[{index}].{error}")),
+            }
+        }
+        for (key, error) in settings.errors() {
+            errors.push(format!("{path}[{index}].{key}: {error}"));
+        }
+
+        let table = settings
+            .table
+            .get_or_insert_with(QualifiedName::default_inbox);
+        if all.iter().any(|other| other.table.as_ref() == Some(table)) {
+            errors.push(format!("{path}[{index}]: {table} is configured twice"));
+        }
+        all.push(settings);
+    }
+    all
+}
+
+/// Combines the flags of a command with the environment variables. A flag outranks its variable.
+pub(super) fn from_flags_and_variables(
+    flags: Settings,
+    variables: &Variables,
+    errors: &mut Vec<String>,
+) -> Settings {
+    let mut settings = flags;
+    for key in KEYS {
+        let name = variable_name(key);
+        let Some(text) = variables.get(&name) else {
+            continue;
+        };
+        match parse(key, value_of_variable(key, text)) {
+            Ok(parsed) => settings = settings.or(parsed),
+            Err(error) => errors.push(format!("{name}: {}", error.problem)),
+        }
+    }
+
+    for (key, error) in settings.errors() {
+        let flag = match key {
+            "table" => "inbox".to_owned(),
+            _ => key.replace('_', "-"),
+        };
+        errors.push(format!("--{flag} or {}: {error}", variable_name(key)));
+    }
+    settings
+}
+
+/// Converts the text of a variable into the value that the file would have.
+fn value_of_variable(key: &str, text: &str) -> Value {
+    match key {
+        "ahead" => text.parse::<i64>().map_or(text.into(), Value::from),
+        "consumer_roles" => text.split(',').collect(),
+        _ => text.into(),
+    }
+}
+
+fn parse(key: &str, value: Value) -> Result<Settings, input::Invalid> {
+    let mut section = Map::new();
+    section.insert(key.into(), value);
+    input::deserialize(section)
+}

@@ -1,0 +1,110 @@
+//! Reads the operator's input: the TOML file, environment variables and files with secrets.
+//!
+//! No error from here quotes a value, because any value may be a misplaced secret.
+
+use std::{collections::BTreeMap, path::Path};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use secrecy::SecretString;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+/// The environment variables that are not empty.
+pub(crate) type Variables = BTreeMap<String, String>;
+
+/// A setting whose value cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+#[error("{key}: {problem}")]
+pub(super) struct Invalid {
+    pub(super) key: String,
+    pub(super) problem: String,
+}
+
+/// Reads the file, if there is one, and overrides its settings with the environment variables. For
+/// example, `INBOXD_SCHEDULE__CRON` sets `schedule.cron`.
+pub(super) fn read_tree(path: Option<&Path>, variables: &Variables) -> Result<Map<String, Value>> {
+    let mut tree = match path {
+        Some(path) => read_toml(path).context(redact(&path.to_string_lossy()).to_owned())?,
+        None => Map::new(),
+    };
+    for (name, value) in variables {
+        let Some(setting) = name.strip_prefix("INBOXD_") else {
+            continue;
+        };
+        if let Some((sections, key)) = setting.to_lowercase().rsplit_once("__") {
+            let section = find_section(&mut tree, sections)
+                .with_context(|| format!("{name} does not name a setting of inboxd"))?;
+            section.insert(key.into(), value.clone().into());
+        }
+    }
+    Ok(tree)
+}
+
+/// Finds or creates a section such as `databases__shard_01`. `None` if a value has its name.
+fn find_section<'a>(
+    tree: &'a mut Map<String, Value>,
+    path: &str,
+) -> Option<&'a mut Map<String, Value>> {
+    let mut section = tree;
+    for name in path.split("__") {
+        section = section
+            .entry(name)
+            .or_insert(Map::new().into())
+            .as_object_mut()?;
+    }
+    Some(section)
+}
+
+fn read_toml(path: &Path) -> Result<Map<String, Value>> {
+    let text = std::fs::read_to_string(path)?;
+    // The TOML parser's own error would quote the line, which may contain a password.
+    toml::from_str(&text).map_err(|error| {
+        let offset = error.span().map_or(0, |span| span.start);
+        let lines_before = text.bytes().take(offset).filter(|byte| *byte == b'\n');
+        anyhow!("line {}: {}", lines_before.count() + 1, error.message())
+    })
+}
+
+pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Result<T, Invalid> {
+    serde_path_to_error::deserialize(Value::Object(tree)).map_err(|error| {
+        let key = error.path().to_string();
+        let message = error.inner().to_string();
+        // serde quotes the value before ", expected", so that part is cut off.
+        let problem = match message.rsplit_once(", expected ") {
+            Some((_, "u16")) => "expected a number of days".into(),
+            Some((_, "a sequence")) => "expected a list in brackets".into(),
+            Some((_, expected)) => format!("expected {expected}"),
+            None if key == "http.listen" => "expected an address such as 127.0.0.1:8087".into(),
+            None => message,
+        };
+        Invalid {
+            key: redact(&key).into(),
+            problem,
+        }
+    })
+}
+
+/// Reads a secret from a file or from an environment variable, of which exactly one must be named.
+pub(super) fn read_secret(
+    file: Option<&Path>,
+    variable: Option<&str>,
+    variables: &Variables,
+) -> Result<SecretString> {
+    let text = match (file, variable) {
+        (Some(file), None) => &std::fs::read_to_string(file).context("cannot read the file")?,
+        (None, Some(name)) => variables
+            .get(name)
+            .context("the environment variable is not set")?,
+        _ => bail!("set either file or variable"),
+    };
+    Ok(text.trim().into())
+}
+
+/// Returns user input to quote in an error, or `…` if it looks like a URL with a password.
+pub(crate) fn redact(input: &str) -> &str {
+    if input.contains([':', '@', '=']) {
+        "…"
+    } else {
+        input
+    }
+}

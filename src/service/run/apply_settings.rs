@@ -1,0 +1,66 @@
+//! Stores the settings of the configuration file and the variables, before an inbox is maintained.
+//!
+//! A process does so once for each inbox, so that two processes with different settings do not keep
+//! overwriting each other's policy. Until it has succeeded, it removes nothing from that inbox: the
+//! stored retention may be shorter than the one that the operator has configured.
+
+use super::Context;
+use crate::service::{
+    change_policy,
+    error::{ErrorKind, Result},
+    inspect::Inbox,
+    plan::{Action, Phase, Step},
+    postgres::{Session, StepRecord, store::runs::StepOutcome},
+};
+
+/// Whether this process has settings for the inbox that it has not applied yet.
+pub(crate) fn is_pending(context: &Context, inbox: &Inbox) -> bool {
+    // A policy that cannot be read is left alone, and removes nothing.
+    !inbox.parent.has_unreadable_policy()
+        && !context.scope.settings_for(inbox.name()).is_empty()
+        && !context.memory().configured.contains(&inbox.stored.id)
+}
+
+/// Applies the pending settings, and returns a record of each change and of each failure.
+///
+/// # Errors
+/// Fails only if the database cannot be reached.
+pub(super) async fn apply(
+    session: &mut Session,
+    context: &Context,
+    inboxes: &[Inbox],
+) -> Result<Vec<StepRecord>> {
+    let mut records = Vec::new();
+    for inbox in inboxes {
+        if !is_pending(context, inbox) || context.stop.is_cancelled() {
+            continue;
+        }
+        let settings = context.scope.settings_for(inbox.name());
+        if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
+            tracing::warn!("a setting is ignored: {error}");
+        }
+
+        match change_policy::change(session, inbox, &settings, &context.audit).await {
+            Ok(change) => {
+                context.memory().configured.insert(inbox.stored.id);
+                if let Some(description) = change {
+                    records.push(record(inbox, &description, StepOutcome::Done));
+                }
+            }
+            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+            Err(error) => {
+                let reason = "the configured settings differ from it";
+                records.push(record(inbox, reason, StepOutcome::Failed(error)));
+            }
+        }
+    }
+    Ok(records)
+}
+
+fn record(inbox: &Inbox, reason: &str, outcome: StepOutcome) -> StepRecord {
+    StepRecord {
+        step: Step::new(inbox, Phase::Configure, Action::StorePolicy, reason),
+        outcome,
+        retry: None,
+    }
+}
