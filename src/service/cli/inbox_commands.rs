@@ -155,7 +155,7 @@ async fn check_after(
 ) -> Result<Output> {
     let snapshot = check::check_once(context).await;
     if !snapshot.stale {
-        let findings = snapshot.findings(context.scope.clone());
+        let findings = snapshot.seen_problems(context.scope.clone());
         findings
             .record(&mut context.database.connect().await?)
             .await?;

@@ -3,29 +3,29 @@
 //! Repeated checks are cheap and only read. Table metadata is cached, and test inserts are repeated
 //! only after the system catalog has changed or a maintenance run has ended.
 
-use std::{
-    collections::{HashMap, HashSet},
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, time::Duration};
 
 use serde_json::Value;
 
 use super::{
-    InboxView, Problem, ProblemKind, Snapshot, Status, stall,
+    InboxView, Problem, ProblemKind, Snapshot, Status,
+    command::Command,
+    stall,
+    test_inserts::TestInserts,
     verdict::{Evidence, judge},
 };
 use crate::clock;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::QualifiedName,
+    inspect::Parent,
     postgres::{
-        OpenProblem, Session, Store,
+        OpenProblem, RunRecord, Session, Store,
         catalog::{
             self, blockers,
             statistics::{self, StatisticsByTable},
         },
-        citus,
-        test_insert::{TestOutcome, may_test, test_insert},
+        test_insert::may_test,
     },
     run::{Context, Metadata, Observation},
 };
@@ -33,12 +33,21 @@ use crate::service::{
 /// Runs health checks on one database session, and caches results from one check to the next.
 pub(crate) struct Checker {
     pub(crate) session: Session,
-    /// One check's time budget for test inserts. Inboxes left untested wait for the next check.
-    time_for_tests: Duration,
-    metadata: Option<(Version, Metadata)>,
     pub(crate) statistics: StatisticsByTable,
-    passed: HashSet<QualifiedName>,
-    failed: HashMap<QualifiedName, Error>,
+    cache: Option<Cache>,
+    test_inserts: TestInserts,
+}
+
+/// The result of a health check, with the facts from which the service decides to start a run.
+pub(crate) struct Checked {
+    pub(crate) snapshot: Snapshot,
+    pub(crate) observation: Observation,
+    pub(crate) open_problems: Vec<OpenProblem>,
+}
+
+struct Cache {
+    version: Version,
+    metadata: Metadata,
 }
 
 /// The cache key of the table metadata. When any field changes, the metadata is read again.
@@ -52,33 +61,25 @@ struct Version {
 
 /// Runs one health check on a new connection. A database error becomes a problem in the result.
 pub(crate) async fn check_once(context: &Context) -> Snapshot {
-    let check = async {
-        let session = context.database.connect().await?;
-        Checker::new(session, Duration::MAX).check(context).await
-    };
-    let mut snapshot = match check.await {
+    match connect_and_check(context).await {
         Ok(checked) => checked.snapshot,
         Err(error) => unreadable(Snapshot::default(), &error),
-    };
-    snapshot.name_database(&context.database);
-    snapshot
+    }
 }
 
-pub(crate) struct Checked {
-    pub(crate) snapshot: Snapshot,
-    pub(crate) observation: Observation,
-    pub(crate) open_problems: Vec<OpenProblem>,
+async fn connect_and_check(context: &Context) -> Result<Checked> {
+    let session = context.database.connect().await?;
+    Checker::new(session, Duration::MAX).check(context).await
 }
 
 impl Checker {
+    /// `time_for_tests` limits the time that one check spends on test inserts.
     pub(crate) fn new(session: Session, time_for_tests: Duration) -> Self {
         Self {
             session,
-            time_for_tests,
-            metadata: None,
             statistics: HashMap::new(),
-            passed: HashSet::new(),
-            failed: HashMap::new(),
+            cache: None,
+            test_inserts: TestInserts::new(time_for_tests),
         }
     }
 
@@ -91,33 +92,21 @@ impl Checker {
         let run_id = last_run.as_ref().map(|run| run.id);
         let event_id = events.first().map(|event| event.id);
         let observation = self.observe(context, run_id, event_id).await?;
-        let tables = Vec::from_iter(observation.inboxes.iter().map(|inbox| &inbox.parent));
-        let mut evidence = Evidence {
-            blockers: blockers::of_inserts(&mut self.session, &tables).await?,
-            stalls: stall::find(&mut self.session, &observation).await?,
-            observation,
-            last_run,
-            failed_inserts: HashMap::new(),
-        };
-        let mut problems = judge(&evidence);
-        self.test(&evidence.observation, &problems).await?;
-        if !self.failed.is_empty() {
-            evidence.failed_inserts.clone_from(&self.failed);
-            problems = judge(&evidence);
+        let mut evidence = self.gather_evidence(observation, last_run).await?;
+
+        let inboxd = Command::for_database(&context.database);
+        let mut problems = self.test_and_judge(&mut evidence, &inboxd).await?;
+        for problem in &mut problems {
+            problem.backdate(&open_problems);
         }
-        problems
-            .iter_mut()
-            .for_each(|problem| problem.backdate(&open_problems));
 
         let observation = evidence.observation;
-        let inboxes = observation.inboxes.iter();
-        let untested = inboxes.filter(|inbox| !may_test(&self.session, inbox));
         let snapshot = Snapshot {
-            untested: untested.map(|inbox| inbox.name().clone()).collect(),
             status: Status::of(&problems),
             observed_at: Some(observation.now),
             stale: false,
             inboxes: InboxView::all(&observation, &self.statistics, &problems),
+            untested: self.untested_inboxes(&observation),
             problems,
             advice: observation.advice(),
             last_run: evidence.last_run,
@@ -131,6 +120,7 @@ impl Checker {
         })
     }
 
+    /// Reads the inboxes and their statistics. The metadata comes from the cache if it is current.
     async fn observe(
         &mut self,
         context: &Context,
@@ -139,73 +129,97 @@ impl Checker {
     ) -> Result<Observation> {
         let session = &mut self.session;
         let server = catalog::server_state(session).await?;
-        let catalog = catalog::version(session, &context.scope.named_tables()).await?;
         let version = Version {
-            catalog,
+            catalog: catalog::version(session, &context.scope.named_tables()).await?,
             last_run,
             last_event,
         };
-        // A new history event alone does not repeat the test inserts: it rarely affects them.
-        let is_tested = |(known, _): &(Version, _)| {
-            (&known.catalog, known.last_run) == (&version.catalog, last_run)
-        };
-        if !self.metadata.as_ref().is_some_and(is_tested) {
-            self.passed.clear();
+
+        let cache = self.cache.take();
+        if cache
+            .as_ref()
+            .is_none_or(|cache| version.affects_inserts(&cache.version))
+        {
+            self.test_inserts.repeat_all();
         }
-        let known = self.metadata.take().filter(|(known, _)| *known == version);
-        let has_changed = known.is_none();
-        let metadata = match known {
-            Some((_, metadata)) => metadata,
+        let current_cache = cache.filter(|cache| cache.version == version);
+        let has_changed = current_cache.is_none();
+        let metadata = match current_cache {
+            Some(cache) => cache.metadata,
             None => Metadata::read(session, &context.scope).await?,
         };
-        self.metadata = Some((version, metadata.clone()));
-        let found = metadata.observe(session, context, server).await?;
+        self.cache = Some(Cache {
+            version,
+            metadata: metadata.clone(),
+        });
+
+        let observation = metadata.observe(session, context, server).await?;
         statistics::update(
             session,
             &mut self.statistics,
-            &found.inboxes,
-            found.now,
+            &observation.inboxes,
+            observation.now,
             has_changed,
         )
         .await?;
-        Ok(found)
+        Ok(observation)
     }
 
-    /// Sends test inserts to inboxes with no known failure. A failed test is repeated each check.
-    async fn test(&mut self, observation: &Observation, problems: &[Problem]) -> Result<()> {
-        let (start, now) = (Instant::now(), observation.now);
-        let failing = problems
+    /// Adds to an observation what the consumers wait for.
+    async fn gather_evidence(
+        &mut self,
+        observation: Observation,
+        last_run: Option<RunRecord>,
+    ) -> Result<Evidence> {
+        let tables: Vec<&Parent> = observation
+            .inboxes
             .iter()
-            .filter(|problem| problem.severity == Status::Failing);
-        let failing: HashSet<_> = failing.flat_map(|problem| &problem.inboxes).collect();
-        let mut inboxes = Vec::from_iter(&observation.inboxes);
-        inboxes.retain(|inbox| !failing.contains(inbox.name()));
-        self.failed
-            .retain(|name, _| inboxes.iter().any(|inbox| inbox.name() == name));
-        // In a fixed order, the time budget would always run out before the same inboxes.
-        fastrand::shuffle(&mut inboxes);
-        for inbox in inboxes
-            .into_iter()
-            .take_while(|_| start.elapsed() < self.time_for_tests)
-        {
-            let name = inbox.name().clone();
-            let is_due = !self.passed.contains(&name) && may_test(&self.session, inbox);
-            let result = match citus::reach_all_shards(&mut self.session, &inbox.parent, now).await
-            {
-                Ok(()) if is_due => test_insert(&mut self.session, inbox, now).await,
-                reached => reached.map(|()| TestOutcome::Passed),
-            };
-            match result {
-                Ok(TestOutcome::Skipped) => {}
-                Ok(TestOutcome::Passed) => {
-                    self.failed.remove(&name);
-                    self.passed.insert(name);
-                }
-                Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
-                Err(error) => drop(self.failed.insert(name, error)),
-            }
+            .map(|inbox| &inbox.parent)
+            .collect();
+        let blockers = blockers::of_inserts(&mut self.session, &tables).await?;
+        let stalls = stall::find(&mut self.session, &observation).await?;
+
+        Ok(Evidence {
+            observation,
+            failed_inserts: HashMap::new(),
+            blockers,
+            stalls,
+            last_run,
+        })
+    }
+
+    /// Returns all problems. Test inserts go only to the inboxes that seem to work without them.
+    async fn test_and_judge(
+        &mut self,
+        evidence: &mut Evidence,
+        inboxd: &Command,
+    ) -> Result<Vec<Problem>> {
+        let problems = judge(evidence, inboxd);
+        self.test_inserts
+            .send(&mut self.session, &evidence.observation, &problems)
+            .await?;
+        if self.test_inserts.failed.is_empty() {
+            return Ok(problems);
         }
-        Ok(())
+
+        evidence.failed_inserts = self.test_inserts.failed.clone();
+        Ok(judge(evidence, inboxd))
+    }
+
+    fn untested_inboxes(&self, observation: &Observation) -> Vec<QualifiedName> {
+        observation
+            .inboxes
+            .iter()
+            .filter(|inbox| !may_test(&self.session, inbox))
+            .map(|inbox| inbox.name().clone())
+            .collect()
+    }
+}
+
+impl Version {
+    /// Whether the test inserts must be repeated. A new history event alone rarely affects them.
+    fn affects_inserts(&self, previous: &Self) -> bool {
+        self.catalog != previous.catalog || self.last_run != previous.last_run
     }
 }
 
@@ -223,6 +237,7 @@ pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
         .remedy("Remove the cause that the error names.")
     };
     problem.since = clock::now();
+
     for inbox in &mut last.inboxes {
         inbox.status = Status::Failing;
         inbox.forget_rates("The database cannot be read.");

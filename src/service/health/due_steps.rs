@@ -3,14 +3,14 @@
 
 use chrono::TimeDelta;
 
-use super::{Problem, ProblemKind, remedies};
+use super::{Problem, ProblemKind, command::Command, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{date, rounded, time},
     inbox::{Day, Partition, Stage},
     inspect::Inbox,
     plan::{Action, Phase, Step, Target, plan},
-    postgres::{RunRecord, StepRecord, remedy_sql},
+    postgres::{RunRecord, StepRecord, remedy_sql, store::runs::Retry},
     run::Observation,
 };
 
@@ -20,10 +20,12 @@ const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
 const REMOVE_CAUSE: &str = "Remove the cause. The next run tries again.";
 
+/// The steps that are due for one inbox, and what became of them in the last run.
 pub(super) struct DueSteps<'a> {
     inbox: &'a Inbox,
     observation: &'a Observation,
     last_run: Option<&'a RunRecord>,
+    inboxd: &'a Command,
     steps: Vec<Step>,
 }
 
@@ -32,11 +34,13 @@ impl<'a> DueSteps<'a> {
         inbox: &'a Inbox,
         observation: &'a Observation,
         last_run: Option<&'a RunRecord>,
+        inboxd: &'a Command,
     ) -> Self {
         Self {
             inbox,
             observation,
             last_run,
+            inboxd,
             steps: plan(inbox, observation.conditions_without_pause()),
         }
     }
@@ -53,31 +57,35 @@ impl<'a> DueSteps<'a> {
         problems.into_iter().flatten().collect()
     }
 
-    /// The days that need a partition, except those detached by hand: `lost_days` reports them.
-    fn missing_days(&self) -> Vec<Day> {
-        let is_detached = |day: &Target| {
-            self.inbox
-                .lost(self.observation.now)
-                .any(|lost| lost.stage != Stage::Gone && lost.name == day.partition)
-        };
-        let targets = self.due(Phase::Provide).filter_map(Step::target);
-        let missing = targets.filter(|day| !is_detached(day));
-        let mut days = Vec::from_iter(missing.filter_map(|day| day.range.day()));
-        days.dedup();
-        days
+    /// Adds to a problem why maintenance has not fixed it (a pause or an error), and the remedy.
+    pub(super) fn with_cause(&self, phase: Phase, problem: Problem) -> Problem {
+        if let Some(pause) = &self.observation.pause {
+            return problem
+                .detail(format!("Maintenance is paused: {}", pause.reason))
+                .remedy(format!("Run {}.", self.inboxd.with("resume")));
+        }
+
+        let step_error = self.failures(phase).first().copied();
+        let run_error = self.last_run.and_then(|run| run.error.as_ref());
+        match step_error.or(run_error) {
+            Some(error) => problem.caused_by(error).remedy(self.remedy_for_error()),
+            None => problem.remedy(format!("Run {}.", self.inboxd.with("run"))),
+        }
+    }
+
+    pub(super) fn has_failed(&self, phase: Phase) -> bool {
+        !self.failures(phase).is_empty()
     }
 
     fn missing_partitions(&self) -> Option<Problem> {
         let now = self.observation.now;
         let days = self.missing_days();
         let first = days.iter().min()?.start();
-        let today = Day::containing(now);
-        let is_just_due = days == [today.plus(self.inbox.policy().ahead.into())]
-            && now < today.start() + TIME_FOR_NEW_DAY;
-        if is_just_due && !self.has_failed(Phase::Provide) {
+        if self.is_just_due(&days) && !self.has_failed(Phase::Provide) {
             return None;
         }
-        let (kind, last_open_day) = (ProblemKind::MissingPartition, self.inbox.last_open_day());
+
+        let kind = ProblemKind::MissingPartition;
         let summary = match days.len() {
             1 => format!("no partition for {}", date(first)),
             count => format!(
@@ -85,73 +93,104 @@ impl<'a> DueSteps<'a> {
                 date(first)
             ),
         };
+        let last_open_day = self.inbox.last_open_day();
         let problem = if !self.inbox.accepts_messages(now) {
             Problem::failing(kind, "no partition for today").detail("Inserts fail.")
         } else if last_open_day.is_some_and(|last| last.end() <= first) {
             Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
         } else if first > now {
-            Problem::warning(kind, summary).detail(format!(
-                "Inserts fail from then on, in {}.",
-                rounded(first - now)
-            ))
+            let detail = format!("Inserts fail from then on, in {}.", rounded(first - now));
+            Problem::warning(kind, summary).detail(detail)
         } else {
             Problem::warning(kind, summary).detail("Messages of that day are not recognised.")
         };
         Some(self.with_cause(Phase::Provide, problem))
     }
 
+    /// The days that need a partition, except those detached by hand: `lost_days` reports them.
+    fn missing_days(&self) -> Vec<Day> {
+        let mut days: Vec<Day> = self
+            .due(Phase::Provide)
+            .filter_map(Step::target)
+            .filter(|target| !self.is_detached_by_hand(target))
+            .filter_map(|target| target.range.day())
+            .collect();
+        days.dedup();
+        days
+    }
+
+    fn is_detached_by_hand(&self, target: &Target) -> bool {
+        self.inbox
+            .lost(self.observation.now)
+            .any(|lost| lost.stage != Stage::Gone && lost.name == target.partition)
+    }
+
+    /// Whether the only missing day became due at midnight, so that no run has had time for it yet.
+    fn is_just_due(&self, missing_days: &[Day]) -> bool {
+        let now = self.observation.now;
+        let today = Day::containing(now);
+        let newest_day = today.plus(self.inbox.policy().ahead.into());
+        missing_days == [newest_day] && now < today.start() + TIME_FOR_NEW_DAY
+    }
+
     /// Warns if partitions exist but are not yet open for inserts. One such day in the future is
     /// normal, because opening a day waits for long transactions.
     fn unopened_days(&self) -> Option<Problem> {
-        let Action::Open(days) = &self.due(Phase::Open).next()?.action else {
+        let Action::Open(planned) = &self.due(Phase::Open).next()?.action else {
             return None;
         };
-        let last = self.inbox.last_open_day()?;
-        (last.plus(1) < days.last_day || last.end() <= self.observation.now).then(|| {
-            let summary = format!("the days after {} are not open", date(last.start()));
-            let problem =
-                Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_DAY_GROWS);
-            self.with_cause(Phase::Open, problem)
-        })
+        let last_open = self.inbox.last_open_day()?;
+        let is_one_day_behind = planned.last_day <= last_open.plus(1);
+        if is_one_day_behind && self.observation.now < last_open.end() {
+            return None;
+        }
+
+        let summary = format!("the days after {} are not open", date(last_open.start()));
+        let problem =
+            Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_DAY_GROWS);
+        Some(self.with_cause(Phase::Open, problem))
     }
 
     /// Reports that inboxd itself has removed today's partition. That happens if the clocks of both
     /// host and database were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
-        let is_due = self.due(Phase::Provide).next().is_some();
-        let mut days = self.inbox.partitions.iter();
-        let is_detached = days.any(Partition::is_detached_and_unmarked);
-        (!is_due && !is_detached && !self.inbox.accepts_messages(self.observation.now)).then(|| {
-            Problem::failing(ProblemKind::MissingPartition, "no partition for today")
-                .detail("Inserts fail. This day was removed, and is not created again.")
-                .remedy(
-                    "Check the clocks. If they are right, restore the day or create it by hand.",
-                )
-        })
+        let will_be_provided = self.due(Phase::Provide).next().is_some();
+        let is_detached = self
+            .inbox
+            .partitions
+            .iter()
+            .any(Partition::is_detached_and_unmarked);
+        if will_be_provided || is_detached || self.inbox.accepts_messages(self.observation.now) {
+            return None;
+        }
+
+        let problem = Problem::failing(ProblemKind::MissingPartition, "no partition for today")
+            .detail("Inserts fail. This day was removed, and is not created again.")
+            .remedy("Check the clocks. If they are right, restore the day or create it by hand.");
+        Some(problem)
     }
 
     fn failed_configuration(&self) -> Option<Problem> {
-        let problem = Problem::warning(
-            ProblemKind::Configuration,
-            "the policy or privileges cannot be changed",
-        );
-        if self.has_failed(Phase::Configure) && self.inbox.days_without_change_trigger().is_none() {
+        let summary = "the policy or privileges cannot be changed";
+        let problem = Problem::warning(ProblemKind::Configuration, summary);
+
+        // A missing change trigger belongs to the same phase, and is reported as a defect.
+        let is_reported = self.inbox.days_without_change_trigger().is_some();
+        if self.has_failed(Phase::Configure) && !is_reported {
             return Some(self.with_cause(Phase::Configure, problem));
         }
-        let error = self.error_of_settings()?;
-        Some(
-            problem
-                .detail("No day is removed until the configured settings are stored.")
-                .caused_by(error)
-                .remedy("Correct the configuration file or the variables, or remove the cause."),
-        )
+
+        let problem = problem
+            .detail("No day is removed until the configured settings are stored.")
+            .caused_by(self.error_of_settings()?)
+            .remedy("Correct the configuration file or the variables, or remove the cause.");
+        Some(problem)
     }
 
     /// Why the last run could not store its settings. No plan has that step, because reading an
     /// inbox does not look at settings.
     fn error_of_settings(&self) -> Option<&'a Error> {
-        self.last_run?
-            .steps
+        self.steps_of_last_run()
             .iter()
             .filter(|record| record.step.inbox == *self.inbox.name())
             .filter(|record| record.step.action == Action::StorePolicy)
@@ -169,63 +208,53 @@ impl<'a> DueSteps<'a> {
             1 => "an expired day cannot be removed".into(),
             days => format!("{days} expired days cannot be removed"),
         };
-        let problem = Problem::warning(ProblemKind::Removal, summary)
+
+        let mut problem = Problem::warning(ProblemKind::Removal, summary)
             .detail("Messages are not affected.")
             .remedy(remedy);
-        // Omit PostgreSQL's hint: it suggests `drop … cascade`, which drops the user's objects.
-        Some(errors.into_iter().fold(problem, |problem, error| {
-            problem.caused_by(&Error {
-                hint: None,
-                ..error.clone()
-            })
-        }))
+        for error in errors {
+            // Omit PostgreSQL's hint: it suggests `drop … cascade`, which drops the user's objects.
+            let mut error = error.clone();
+            error.hint = None;
+            problem = problem.caused_by(&error);
+        }
+        Some(problem)
     }
 
     fn old_filter(&self) -> Option<Problem> {
-        self.has_failed(Phase::Close).then(|| {
-            let summary = "the duplicate filter is out of date";
-            let problem = Problem::warning(ProblemKind::Filter, summary).detail(
-                "Duplicates are still detected, but inserts are slower and open days do not \
-                 expire.",
-            );
-            let problem = self.with_cause(Phase::Close, problem);
-            let records = self.last_run.iter().flat_map(|run| &run.steps);
-            let mut own = records.filter(|record| record.step.inbox == *self.inbox.name());
-            match own.find_map(|record| record.retry) {
-                Some(retry) if self.observation.pause.is_none() => problem.remedy(format!(
-                    "Remove the cause, and run `inboxd run`. The service tries again at {}.",
-                    time(retry.at)
-                )),
-                _ => problem,
-            }
-        })
+        if !self.has_failed(Phase::Close) {
+            return None;
+        }
+
+        let summary = "the duplicate filter is out of date";
+        let problem = Problem::warning(ProblemKind::Filter, summary).detail(
+            "Duplicates are still detected, but inserts are slower and open days do not expire.",
+        );
+        let mut problem = self.with_cause(Phase::Close, problem);
+        if let Some(retry) = self.next_retry()
+            && self.observation.pause.is_none()
+        {
+            problem = problem.remedy(format!(
+                "Remove the cause, and run {}. The service tries again at {}.",
+                self.inboxd.with("run"),
+                time(retry.at)
+            ));
+        }
+        Some(problem)
     }
 
-    /// Adds to a problem why maintenance has not fixed it (a pause or an error), and the remedy.
-    pub(super) fn with_cause(&self, phase: Phase, problem: Problem) -> Problem {
-        if let Some(pause) = &self.observation.pause {
-            return problem
-                .detail(format!("Maintenance is paused: {}", pause.reason))
-                .remedy("Run `inboxd resume`.");
-        }
-        let run_error = self.last_run.and_then(|run| run.error.as_ref());
-        let Some(error) = self.failures(phase).first().copied().or(run_error) else {
-            return problem.remedy("Run `inboxd run`.");
-        };
-        let (parent, schema) = (&self.inbox.parent, self.inbox.object_names().prefix.schema);
+    /// Returns the remedy for a failed step. It follows from the catalog, and not from the error.
+    fn remedy_for_error(&self) -> String {
+        let parent = &self.inbox.parent;
         let owner = &parent.owner.name;
-        let remedy = if !parent.owner.is_available {
+        if !parent.owner.is_available {
             format!("Run inboxd as {owner}, or as a member of that role.")
         } else if !parent.owner_may_create {
+            let schema = self.inbox.object_names().prefix.schema;
             remedies::run_sql([remedy_sql::grant_create(&schema, owner)])
         } else {
             REMOVE_CAUSE.into()
-        };
-        problem.caused_by(error).remedy(remedy)
-    }
-
-    pub(super) fn has_failed(&self, phase: Phase) -> bool {
-        !self.failures(phase).is_empty()
+        }
     }
 
     fn due(&self, phase: Phase) -> impl Iterator<Item = &Step> {
@@ -234,12 +263,25 @@ impl<'a> DueSteps<'a> {
 
     /// Returns the errors of the steps that failed in the last run and still need to be done.
     fn failures(&self, phase: Phase) -> Vec<&'a Error> {
-        let is_due =
-            |record: &&StepRecord| self.due(phase).any(|step| step.belongs_with(&record.step));
-        let records = self.last_run.into_iter().flat_map(|run| &run.steps);
-        records
-            .filter(is_due)
+        self.steps_of_last_run()
+            .iter()
+            .filter(|record| self.due(phase).any(|step| step.belongs_with(&record.step)))
             .filter_map(StepRecord::error)
             .collect()
+    }
+
+    /// Returns when the service repeats the first step of this inbox that is in backoff.
+    fn next_retry(&self) -> Option<Retry> {
+        self.steps_of_last_run()
+            .iter()
+            .filter(|record| record.step.inbox == *self.inbox.name())
+            .find_map(|record| record.retry)
+    }
+
+    fn steps_of_last_run(&self) -> &'a [StepRecord] {
+        match self.last_run {
+            Some(run) => &run.steps,
+            None => &[],
+        }
     }
 }

@@ -8,17 +8,20 @@ use crate::service::{inspect::Inbox, postgres::catalog::ServerState};
 const CONNECTIONS_PER_DUPLICATE: u64 = 4;
 
 pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
+    // Only the guard searches all partitions.
     inbox.guard.as_ref()?;
+
     let days = inbox.policy().partition_count()?;
     let indexes = inbox.parent.attached().map(|day| day.index_count).max()?;
     let locks = days * (1 + indexes);
     let needed = locks.div_ceil(CONNECTIONS_PER_DUPLICATE);
-    (server.locks_per_connection < needed).then(|| {
-        let at_once = server.locks_per_connection * server.connections / locks;
-        Problem::warning(
-            ProblemKind::LockTable,
-            "the retention is too long for the lock table",
-        )
+    if server.locks_per_connection >= needed {
+        return None;
+    }
+
+    let at_once = server.locks_per_connection * server.connections / locks;
+    let summary = "the retention is too long for the lock table";
+    let problem = Problem::warning(ProblemKind::LockTable, summary)
         .detail(format!(
             "A duplicate of an old day takes up to {locks} locks. With more than {at_once} of \
              them at once, statements can fail with 53200."
@@ -26,6 +29,6 @@ pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
         .remedy(format!(
             "Set max_locks_per_transaction to {} and restart the server.",
             needed.next_power_of_two()
-        ))
-    })
+        ));
+    Some(problem)
 }

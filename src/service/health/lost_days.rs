@@ -1,34 +1,47 @@
 //! Reports partitions of today or earlier that somebody has dropped, truncated or detached. The
 //! inbox is failing until the partition is back or an operator has acknowledged the loss.
 
-use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
+use super::{Problem, ProblemKind, command::Command, due_steps::DueSteps, remedies};
 use crate::service::{
     format,
     inbox::{Day, Partition, PartitionBy, Stage},
     inspect::Inbox,
     plan::Phase,
-    postgres::{ddl::comments, remedy_sql},
+    postgres::{Sql, ddl::comments, remedy_sql},
     run::Observation,
 };
 
-pub(super) fn problems(inbox: &Inbox, observation: &Observation, due: &DueSteps) -> Vec<Problem> {
-    // A partition that has lost its messages but is still attached was truncated.
-    let is_gone = |day: &&Partition| matches!(day.stage, Stage::Gone | Stage::Attached);
-    let (gone, detached): (Vec<_>, Vec<_>) = inbox.lost(observation.now).partition(is_gone);
-    let problems = [
-        of_gone(inbox, &gone),
-        of_detached(inbox, &detached, observation, due),
-    ];
-    problems.into_iter().flatten().collect()
+pub(super) fn problems(
+    inbox: &Inbox,
+    observation: &Observation,
+    due: &DueSteps,
+    inboxd: &Command,
+) -> Vec<Problem> {
+    let mut gone = Vec::new();
+    let mut detached = Vec::new();
+    for day in inbox.lost(observation.now) {
+        match day.stage {
+            // A partition that has lost its messages but is still attached was truncated.
+            Stage::Gone | Stage::Attached => gone.push(day),
+            Stage::Detaching(_) | Stage::Detached(_) => detached.push(day),
+        }
+    }
+
+    let mut problems = Vec::new();
+    problems.extend(of_gone(inbox, &gone, inboxd));
+    problems.extend(of_detached(inbox, &detached, observation, due, inboxd));
+    problems
 }
 
-fn of_gone(inbox: &Inbox, gone: &[&Partition]) -> Option<Problem> {
+fn of_gone(inbox: &Inbox, gone: &[&Partition], inboxd: &Command) -> Option<Problem> {
     let summary = format!("the messages of {} are gone", describe(gone)?);
-    let acknowledge = acknowledge_command(inbox, gone);
-    let tables = format::list(&Vec::from_iter(gone.iter().map(|day| &day.name)));
+    let acknowledge = acknowledge_command(inbox, gone, inboxd);
+    let tables: Vec<_> = gone.iter().map(|day| &day.name).collect();
+
     let problem = Problem::failing(ProblemKind::LostPartition, summary)
         .detail(format!(
-            "Somebody has dropped, truncated or detached {tables}. {}",
+            "Somebody has dropped, truncated or detached {}. {}",
+            format::list(&tables),
             effect_of_loss(inbox)
         ))
         .remedy(format!(
@@ -43,6 +56,7 @@ fn of_detached(
     detached: &[&Partition],
     observation: &Observation,
     due: &DueSteps,
+    inboxd: &Command,
 ) -> Option<Problem> {
     let summary = format!("the messages of {} are detached", describe(detached)?);
     let effect = if inbox.accepts_messages(observation.now) {
@@ -52,32 +66,46 @@ fn of_detached(
     };
     let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(effect);
     let problem = due.with_cause(Phase::Provide, problem);
-    let acknowledge = acknowledge_command(inbox, detached);
-    let unmarked = detached.iter().filter(|day| day.marker.is_none());
-    let markers = Vec::from_iter(unmarked.map(|day| comments::mark(&day.name)));
-    let columns = Vec::from_iter(
-        detached
-            .iter()
-            .flat_map(|day| remedy_sql::add_missing_columns(inbox, day)),
-    );
-    Some(if !markers.is_empty() {
-        problem.remedy(format!(
+
+    match remedy_for_detached(inbox, detached, due, inboxd) {
+        Some(remedy) => Some(problem.remedy(remedy)),
+        None => Some(problem),
+    }
+}
+
+/// Returns what an operator has to do before a run can attach the days again, if anything.
+fn remedy_for_detached(
+    inbox: &Inbox,
+    detached: &[&Partition],
+    due: &DueSteps,
+    inboxd: &Command,
+) -> Option<String> {
+    let run = inboxd.with("run");
+    let acknowledge = acknowledge_command(inbox, detached, inboxd);
+
+    let markers: Vec<Sql> = detached
+        .iter()
+        .filter(|day| day.marker.is_none())
+        .map(|day| comments::mark(&day.name))
+        .collect();
+    if !markers.is_empty() {
+        return Some(format!(
             "{} The next run then attaches the table, and it expires like any day. If you have \
              emptied it or want to keep it, run {acknowledge} instead.",
             remedies::run_sql(markers)
-        ))
-    } else if !columns.is_empty() {
-        problem.remedy(format!(
-            "{} Then run `inboxd run`.",
-            remedies::run_sql(columns)
-        ))
-    } else if due.has_failed(Phase::Provide) {
-        problem.remedy(format!(
-            "Remove the cause, and run `inboxd run`. Or give the day up with {acknowledge}."
-        ))
-    } else {
-        problem
-    })
+        ));
+    }
+
+    let columns: Vec<Sql> = detached
+        .iter()
+        .flat_map(|day| remedy_sql::add_missing_columns(inbox, day))
+        .collect();
+    if !columns.is_empty() {
+        return Some(format!("{} Then run {run}.", remedies::run_sql(columns)));
+    }
+
+    due.has_failed(Phase::Provide)
+        .then(|| format!("Remove the cause, and run {run}. Or give the day up with {acknowledge}."))
 }
 
 fn effect_of_loss(inbox: &Inbox) -> &'static str {
@@ -99,18 +127,24 @@ fn days(lost: &[&Partition]) -> Vec<Day> {
 /// Formats the lost days, such as `Fri 25 Dec and 2 more days`. Returns `None` if there are none.
 fn describe(lost: &[&Partition]) -> Option<String> {
     let days = days(lost);
-    let mut text = format::date(days.first()?.start());
-    if lost.first()?.range.from.instant().is_none() {
-        text.insert_str(0, "all days up to ");
-    }
+    let first_day = format::date(days.first()?.start());
+    let has_lower_bound = lost.first()?.range.from.instant().is_some();
+
+    let mut text = if has_lower_bound {
+        first_day
+    } else {
+        format!("all days up to {first_day}")
+    };
     if days.len() > 1 {
         text += &format!(" and {}", format::count(days.len() - 1, "more day"));
     }
     Some(text)
 }
 
-fn acknowledge_command(inbox: &Inbox, lost: &[&Partition]) -> String {
-    let days = Vec::from_iter(days(lost).iter().map(Day::to_string)).join(" ");
-    let flag = format::inbox_flag(inbox.name());
-    format!("`inboxd acknowledge {days} {flag}`")
+fn acknowledge_command(inbox: &Inbox, lost: &[&Partition], inboxd: &Command) -> Command {
+    let mut command = inboxd.with("acknowledge");
+    for day in days(lost) {
+        command = command.with(day);
+    }
+    command.with_inbox(inbox.name())
 }

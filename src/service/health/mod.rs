@@ -1,19 +1,25 @@
 //! Health checks of the inboxes. The CLI, web page, API and metrics all show the same result.
 
 pub(crate) mod check;
+mod command;
 mod due_steps;
+mod inbox_view;
 mod lock_table;
 mod lost_days;
+mod partition_view;
 mod problem;
 mod remedies;
 mod retention;
 mod snapshot;
 mod stall;
+mod test_inserts;
 #[cfg(test)]
 mod tests;
 mod verdict;
 
 pub(crate) use self::{
+    inbox_view::{InboxView, Measure, NO_COUNTS},
+    partition_view::{PartitionState, PartitionView},
     problem::{Problem, ProblemKind, Status},
-    snapshot::{InboxView, Measure, NO_COUNTS, PartitionState, PartitionView, Snapshot},
+    snapshot::Snapshot,
 };

@@ -120,14 +120,22 @@ impl Status {
         let severities = problems.into_iter().map(|problem| problem.severity);
         severities.max().unwrap_or_default()
     }
+
+    pub(super) fn of_inbox(inbox: &QualifiedName, problems: &[Problem]) -> Self {
+        Self::of(
+            problems
+                .iter()
+                .filter(|problem| problem.inboxes.contains(inbox)),
+        )
+    }
 }
 
 impl Problem {
-    pub(crate) fn warning(kind: ProblemKind, summary: impl ToString) -> Self {
+    pub(super) fn new(kind: ProblemKind, severity: Status, summary: impl ToString) -> Self {
         Self {
             id: kind.to_string(),
             kind,
-            severity: Status::Warning,
+            severity,
             inboxes: Vec::new(),
             title: summary.to_string(),
             summary: summary.to_string(),
@@ -138,13 +146,15 @@ impl Problem {
         }
     }
 
-    pub(crate) fn failing(kind: ProblemKind, summary: impl ToString) -> Self {
-        Self {
-            severity: Status::Failing,
-            ..Self::warning(kind, summary)
-        }
+    pub(crate) fn warning(kind: ProblemKind, summary: impl ToString) -> Self {
+        Self::new(kind, Status::Warning, summary)
     }
 
+    pub(crate) fn failing(kind: ProblemKind, summary: impl ToString) -> Self {
+        Self::new(kind, Status::Failing, summary)
+    }
+
+    /// Adds lines to the detail.
     pub(crate) fn detail(mut self, text: impl AsRef<str>) -> Self {
         add_lines(&mut self.detail, text.as_ref());
         self
@@ -168,25 +178,21 @@ impl Problem {
 
     /// Adds this problem to the list. If a listed problem has the same cause, the two are merged.
     pub(super) fn add_to(mut self, problems: &mut Vec<Self>, inbox: &QualifiedName) {
-        let Some(known) = problems
+        self.inboxes.push(inbox.clone());
+        match problems
             .iter_mut()
-            .find(|known| known.cause() == self.cause())
-        else {
-            self.id = format!("{}/{inbox}", self.kind);
-            self.inboxes.push(inbox.clone());
-            self.title = history::title(&self.inboxes, &self.summary);
-            return problems.push(self);
-        };
-        known.inboxes.push(inbox.clone());
-        known.inboxes.dedup();
-        known.title = history::title(&known.inboxes, &known.summary);
-        known.errors.append(&mut self.errors);
-        add_lines(&mut known.detail, &self.detail);
-        if let Some(remedy) = self.remedy {
-            add_lines(known.remedy.get_or_insert_default(), &remedy);
+            .find(|known| known.has_same_cause(&self))
+        {
+            Some(known) => known.merge(self),
+            None => {
+                self.id = format!("{}/{inbox}", self.kind);
+                self.title = history::title(&self.inboxes, &self.summary);
+                problems.push(self);
+            }
         }
     }
 
+    /// Returns the detail and the remedy as one text.
     pub(crate) fn explanation(&self) -> String {
         let remedy = self.remedy.as_deref().unwrap_or_default();
         format!("{}\n{remedy}", self.detail).trim().into()
@@ -194,40 +200,60 @@ impl Problem {
 
     /// Converts the problem to rows of `inboxd.problems`: one per inbox, or one if it has no inbox.
     pub(crate) fn rows(&self) -> Vec<OpenProblem> {
-        let row = |inbox: Option<&QualifiedName>| OpenProblem {
-            key: key(self.kind, self.severity, inbox),
-            inbox: inbox.cloned(),
-            title: self.summary.clone(),
-            since: self.since,
-            level: if self.severity == Status::Failing {
-                Level::Error
-            } else {
-                Level::Warning
-            },
-            detail: self.explanation(),
-        };
-        match &self.inboxes[..] {
-            [] => vec![row(None)],
-            inboxes => inboxes.iter().map(Some).map(row).collect(),
+        if self.inboxes.is_empty() {
+            return vec![self.row(None)];
         }
+        self.inboxes
+            .iter()
+            .map(|inbox| self.row(Some(inbox)))
+            .collect()
     }
 
     /// Sets `since` to the time of first detection, if this problem was already recorded as open.
     pub(crate) fn backdate(&mut self, open: &[OpenProblem]) {
-        let rows = self.rows();
-        let same = open
-            .iter()
-            .filter(|known| rows.iter().any(|row| row.key == known.key));
-        self.since = same.map(|known| known.since).fold(self.since, Ord::min);
+        for row in self.rows() {
+            if let Some(known) = open.iter().find(|known| known.key == row.key) {
+                self.since = self.since.min(known.since);
+            }
+        }
     }
 
-    fn cause(&self) -> (ProblemKind, Status, &str, Option<&str>) {
-        (
-            self.kind,
-            self.severity,
-            &self.summary,
-            self.errors.last().and_then(|last| last.sqlstate.as_deref()),
-        )
+    fn row(&self, inbox: Option<&QualifiedName>) -> OpenProblem {
+        let level = match self.severity {
+            Status::Failing => Level::Error,
+            Status::Warning | Status::Healthy => Level::Warning,
+        };
+        OpenProblem {
+            key: key(self.kind, self.severity, inbox),
+            inbox: inbox.cloned(),
+            title: self.summary.clone(),
+            since: self.since,
+            level,
+            detail: self.explanation(),
+        }
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.inboxes.extend(other.inboxes);
+        self.inboxes.dedup();
+        self.title = history::title(&self.inboxes, &self.summary);
+
+        self.errors.extend(other.errors);
+        add_lines(&mut self.detail, &other.detail);
+        if let Some(remedy) = other.remedy {
+            add_lines(self.remedy.get_or_insert_default(), &remedy);
+        }
+    }
+
+    fn has_same_cause(&self, other: &Self) -> bool {
+        self.kind == other.kind
+            && self.severity == other.severity
+            && self.summary == other.summary
+            && self.sqlstate() == other.sqlstate()
+    }
+
+    fn sqlstate(&self) -> Option<&str> {
+        self.errors.last()?.sqlstate.as_deref()
     }
 }
 
@@ -240,8 +266,12 @@ pub(super) fn key(kind: ProblemKind, severity: Status, inbox: Option<&QualifiedN
 /// Appends the lines of `more` to `text`, skipping lines that `text` already contains.
 fn add_lines(text: &mut String, more: &str) {
     for line in more.lines() {
-        if !text.lines().any(|known| known == line) {
-            text.extend([if text.is_empty() { "" } else { "\n" }, line]);
+        if text.lines().any(|known| known == line) {
+            continue;
         }
+        if !text.is_empty() {
+            text.push('\n');
+        }
+        text.push_str(line);
     }
 }

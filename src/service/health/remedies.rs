@@ -3,7 +3,9 @@
 //! No remedy disables or drops an object that inboxd did not create. A tool such as pg_repack may
 //! be using it to copy rows. The remedy names the object, and its owner decides.
 
-use super::{Problem, ProblemKind as Kind};
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::{Problem, ProblemKind as Kind, Status, command::Command};
 use crate::service::{
     format,
     inbox::{Identifier, QualifiedName},
@@ -11,150 +13,206 @@ use crate::service::{
     postgres::{Sql, remedy_sql},
 };
 
-const DOUBLED: &str = "Messages that are delivered again can be processed twice.";
-const FAIL: &str = "Inserts fail.";
-const CAN_FAIL: &str = "Inserts can fail.";
 const IN_CONSUMER: &str = "Move its logic into the consumer";
 const USE_NEWEST: &str = "Use the newest inboxd that has worked on this database.";
-const LEFT_ALONE: &str = "inboxd does not maintain this table.";
 
-pub(super) fn explain(defect: &Defect, inbox: &QualifiedName) -> Problem {
-    let failing = |kind, effect: &str| Problem::failing(kind, defect).detail(effect);
-    let warning = |kind, effect: &str| Problem::warning(kind, defect).detail(effect);
-    let flag = format::inbox_flag(inbox);
-    let mut problem = match defect {
-        Defect::NoTable => failing(Kind::MissingTable, FAIL).remedy(format!(
-            "Run `inboxd init {flag}`. If the table was renamed, give it its old name again or \
-             change the settings. If it is gone for good, run `inboxd unmanage {flag}`."
-        )),
-        Defect::NotManaged | Defect::OtherPartitionKey(_) => {
-            failing(Kind::UnusableTable, LEFT_ALONE).remedy(format!(
-                "Correct the settings, or see `inboxd adopt --dry-run {flag}`. If it is meant to \
-             be an ordinary table, run `inboxd unmanage {flag}`."
-            ))
-        }
-        Defect::UnknownKey => failing(Kind::UnusableTable, LEFT_ALONE)
-            .remedy("Restore the columns and the trigger inboxd_key from a backup."),
-        Defect::NewerVersion => failing(Kind::UnusableTable, LEFT_ALONE).remedy(USE_NEWEST),
-        Defect::RenamedDayColumn(_) => failing(Kind::UnusableTable, FAIL),
-        Defect::UnreadablePolicy => warning(
-            Kind::Unreadable,
-            "The policy is damaged, or is from another version of inboxd. Until it is readable, \
-             settings have no effect, and no day is removed.",
-        )
-        .remedy(format!(
-            "{USE_NEWEST} If that does not help, correct inboxd's line in the comment of the \
-             partition column, or delete the line to get the last known policy back."
-        )),
-        Defect::Guard(defect) if defect.can_double_messages() => failing(
-            Kind::Guard,
-            "Inserts can fail, and messages can be processed twice.",
-        ),
-        Defect::Guard(_) => failing(Kind::Guard, CAN_FAIL),
-        Defect::MissingChangeTrigger(_) => warning(
-            Kind::ChangeTrigger,
-            "The trigger inboxd_change is missing or was changed.",
-        ),
-        Defect::MissingCtidCheck => warning(
-            Kind::CtidCheck,
-            "The trigger inboxd_update or inboxd_delete is missing or was changed.",
-        ),
-        Defect::UnprotectedDays(days) => warning(Kind::RowSecurity, "").detail(format!(
-            "A role that may read {} directly sees the rows that the policies hide.",
-            format::list(days)
-        )),
-        Defect::WrongIdentity(tables) => warning(Kind::ReplicaIdentity, "").detail(format!(
-            "The replica identity of {} can make a duplicate fail, or stop a subscriber.",
-            format::list(tables)
-        )),
-        Defect::MissingKey { .. } => failing(Kind::MissingKey, DOUBLED)
-            .remedy("This keeps one row of each message, and blocks inserts while it runs."),
-        Defect::OtherUniqueIndexes(indexes) => failing(
-            Kind::ForeignIndex,
-            "A new message fails or is skipped if it has the same values in that index.",
-        )
-        .remedy(ask_owner(
-            "index",
-            indexes,
-            "Only the key of an inbox can be unique",
-        )),
-        Defect::BeforeTriggers(triggers) => failing(
-            Kind::ForeignTrigger,
-            "If the trigger skips a row, that message counts as processed. The trigger also \
-             fires for duplicates.",
-        )
-        .remedy(ask_owner("trigger", triggers, IN_CONSUMER)),
-        Defect::AfterTriggers(triggers) => warning(
-            Kind::AfterTrigger,
-            "The row of an earlier day's duplicate moves to today. Row triggers see a delete and \
-             an insert, and statement triggers an update.",
-        )
-        .remedy(ask_owner("trigger", triggers, IN_CONSUMER)),
-        Defect::Rules(rules) => failing(
-            Kind::ForeignRule,
-            "Inserts with `on conflict` fail, and others can be lost.",
-        )
-        .remedy(ask_owner("rule", rules, IN_CONSUMER)),
-        Defect::DayConstraints(found) => failing(Kind::ForeignConstraint, CAN_FAIL).remedy(
-            ask_owner("constraint", found, "Define it on the parent table"),
-        ),
-        Defect::UnmarkedDays(_) => warning(
-            Kind::Unmarked,
-            "The day is never removed, its holds are lost, and a truncation is not noticed.",
-        ),
-        Defect::ExhaustedSequences(names) => failing(Kind::Sequence, FAIL).remedy(format!(
-            "Change {} and its column to bigint.",
-            format::list(names)
-        )),
-        Defect::UnloggedDays(_) => failing(
-            Kind::Unlogged,
-            "Unlogged rows are lost in a crash or a failover.",
-        ),
-        Defect::ForcedRowSecurity => failing(Kind::RowSecurity, "The insert of a duplicate fails.")
-            .remedy(
-                "Let consumers connect as a role that does not own the inbox. The policies then \
-             hold for them without being forced, and you can stop forcing them.",
-            ),
-        Defect::DefaultPartition(partition) => warning(
-            Kind::DefaultPartition,
-            "PostgreSQL cannot detach partitions concurrently while it exists.",
-        )
-        .remedy(format!("Move its rows elsewhere, and detach {partition}.")),
-        Defect::OtherOwner { .. } => failing(Kind::OtherOwner, "Inserts and runs can fail."),
-        Defect::NoAccess(missing) => failing(
-            Kind::Access,
-            "Inserts fail. If a consumer is gone for good, take it out of consumer_roles.",
-        )
-        .remedy(Vec::from_iter(missing.iter().filter_map(advice_on_access)).join(" ")),
-        Defect::ClosedDatabase(_) => failing(Kind::ClosedDatabase, "Consumers cannot connect."),
-        Defect::TriggersOff(setting) => {
-            failing(Kind::TriggersOff, DOUBLED).remedy(advice_on_setting(setting))
-        }
-        Defect::HarmfulSetting(setting @ SessionSetting { name, value, .. }) => failing(
-            Kind::Setting,
-            &format!("New sessions have {name} = {value}."),
-        )
-        .remedy(advice_on_setting(setting)),
-    };
+/// Returns the problem that reports a defect. Its remedy has the SQL first, and then the advice.
+pub(super) fn explain(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
+    let (severity, kind) = classify(defect);
+    let problem = Problem::new(kind, severity, defect).detail(consequence(defect));
+
+    let mut sentences = Vec::new();
     let statements = remedy_sql::cure(defect, inbox);
     if !statements.is_empty() {
-        let advice = problem.remedy.take().unwrap_or_default();
-        problem = problem.remedy(format!("{} {advice}", run_sql(statements)).trim_end());
+        sentences.push(run_sql(statements));
     }
-    problem
+    sentences.extend(advice(defect, inbox, inboxd));
+
+    if sentences.is_empty() {
+        problem
+    } else {
+        problem.remedy(sentences.join(" "))
+    }
 }
 
-/// Returns advice for a consumer role whose access to the inbox cannot be restored by a `grant`.
-fn advice_on_access((role, access): &(Identifier, MissingAccess)) -> Option<String> {
-    match access {
-        MissingAccess::Existence => Some(format!(
-            "The role {role} was dropped or renamed: restore it."
-        )),
-        MissingAccess::ExemptionFrom(policy) => Some(format!(
-            "The policy {policy} refuses every row of {role}: ask its owner to correct it."
-        )),
-        _ => None,
+fn classify(defect: &Defect) -> (Status, Kind) {
+    use Status::{Failing, Warning};
+
+    match defect {
+        Defect::NoTable => (Failing, Kind::MissingTable),
+        Defect::NotManaged
+        | Defect::OtherPartitionKey(_)
+        | Defect::UnknownKey
+        | Defect::NewerVersion
+        | Defect::RenamedDayColumn(_) => (Failing, Kind::UnusableTable),
+        Defect::UnreadablePolicy => (Warning, Kind::Unreadable),
+        Defect::Guard(_) => (Failing, Kind::Guard),
+        Defect::MissingChangeTrigger(_) => (Warning, Kind::ChangeTrigger),
+        Defect::MissingCtidCheck => (Warning, Kind::CtidCheck),
+        Defect::UnprotectedDays(_) => (Warning, Kind::RowSecurity),
+        Defect::WrongIdentity(_) => (Warning, Kind::ReplicaIdentity),
+        Defect::MissingKey { .. } => (Failing, Kind::MissingKey),
+        Defect::OtherUniqueIndexes(_) => (Failing, Kind::ForeignIndex),
+        Defect::BeforeTriggers(_) => (Failing, Kind::ForeignTrigger),
+        Defect::AfterTriggers(_) => (Warning, Kind::AfterTrigger),
+        Defect::Rules(_) => (Failing, Kind::ForeignRule),
+        Defect::DayConstraints(_) => (Failing, Kind::ForeignConstraint),
+        Defect::UnmarkedDays(_) => (Warning, Kind::Unmarked),
+        Defect::ExhaustedSequences(_) => (Failing, Kind::Sequence),
+        Defect::UnloggedDays(_) => (Failing, Kind::Unlogged),
+        Defect::ForcedRowSecurity => (Failing, Kind::RowSecurity),
+        Defect::DefaultPartition(_) => (Warning, Kind::DefaultPartition),
+        Defect::OtherOwner { .. } => (Failing, Kind::OtherOwner),
+        Defect::NoAccess(_) => (Failing, Kind::Access),
+        Defect::ClosedDatabase(_) => (Failing, Kind::ClosedDatabase),
+        Defect::TriggersOff(_) => (Failing, Kind::TriggersOff),
+        Defect::HarmfulSetting(_) => (Failing, Kind::Setting),
     }
+}
+
+fn consequence(defect: &Defect) -> String {
+    let text = match defect {
+        Defect::NoTable | Defect::RenamedDayColumn(_) | Defect::ExhaustedSequences(_) => {
+            "Inserts fail."
+        }
+        Defect::NotManaged
+        | Defect::OtherPartitionKey(_)
+        | Defect::UnknownKey
+        | Defect::NewerVersion => "inboxd does not maintain this table.",
+        Defect::UnreadablePolicy => {
+            "The policy is damaged, or is from another version of inboxd. Until it is readable, \
+             settings have no effect, and no day is removed."
+        }
+        Defect::Guard(damage) if damage.can_double_messages() => {
+            "Inserts can fail, and messages can be processed twice."
+        }
+        Defect::Guard(_) | Defect::DayConstraints(_) => "Inserts can fail.",
+        Defect::MissingChangeTrigger(_) => "The trigger inboxd_change is missing or was changed.",
+        Defect::MissingCtidCheck => {
+            "The trigger inboxd_update or inboxd_delete is missing or was changed."
+        }
+        Defect::UnprotectedDays(days) => &format!(
+            "A role that may read {} directly sees the rows that the policies hide.",
+            format::list(days)
+        ),
+        Defect::WrongIdentity(tables) => &format!(
+            "The replica identity of {} can make a duplicate fail, or stop a subscriber.",
+            format::list(tables)
+        ),
+        Defect::MissingKey { .. } | Defect::TriggersOff(_) => {
+            "Messages that are delivered again can be processed twice."
+        }
+        Defect::OtherUniqueIndexes(_) => {
+            "A new message fails or is skipped if it has the same values in that index."
+        }
+        Defect::BeforeTriggers(_) => {
+            "If the trigger skips a row, that message counts as processed. The trigger also fires \
+             for duplicates."
+        }
+        Defect::AfterTriggers(_) => {
+            "The row of an earlier day's duplicate moves to today. Row triggers see a delete and \
+             an insert, and statement triggers an update."
+        }
+        Defect::Rules(_) => "Inserts with `on conflict` fail, and others can be lost.",
+        Defect::UnmarkedDays(_) => {
+            "The day is never removed, its holds are lost, and a truncation is not noticed."
+        }
+        Defect::UnloggedDays(_) => "Unlogged rows are lost in a crash or a failover.",
+        Defect::ForcedRowSecurity => "The insert of a duplicate fails.",
+        Defect::DefaultPartition(_) => {
+            "PostgreSQL cannot detach partitions concurrently while it exists."
+        }
+        Defect::OtherOwner { .. } => "Inserts and runs can fail.",
+        Defect::NoAccess(_) => {
+            "Inserts fail. If a consumer is gone for good, take it out of consumer_roles."
+        }
+        Defect::ClosedDatabase(_) => "Consumers cannot connect.",
+        Defect::HarmfulSetting(setting) => {
+            &format!("New sessions have {} = {}.", setting.name, setting.value)
+        }
+    };
+    text.to_owned()
+}
+
+/// Returns the part of a remedy that is not SQL. `None` if a run or the SQL alone ends the defect.
+fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<String> {
+    let unmanage = inboxd.with("unmanage").with_inbox(inbox);
+    let advice = match defect {
+        Defect::NoTable => format!(
+            "Run {}. If the table was renamed, give it its old name again or change the settings. \
+             If it is gone for good, run {unmanage}.",
+            inboxd.with("init").with_inbox(inbox)
+        ),
+        Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
+            "Correct the settings, or see {}. If it is meant to be an ordinary table, run \
+             {unmanage}.",
+            inboxd.with("adopt --dry-run").with_inbox(inbox)
+        ),
+        Defect::UnknownKey => {
+            "Restore the columns and the trigger inboxd_key from a backup.".into()
+        }
+        Defect::NewerVersion => USE_NEWEST.into(),
+        Defect::UnreadablePolicy => format!(
+            "{USE_NEWEST} If that does not help, correct inboxd's line in the comment of the \
+             partition column, or delete the line to get the last known policy back."
+        ),
+        Defect::MissingKey { .. } => {
+            "This keeps one row of each message, and blocks inserts while it runs.".into()
+        }
+        Defect::OtherUniqueIndexes(indexes) => {
+            ask_owner("index", indexes, "Only the key of an inbox can be unique")
+        }
+        Defect::BeforeTriggers(triggers) | Defect::AfterTriggers(triggers) => {
+            ask_owner("trigger", triggers, IN_CONSUMER)
+        }
+        Defect::Rules(rules) => ask_owner("rule", rules, IN_CONSUMER),
+        Defect::DayConstraints(constraints) => {
+            ask_owner("constraint", constraints, "Define it on the parent table")
+        }
+        Defect::ExhaustedSequences(names) => {
+            format!("Change {} and its column to bigint.", format::list(names))
+        }
+        Defect::ForcedRowSecurity => {
+            "Let consumers connect as a role that does not own the inbox. The policies then hold \
+             for them without being forced, and you can stop forcing them."
+                .into()
+        }
+        Defect::DefaultPartition(partition) => {
+            format!("Move its rows elsewhere, and detach {partition}.")
+        }
+        Defect::NoAccess(missing) => advice_on_access(missing)?,
+        Defect::TriggersOff(setting) | Defect::HarmfulSetting(setting) => {
+            advice_on_setting(setting)
+        }
+        Defect::RenamedDayColumn(_)
+        | Defect::Guard(_)
+        | Defect::MissingChangeTrigger(_)
+        | Defect::MissingCtidCheck
+        | Defect::UnprotectedDays(_)
+        | Defect::WrongIdentity(_)
+        | Defect::UnmarkedDays(_)
+        | Defect::UnloggedDays(_)
+        | Defect::OtherOwner { .. }
+        | Defect::ClosedDatabase(_) => return None,
+    };
+    Some(advice)
+}
+
+/// Returns advice for the consumer roles whose access cannot be restored by a `grant`, if any.
+fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
+    let mut sentences = Vec::new();
+    for (role, access) in missing {
+        if let MissingAccess::Existence = access {
+            sentences.push(format!(
+                "The role {role} was dropped or renamed: restore it."
+            ));
+        } else if let MissingAccess::ExemptionFrom(policy) = access {
+            sentences.push(format!(
+                "The policy {policy} refuses every row of {role}: ask its owner to correct it."
+            ));
+        }
+    }
+    (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
 fn advice_on_setting(setting: &SessionSetting) -> String {
@@ -169,38 +227,50 @@ fn advice_on_setting(setting: &SessionSetting) -> String {
 }
 
 fn ask_owner(noun: &str, objects: &[TableObject], advice: &str) -> String {
-    let names = objects
+    let names: Vec<String> = objects
         .iter()
-        .map(|one| format!("{} on {}", one.name, one.table));
+        .map(|object| format!("{} on {}", object.name, object.table))
+        .collect();
     format!(
         "Find out who has made the {noun} {}. If a tool such as pg_repack is at work, let it \
          finish. Otherwise ask its owner to remove it. {advice}.",
-        format::list(&Vec::from_iter(names))
+        format::list(&names)
     )
 }
 
-pub(super) fn of_unfinished_undo(inbox: &Inbox) -> Problem {
-    let undo = format!("inboxd adopt --undo {}", format::inbox_flag(inbox.name()));
+pub(super) fn of_unfinished_undo(inbox: &Inbox, inboxd: &Command) -> Problem {
+    let undo = inboxd.with("adopt --undo").with_inbox(inbox.name());
+    let cancel = undo.with("--cancel");
     Problem::warning(Kind::UnfinishedUndo, "an undo is not complete")
         .detail("Messages are processed once, but nothing expires, and inserts can be slower.")
         .remedy(format!(
-            "Unless it is still running, complete it with `{undo}`, or go back to daily \
-             partitions with `{undo} --cancel`."
+            "Unless it is still running, complete it with {undo}, or go back to daily partitions \
+             with {cancel}."
         ))
 }
 
-pub(super) fn of_publication(inbox: &Inbox, name: &Identifier, risk: SubscriberRisk) -> Problem {
+pub(super) fn of_publication(
+    inbox: &Inbox,
+    name: &Identifier,
+    risk: SubscriberRisk,
+    inboxd: &Command,
+) -> Problem {
     let summary = format!("a subscriber cannot follow the publication {name}");
-    let problem = Problem::warning(Kind::Publication, summary);
-    let effect = format!("{risk}. While it is stopped, its slot keeps WAL on this server.");
-    problem.detail(effect).remedy(format!(
-        "Give subscribers a publication that lists whole tables, includes deletes, and has the \
-         option publish_via_partition_root. The steps are in docs/replication.md. If all of the \
-         publication's readers can handle new tables, as change data capture tools can, run \
-         `inboxd acknowledge --publication {} {}`.",
-        format::shell_word(&name.0),
-        format::inbox_flag(inbox.name())
-    ))
+    let acknowledge = inboxd
+        .with("acknowledge --publication")
+        .with(format::shell_word(&name.0))
+        .with_inbox(inbox.name());
+
+    Problem::warning(Kind::Publication, summary)
+        .detail(format!(
+            "{risk}. While it is stopped, its slot keeps WAL on this server."
+        ))
+        .remedy(format!(
+            "Give subscribers a publication that lists whole tables, includes deletes, and has \
+             the option publish_via_partition_root. The steps are in docs/replication.md. If all \
+             of the publication's readers can handle new tables, as change data capture tools \
+             can, run {acknowledge}."
+        ))
 }
 
 pub(super) fn run_sql(statements: impl IntoIterator<Item = Sql>) -> String {

@@ -1,61 +1,100 @@
 //! The warnings about a retention that is unknown or was shortened.
 
+use std::time::Duration;
+
 use chrono::{DateTime, Utc};
 
-use super::{Problem, ProblemKind};
+use super::{Problem, ProblemKind, command::Command};
 use crate::service::{
     format,
-    inbox::{Partition, Policy},
+    inbox::{Day, Policy},
     inspect::Inbox,
     plan::removal_at,
 };
 
-pub(super) fn unknown(inbox: &Inbox) -> Option<Problem> {
-    (inbox.policy().retention.is_none() && !inbox.parent.has_unreadable_policy()).then(|| {
-        Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
-            .detail("No policy is stored with the table, so no day is removed.")
-            .remedy(format!(
-                "Store yours, as in `inboxd policy {} --retention 30d --on-expiry drop`.",
-                format::inbox_flag(inbox.name())
-            ))
-    })
+/// A day that is removed earlier than the former retention would have removed it.
+struct EarlyRemoval {
+    day: Day,
+    at: DateTime<Utc>,
+}
+
+pub(super) fn unknown(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
+    if inbox.policy().retention.is_some() || inbox.parent.has_unreadable_policy() {
+        return None;
+    }
+
+    let example = inboxd
+        .with("policy")
+        .with_inbox(inbox.name())
+        .with("--retention 30d --on-expiry drop");
+    let problem = Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
+        .detail("No policy is stored with the table, so no day is removed.")
+        .remedy(format!("Store yours, as in {example}."));
+    Some(problem)
 }
 
 /// Warns that the retention was shortened. The warning lasts for the removal delay, and after that
 /// while any partition that the old retention would have kept is still attached.
-pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>) -> Option<Problem> {
-    let (policy, change) = (inbox.policy(), inbox.stored.shortened?);
-    let former = Policy {
-        retention: Some(change.from),
-        ..policy.clone()
-    };
-    let costs = |day: &&Partition| former.retains(day, now) && !policy.retains(day, change.at);
-    let removal = |day: &Partition| Some((day.range.day()?, removal_at(day, inbox, now)?));
-    let days: Vec<_> = inbox.attached().filter(costs).filter_map(removal).collect();
-    let detail = match days.first().zip(days.last()) {
-        Some(((first, at), (last, _))) => {
-            format!(
-                "The messages of {first} to {last} are removed from {} on.",
-                format::time(*at)
-            )
-        }
-        None if now < change.at + policy.removal_delay => "No partition is affected yet.".into(),
-        None => return None,
+pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Option<Problem> {
+    let policy = inbox.policy();
+    let change = inbox.stored.shortened?;
+    let removals = early_removals(inbox, change.from, change.at, now);
+
+    let detail = if let (Some(first), Some(last)) = (removals.first(), removals.last()) {
+        format!(
+            "The messages of {} to {} are removed from {} on.",
+            first.day,
+            last.day,
+            format::time(first.at)
+        )
+    } else if now < change.at + policy.removal_delay {
+        "No partition is affected yet.".to_owned()
+    } else {
+        return None;
     };
     let summary = format!(
         "the retention was shortened from {} to {}, which costs {}",
         format::duration(change.from),
         format::duration(policy.retention?),
-        format::count(days.len(), "day"),
+        format::count(removals.len(), "day"),
     );
-    let undo = format!(
-        "inboxd policy {} --retention {}",
-        format::inbox_flag(inbox.name()),
-        format::duration(change.from).replace(' ', "")
-    );
-    let problem = Problem::warning(ProblemKind::ShortenedRetention, summary).detail(detail);
-    Some(problem.remedy(format!(
-        "If that was a mistake, correct the setting and run `{undo}`. Otherwise this warning ends \
-         by itself."
-    )))
+    let undo = inboxd
+        .with("policy")
+        .with_inbox(inbox.name())
+        .with("--retention")
+        .with(format::duration(change.from).replace(' ', ""));
+
+    let problem = Problem::warning(ProblemKind::ShortenedRetention, summary)
+        .detail(detail)
+        .remedy(format!(
+            "If that was a mistake, correct the setting and run {undo}. Otherwise this warning \
+             ends by itself."
+        ));
+    Some(problem)
+}
+
+/// Returns the attached days that expired through the change, and would otherwise still be kept.
+fn early_removals(
+    inbox: &Inbox,
+    former_retention: Duration,
+    changed_at: DateTime<Utc>,
+    now: DateTime<Utc>,
+) -> Vec<EarlyRemoval> {
+    let policy = inbox.policy();
+    let former_policy = Policy {
+        retention: Some(former_retention),
+        ..policy.clone()
+    };
+
+    let mut removals = Vec::new();
+    for partition in inbox.attached() {
+        if former_policy.retains(partition, now)
+            && !policy.retains(partition, changed_at)
+            && let Some(day) = partition.range.day()
+            && let Some(at) = removal_at(partition, inbox, now)
+        {
+            removals.push(EarlyRemoval { day, at });
+        }
+    }
+    removals
 }

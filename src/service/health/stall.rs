@@ -24,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// a consumer that has timed out needs a moment to retry.
 const MAX_GAP: u32 = 5;
 
+/// The number of waiting sessions that a problem names.
 const MAX_NAMED: usize = 3;
 
 const SUMMARY: &str = "consumers wait, and nothing commits";
@@ -36,23 +37,37 @@ struct Suspect {
     committed_rows: i64,
     /// The inbox's writing transactions, from the last poll in which one seemed to be waiting.
     writers: Vec<Writer>,
-    polls_without: u32,
+    /// The number of polls since then.
+    polls_without_wait: u32,
 }
 
 /// Finds the stalled inboxes. It polls for two seconds only if a transaction seems to be waiting.
-pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<Stalls> {
-    let inboxes = Vec::from_iter(found.inboxes.iter().map(|inbox| inbox.parent.oid));
-    let (mut stalls, mut in_doubt) = (Stalls::new(), Vec::new());
+pub(super) async fn find(session: &mut Session, observation: &Observation) -> Result<Stalls> {
+    let inboxes: Vec<u32> = observation
+        .inboxes
+        .iter()
+        .map(|inbox| inbox.parent.oid)
+        .collect();
+
+    let mut stalls = Stalls::new();
+    let mut in_doubt = Vec::new();
     for (inbox, suspect) in watch(session, &inboxes).await? {
-        let waits = Vec::from_iter(suspect.writers.into_iter().filter_map(|one| one.wait));
+        let waits: Vec<String> = suspect
+            .writers
+            .into_iter()
+            .filter_map(|writer| writer.wait)
+            .collect();
         if waits.is_empty() {
             in_doubt.push(inbox);
         } else {
             stalls.insert(inbox, of_waits(&waits));
         }
     }
+    if observation.server.lacks_standby {
+        in_doubt = inboxes;
+    }
+
     // A hanging commit can look like a slow consumer. A test commit tells the two apart.
-    in_doubt.extend(inboxes.iter().filter(|_| found.server.lacks_standby));
     if !in_doubt.is_empty() && !Store::open(session).await?.can_commit(PATIENCE).await? {
         for inbox in in_doubt {
             stalls.entry(inbox).or_insert_with(of_commit);
@@ -63,62 +78,85 @@ pub(super) async fn find(session: &mut Session, found: &Observation) -> Result<S
 
 /// Polls for two seconds, and returns the inboxes in which writers kept waiting and none committed.
 async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, Suspect>> {
-    let (start, mut last) = (Instant::now(), stalls::writers(session, inboxes).await?);
-    let suspect = |writer: &Writer| Suspect {
-        committed_rows: writer.committed_rows,
-        writers: Vec::new(),
-        polls_without: 0,
-    };
-    let doubtful = last.iter().filter(|writer| writer.may_be_waiting());
-    let mut suspects = BTreeMap::from_iter(doubtful.map(|one| (one.inbox, suspect(one))));
+    let start = Instant::now();
+    let mut previous = stalls::writers(session, inboxes).await?;
+    let mut suspects: BTreeMap<u32, Suspect> = previous
+        .iter()
+        .filter(|writer| writer.may_be_waiting())
+        .map(|writer| (writer.inbox, Suspect::new(writer.committed_rows)))
+        .collect();
+
     while !suspects.is_empty() && start.elapsed() < PATIENCE {
         sleep(POLL_INTERVAL).await;
-        let present = stalls::writers(session, inboxes).await?;
+        let current = stalls::writers(session, inboxes).await?;
         suspects.retain(|inbox, suspect| {
-            let [before, now] = [&last, &present]
-                .map(|all| Vec::from_iter(all.iter().filter(|one| one.inbox == *inbox)));
-            suspect.is_still_stalled(&before, &now)
+            suspect.is_still_stalled(
+                &writers_of(*inbox, &previous),
+                &writers_of(*inbox, &current),
+            )
         });
-        last = present;
+        previous = current;
     }
     Ok(suspects)
 }
 
 impl Suspect {
-    fn is_still_stalled(&mut self, before: &[&Writer], now: &[&Writer]) -> bool {
-        // A transaction that ends while it waits for a lock has probably timed out, not committed.
-        let has_committed = |old: &&Writer| {
-            (old.wait.is_none() || old.is_committing) && now.iter().all(|one| one.id != old.id)
-        };
-        // Short transactions can begin and commit between two polls. The row count reveals them.
-        let has_new_rows = now
-            .iter()
-            .any(|one| one.committed_rows != self.committed_rows);
-        self.polls_without += 1;
-        if now.iter().any(|one| one.may_be_waiting()) {
-            self.writers = now.iter().map(|one| (*one).clone()).collect();
-            self.polls_without = 0;
+    fn new(committed_rows: i64) -> Self {
+        Self {
+            committed_rows,
+            writers: Vec::new(),
+            polls_without_wait: 0,
         }
-        !before.iter().any(has_committed) && !has_new_rows && self.polls_without <= MAX_GAP
+    }
+
+    /// Takes in the writers of one more poll.
+    fn is_still_stalled(&mut self, previous: &[Writer], current: &[Writer]) -> bool {
+        if current.iter().any(Writer::may_be_waiting) {
+            self.writers = current.to_vec();
+            self.polls_without_wait = 0;
+        } else {
+            self.polls_without_wait += 1;
+        }
+
+        let has_commit = previous.iter().any(|writer| has_committed(writer, current));
+        // Short transactions can begin and commit between two polls. The row count reveals them.
+        let has_new_rows = current
+            .iter()
+            .any(|writer| writer.committed_rows != self.committed_rows);
+        !has_commit && !has_new_rows && self.polls_without_wait <= MAX_GAP
     }
 }
 
+fn writers_of(inbox: u32, writers: &[Writer]) -> Vec<Writer> {
+    writers
+        .iter()
+        .filter(|writer| writer.inbox == inbox)
+        .cloned()
+        .collect()
+}
+
+/// Whether a writer of the previous poll seems to have committed since. A transaction that ends
+/// while it waits for a lock has probably timed out instead.
+fn has_committed(writer: &Writer, current: &[Writer]) -> bool {
+    let has_ended = current.iter().all(|other| other.id != writer.id);
+    has_ended && (writer.wait.is_none() || writer.is_committing)
+}
+
 fn of_waits(waits: &[String]) -> Problem {
-    let named = waits[..waits.len().min(MAX_NAMED)].join("\n");
+    let named = &waits[..waits.len().min(MAX_NAMED)];
     Problem::failing(ProblemKind::Stall, SUMMARY)
-        .detail(named)
+        .detail(named.join("\n"))
         .remedy(
-            "Find out why these sessions wait: pg_stat_activity has their statements. For SyncRep, \
-         bring the synchronous standby back. Consumers then go on.",
+            "Find out why these sessions wait: pg_stat_activity has their statements. For \
+             SyncRep, bring the synchronous standby back. Consumers then go on.",
         )
 }
 
 fn of_commit() -> Problem {
-    let detail = "A small test write by inboxd did not commit within 2 seconds.";
     Problem::failing(ProblemKind::Stall, SUMMARY)
-        .detail(detail)
+        .detail("A small test write by inboxd did not commit within 2 seconds.")
         .remedy(
             "Check the disk, and that the standbys of synchronous_standby_names are connected. \
-         Consumers go on once commits do.",
+             Consumers go on once commits do.",
         )
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use chrono::TimeDelta;
 
 use super::{
-    verdict::{Evidence, judge},
+    command::Command,
+    verdict::{self, Evidence},
     *,
 };
 use crate::service::{
@@ -18,6 +19,10 @@ use crate::service::{
 
 fn day(offset: i64) -> Day {
     "2026-12-22".parse::<Day>().unwrap().plus(offset)
+}
+
+fn judge(evidence: &Evidence) -> Vec<Problem> {
+    verdict::judge(evidence, &Command::default())
 }
 
 /// Builds `count` healthy inboxes as seen at noon, and applies `change` to each.
@@ -45,6 +50,12 @@ fn add_day(inbox: &mut Inbox, offset: i64, stage: Stage) {
             ..Partition::new(name, day(offset).into())
         },
     );
+}
+
+fn remove_day(inbox: &mut Inbox, offset: i64) {
+    inbox
+        .partitions
+        .retain(|partition| partition.range != day(offset).into());
 }
 
 /// Adds a last run in which every step that is due failed with "permission denied".
@@ -87,9 +98,7 @@ fn only_problem(evidence: &Evidence) -> Problem {
 
 #[test]
 fn twenty_inboxes_with_one_cause_are_one_problem() {
-    let problem = only_problem(&refused(inboxes(20, |inbox| {
-        drop(inbox.partitions.remove(3))
-    })));
+    let problem = only_problem(&refused(inboxes(20, |inbox| remove_day(inbox, 3))));
     assert_eq!(problem.title, "20 inboxes: no partition for Fri 25 Dec");
     assert_eq!(problem.detail.matches("permission denied").count(), 1);
 }
@@ -118,12 +127,10 @@ fn failed_inserts_are_one_problem_for_each_sqlstate() {
 
 #[test]
 fn a_missing_partition_is_failing_only_when_inserts_need_it() {
-    for (index, severity) in [(0, Status::Failing), (1, Status::Warning)] {
-        let problem = only_problem(&inboxes(1, |inbox| drop(inbox.partitions.remove(index))));
-        assert_eq!(
-            (problem.kind, problem.severity),
-            (ProblemKind::MissingPartition, severity)
-        );
+    for (offset, severity) in [(0, Status::Failing), (1, Status::Warning)] {
+        let problem = only_problem(&inboxes(1, |inbox| remove_day(inbox, offset)));
+        assert_eq!(problem.kind, ProblemKind::MissingPartition);
+        assert_eq!(problem.severity, severity);
     }
 }
 
@@ -163,14 +170,17 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
         let run = evidence.last_run.as_mut().unwrap();
         run.steps.clear();
         run.error = Some(Error::new(ErrorKind::Database, "the disk is full"));
-        Vec::from_iter(judge(&evidence).into_iter().map(|problem| problem.kind))
+        judge(&evidence)
+            .into_iter()
+            .map(|problem| problem.kind)
+            .collect::<Vec<_>>()
     };
     assert_eq!(
         kinds(|inbox| inbox.defects.push(Defect::AfterTriggers(Vec::new()))),
         [ProblemKind::AfterTrigger, ProblemKind::RunFailed]
     );
     assert_eq!(
-        kinds(|inbox| drop(inbox.partitions.remove(3))),
+        kinds(|inbox| remove_day(inbox, 3)),
         [ProblemKind::MissingPartition]
     );
 }

@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
-    Problem, ProblemKind, due_steps::DueSteps, lock_table, lost_days, remedies, retention,
-    stall::Stalls,
+    Problem, ProblemKind, command::Command, due_steps::DueSteps, lock_table, lost_days, remedies,
+    retention, stall::Stalls,
 };
 use crate::service::{
     error::{Error, ErrorKind},
@@ -16,6 +16,7 @@ use crate::service::{
     run::Observation,
 };
 
+/// The facts that one health check has read.
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) observation: Observation,
@@ -42,121 +43,161 @@ pub(super) struct Evidence {
 /// 5. The table has a defect, but each message is still processed once.
 /// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
 /// 7. An undo has begun and is not complete.
-pub(super) fn judge(evidence: &Evidence) -> Vec<Problem> {
-    let Observation {
-        now,
-        inboxes,
-        unusable_tables,
-        ..
-    } = &evidence.observation;
+pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
+    let observation = &evidence.observation;
     let mut problems = Vec::new();
-    for unusable in unusable_tables {
-        remedies::explain(&unusable.defect, &unusable.name).add_to(&mut problems, &unusable.name);
+    for table in &observation.unusable_tables {
+        remedies::explain(&table.defect, &table.name, inboxd).add_to(&mut problems, &table.name);
     }
-    for inbox in inboxes {
-        for problem in of_inbox(inbox, evidence) {
+    for inbox in &observation.inboxes {
+        for problem in of_inbox(inbox, evidence, inboxd) {
             problem.add_to(&mut problems, inbox.name());
         }
     }
-    let run_error = evidence.last_run.iter().find_map(|run| run.error.as_ref());
-    let is_reported = |error| problems.iter().any(|problem| problem.is_caused_by(error));
-    if let Some(error) = run_error.filter(|error| !is_reported(error)) {
-        problems.push(
-            Problem::warning(ProblemKind::RunFailed, "The last maintenance run failed")
-                .caused_by(error),
-        );
+
+    problems.extend(failed_run(evidence, &problems));
+    problems.extend(no_inbox(observation, inboxd));
+    problems.extend(wrong_clock(observation));
+
+    for problem in &mut problems {
+        problem.since = observation.now;
     }
-    if inboxes.is_empty() && unusable_tables.is_empty() {
-        let problem = Problem::warning(ProblemKind::NoInbox, "This database has no inbox");
-        problems.push(problem.remedy("Run `inboxd init` or `inboxd adopt`."));
-    }
-    if let Some(difference) = evidence.observation.clock_difference() {
-        let title = format!(
-            "The clocks of database and host differ by {}",
-            format::rounded(difference)
-        );
-        let problem = Problem::warning(ProblemKind::Clock, title)
-            .detail("Nothing is removed until they agree.");
-        problems.push(problem.remedy("Check the time synchronisation of both hosts."));
-    }
-    problems.iter_mut().for_each(|problem| problem.since = *now);
     problems.sort_by_key(|problem| Reverse(problem.severity));
     problems
 }
 
 /// Returns the problems of one inbox. Defects of the table come first, as they can block runs.
-fn of_inbox(inbox: &Inbox, evidence: &Evidence) -> Vec<Problem> {
+fn of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
-    let due = DueSteps::new(inbox, observation, evidence.last_run.as_ref());
-    let mut found = Vec::new();
-    for defect in &inbox.defects {
-        let problem = remedies::explain(defect, inbox.name());
-        found.push(match defect {
-            // Report only the first defect of the guard trigger: one repair fixes all of them.
-            Defect::Guard(damage) if inbox.guard_defects().next() != Some(damage) => continue,
-            Defect::Guard(_) => due.with_cause(Phase::RepairGuard, problem),
-            Defect::MissingChangeTrigger(_) => due.with_cause(Phase::Configure, problem),
-            Defect::MissingCtidCheck | Defect::UnprotectedDays(_) | Defect::WrongIdentity(_) => {
-                due.with_cause(Phase::Adjust, problem)
-            }
-            _ => problem,
-        });
-    }
-    found.extend(due.problems());
-    found.extend(lost_days::problems(inbox, observation, &due));
-    let stall = || evidence.stalls.get(&inbox.parent.oid).cloned();
-    found.extend(waiting_inserts(inbox, evidence).or_else(stall));
+    let due = DueSteps::new(inbox, observation, evidence.last_run.as_ref(), inboxd);
+
+    let mut problems = of_defects(inbox, &due, inboxd);
+    problems.extend(due.problems());
+    problems.extend(lost_days::problems(inbox, observation, &due, inboxd));
+    problems.extend(waiting_consumers(inbox, evidence));
     for (name, risk) in risky_publications(inbox) {
-        found.push(remedies::of_publication(inbox, name, risk));
+        problems.push(remedies::of_publication(inbox, name, risk, inboxd));
     }
-    let has_setting = found
+    problems.extend(read_only(observation, &problems));
+    if let Some(error) = evidence.failed_inserts.get(inbox.name()) {
+        problems.push(failed_insert(inbox, error, inboxd));
+    }
+    if inbox.is_pinned() {
+        problems.push(remedies::of_unfinished_undo(inbox, inboxd));
+    }
+    problems.extend(lock_table::problem(inbox, &observation.server));
+    problems.extend(retention::unknown(inbox, inboxd));
+    problems.extend(retention::shortened(inbox, observation.now, inboxd));
+    problems
+}
+
+/// Returns a problem for each defect. If a run should have repaired it, the problem has the reason.
+fn of_defects(inbox: &Inbox, due: &DueSteps, inboxd: &Command) -> Vec<Problem> {
+    let first_guard_defect = inbox.guard_defects().next();
+    let mut problems = Vec::new();
+    for defect in &inbox.defects {
+        // Report only the first defect of the guard, because one repair fixes all of them.
+        if matches!(defect, Defect::Guard(damage) if Some(damage) != first_guard_defect) {
+            continue;
+        }
+
+        let problem = remedies::explain(defect, inbox.name(), inboxd);
+        match phase_of_repair(defect) {
+            Some(phase) => problems.push(due.with_cause(phase, problem)),
+            None => problems.push(problem),
+        }
+    }
+    problems
+}
+
+/// Returns the phase of a run that repairs a defect. `None` if the defect has a remedy of its own.
+fn phase_of_repair(defect: &Defect) -> Option<Phase> {
+    match defect {
+        Defect::Guard(_) => Some(Phase::RepairGuard),
+        Defect::MissingChangeTrigger(_) => Some(Phase::Configure),
+        Defect::MissingCtidCheck | Defect::UnprotectedDays(_) | Defect::WrongIdentity(_) => {
+            Some(Phase::Adjust)
+        }
+        _ => None,
+    }
+}
+
+/// Reports a lock that blocks inserts, or else a stall. The lock would explain a stall too.
+fn waiting_consumers(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
+    let blocker = evidence
+        .blockers
+        .iter()
+        .find(|blocker| blocker.locks(&inbox.parent));
+    let Some(blocker) = blocker else {
+        return evidence.stalls.get(&inbox.parent.oid).cloned();
+    };
+
+    let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock")
+        .detail(format!("{blocker}."))
+        .remedy("Inserts continue once that transaction ends.");
+    Some(problem)
+}
+
+/// Reports a read-only database, unless a known problem names the setting that causes it.
+fn read_only(observation: &Observation, known: &[Problem]) -> Option<Problem> {
+    let is_explained = known
         .iter()
         .any(|problem| problem.kind == ProblemKind::Setting);
-    if observation.server.is_read_only && !has_setting {
-        let problem = Problem::failing(ProblemKind::Insert, "inserts fail")
-            .detail("The database is read-only.")
-            .remedy("Connect to the primary, or reset default_transaction_read_only.");
-        found.push(problem);
+    if !observation.server.is_read_only || is_explained {
+        return None;
     }
-    if let Some(error) = evidence.failed_inserts.get(inbox.name()) {
-        found.push(failed_insert(inbox, error));
-    }
-    found.extend(
-        inbox
-            .is_pinned()
-            .then(|| remedies::of_unfinished_undo(inbox)),
-    );
-    found.extend(lock_table::problem(inbox, &observation.server));
-    found.extend(retention::unknown(inbox));
-    found.extend(retention::shortened(inbox, observation.now));
-    found
+
+    let problem = Problem::failing(ProblemKind::Insert, "inserts fail")
+        .detail("The database is read-only.")
+        .remedy("Connect to the primary, or reset default_transaction_read_only.");
+    Some(problem)
 }
 
-fn waiting_inserts(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
-    let mut blockers = evidence.blockers.iter();
-    let cause = format!("{}.", blockers.find(|one| one.locks(&inbox.parent))?);
-    let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock").detail(cause);
-    Some(problem.remedy("Inserts continue once that transaction ends."))
+fn failed_insert(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
+    if error.kind == ErrorKind::AcceptedTwice {
+        let repair = inboxd.with("repair").with_inbox(inbox.name());
+        return Problem::failing(ProblemKind::TestInsert, "duplicates are not recognised")
+            .detail("A test has delivered a stored message again, and it was accepted as new.")
+            .remedy(format!("Run {repair}."));
+    }
+
+    // Citus shards are checked even when no test insert can be sent, so use another kind.
+    let kind = if inbox.parent.is_distributed() {
+        ProblemKind::Insert
+    } else {
+        ProblemKind::TestInsert
+    };
+    Problem::failing(kind, "inserts fail")
+        .detail("A test of the inbox has failed:")
+        .caused_by(error)
+        .remedy("Remove the cause that the error names.")
 }
 
-fn failed_insert(inbox: &Inbox, error: &Error) -> Problem {
-    if error.kind != ErrorKind::AcceptedTwice {
-        // Citus shards are checked even when no test insert can be sent, so use another kind.
-        let is_distributed = inbox.parent.is_distributed();
-        let kind = if is_distributed {
-            ProblemKind::Insert
-        } else {
-            ProblemKind::TestInsert
-        };
-        return Problem::failing(kind, "inserts fail")
-            .detail("A test of the inbox has failed:")
-            .caused_by(error)
-            .remedy("Remove the cause that the error names.");
+/// Reports the error that ended the last run, unless a known problem quotes it already.
+fn failed_run(evidence: &Evidence, known: &[Problem]) -> Option<Problem> {
+    let error = evidence.last_run.as_ref()?.error.as_ref()?;
+    if known.iter().any(|problem| problem.is_caused_by(error)) {
+        return None;
     }
-    Problem::failing(ProblemKind::TestInsert, "duplicates are not recognised")
-        .detail("A test has delivered a stored message again, and it was accepted as new.")
-        .remedy(format!(
-            "Run `inboxd repair {}`.",
-            format::inbox_flag(inbox.name())
-        ))
+
+    let problem = Problem::warning(ProblemKind::RunFailed, "The last maintenance run failed");
+    Some(problem.caused_by(error))
+}
+
+fn no_inbox(observation: &Observation, inboxd: &Command) -> Option<Problem> {
+    if !observation.inboxes.is_empty() || !observation.unusable_tables.is_empty() {
+        return None;
+    }
+
+    let remedy = format!("Run {} or {}.", inboxd.with("init"), inboxd.with("adopt"));
+    Some(Problem::warning(ProblemKind::NoInbox, "This database has no inbox").remedy(remedy))
+}
+
+fn wrong_clock(observation: &Observation) -> Option<Problem> {
+    let difference = format::rounded(observation.clock_difference()?);
+    let summary = format!("The clocks of database and host differ by {difference}");
+    let problem = Problem::warning(ProblemKind::Clock, summary)
+        .detail("Nothing is removed until they agree.")
+        .remedy("Check the time synchronisation of both hosts.");
+    Some(problem)
 }

@@ -58,14 +58,4 @@ impl ObjectNames {
     pub(crate) fn check_ctid(&self) -> QualifiedName {
         self.prefix.with_suffix("check_ctid")
     }
-
-    pub(crate) fn functions(&self) -> [QualifiedName; 5] {
-        [
-            self.guard(),
-            self.day_function(),
-            self.keep_key(),
-            self.note_change(),
-            self.check_ctid(),
-        ]
-    }
 }

@@ -6,7 +6,7 @@ use super::{Context, Observation};
 use crate::service::{
     error::Result,
     format,
-    history::Findings,
+    history::exposures,
     plan::Step,
     postgres::{
         Event, EventKind, History, Session, Store,
@@ -90,7 +90,7 @@ pub(crate) async fn observation(
             exact_at.get(&id).map_or(stored, |seen| stored.max(*seen)),
         );
     }
-    Findings::of_exposures(&observation.inboxes, &exact_at, now)
+    exposures::find(&observation.inboxes, &exact_at, now)
         .record(session)
         .await
 }

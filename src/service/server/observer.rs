@@ -156,7 +156,6 @@ impl Observer {
             Err(error) => unreadable(self.last_snapshot(), &error),
         };
         self.record(&mut snapshot, deadline).await;
-        snapshot.name_database(&self.context.database);
         snapshot
     }
 

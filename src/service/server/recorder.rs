@@ -11,7 +11,7 @@ use crate::clock;
 use crate::service::{
     error::Result,
     health::Snapshot,
-    history::Findings,
+    history::{SeenProblems, Transition},
     inbox::Scope,
     postgres::{Event, EventKind, Level, OpenProblem, Session, Store},
 };
@@ -26,7 +26,7 @@ pub(super) struct Recorder {
     started: DateTime<Utc>,
     /// The problems that were logged as begun and have not ended. `None` before the first check.
     open: Option<Vec<OpenProblem>>,
-    unrecorded: VecDeque<Findings>,
+    unrecorded: VecDeque<SeenProblems>,
     /// The id and time of events already logged. Ids restart if the schema `inboxd` is recreated.
     seen: Option<HashSet<(i64, DateTime<Utc>)>>,
 }
@@ -49,20 +49,20 @@ impl Recorder {
             problem.backdate(open);
         }
 
-        let findings = snapshot.findings(Scope::default());
-        let changes = findings.changes(open);
-        // Write only when this process's own findings change. Two inboxd processes may disagree,
+        let problems = snapshot.seen_problems(Scope::default());
+        let changes = problems.changes(open);
+        // Write only when this process's own problems change. Two inboxd processes may disagree,
         // for example about the clock, and would otherwise close and reopen a problem for ever.
         if is_first_check || !changes.is_empty() {
             self.unrecorded.truncate(MAX_UNRECORDED);
-            self.unrecorded.push_back(findings);
+            self.unrecorded.push_back(problems);
         }
 
         for change in changes {
             if let Some(event) = &change.event {
                 log(event);
             }
-            if change.has_begun {
+            if change.transition == Transition::Began {
                 open.extend(change.rows);
             } else {
                 open.retain(|known| change.rows.iter().all(|ended| ended.key != known.key));
@@ -83,8 +83,8 @@ impl Recorder {
             return Ok(());
         }
 
-        while let Some(findings) = self.unrecorded.front() {
-            findings.record(session).await?;
+        while let Some(problems) = self.unrecorded.front() {
+            problems.record(session).await?;
             self.unrecorded.pop_front();
         }
 

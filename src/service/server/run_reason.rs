@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::service::{
     error::Error,
     health::check::Checked,
-    history::Findings,
+    history::{Transition, exposures},
     inbox::QualifiedName,
     plan::{Step, plan},
     run::{Context, apply_settings, backoff},
@@ -26,7 +26,7 @@ pub(super) enum RunReason {
     Exposure {
         /// The exposure's key in `inboxd.problems`.
         key: String,
-        has_begun: bool,
+        transition: Transition,
     },
 }
 
@@ -64,14 +64,14 @@ fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
 
 fn unrecorded_exposures(checked: &Checked) -> Vec<RunReason> {
     let observation = &checked.observation;
-    let exposures = Findings::of_exposures(&observation.inboxes, &HashMap::new(), observation.now);
+    let exposures = exposures::find(&observation.inboxes, &HashMap::new(), observation.now);
 
     let mut reasons = Vec::new();
     for change in exposures.changes(&checked.open_problems) {
         for row in change.rows {
             reasons.push(RunReason::Exposure {
                 key: row.key,
-                has_begun: change.has_begun,
+                transition: change.transition,
             });
         }
     }

@@ -3,7 +3,7 @@
 use super::Guard;
 use crate::service::{
     inbox::{Day, GuardState, MARKER},
-    inspect::{Function, Inbox, KEEP_KEY},
+    inspect::{Inbox, KEEP_KEY},
     postgres::{Sql, ddl::grants, key_sql, sql, sql_file},
 };
 
@@ -20,9 +20,12 @@ grant execute on function {function}() to public",
 
 /// Creates the guard's functions and sequence, with only `day` open. The inbox need not exist yet.
 pub(crate) fn create(inbox: &Inbox, day: Day) -> Vec<Sql> {
-    Guard::new(inbox, GuardState::new(fastrand::i64(0..), day)).create()
+    let seed = fastrand::i64(0..);
+    let mut guard = Guard::new(inbox, GuardState::new(seed, day));
+    create_objects(&mut guard)
 }
 
+/// Creates the triggers that call the guard's functions. This waits for all writers of the inbox.
 pub(crate) fn triggers(inbox: &Inbox) -> Sql {
     let names = inbox.object_names();
     sql!(
@@ -36,38 +39,44 @@ pub(crate) fn triggers(inbox: &Inbox) -> Sql {
     )
 }
 
-impl Guard {
-    pub(crate) fn create(&mut self) -> Vec<Sql> {
-        let [guard, day, keep_key, ..] = self.names.functions();
-        let mut statements = [self.create_sequence(), self.save()].concat();
-        statements.extend([
-            sql!(KEEP_KEY, function = keep_key),
-            grants::revoke_all_on_function(&guard, ""),
-            grants::revoke_all_on_function(&keep_key, ""),
-            sql!("grant execute on function {day}() to public", day),
-        ]);
-        let revoked = self.parent.functions().filter(|one| !one.owner_may_execute);
-        for Function { name, owner, .. } in revoked {
+/// Creates or replaces the sequence and the functions of a guard, and sets their privileges.
+pub(crate) fn create_objects(guard: &mut Guard) -> Vec<Sql> {
+    let mut statements = create_sequence(guard);
+    statements.extend(guard.save());
+
+    let names = &guard.names;
+    statements.extend([
+        sql!(KEEP_KEY, function = names.keep_key()),
+        grants::revoke_all_on_function(&names.guard(), ""),
+        grants::revoke_all_on_function(&names.keep_key(), ""),
+        sql!(
+            "grant execute on function {function}() to public",
+            function = names.day_function()
+        ),
+    ]);
+
+    for function in guard.parent.functions() {
+        if !function.owner_may_execute {
             statements.push(sql!(
-                "grant execute on function {name}() to {owner}",
-                name,
-                owner
+                "grant execute on function {function}() to {owner}",
+                function = function.name,
+                owner = function.owner,
             ));
         }
-        statements
     }
+    statements
+}
 
-    fn create_sequence(&self) -> Vec<Sql> {
-        let sequence = self.names.sequence();
-        let comment = format!("{MARKER}: the latest day with messages");
-        let create = vec![
-            sql!("create sequence if not exists {sequence}", sequence),
-            sql!(
-                "comment on sequence {sequence} is {comment}",
-                sequence,
-                comment
-            ),
-        ];
-        [create, grants::restrict(&self.parent, vec![&sequence])].concat()
-    }
+fn create_sequence(guard: &Guard) -> Vec<Sql> {
+    let sequence = guard.names.sequence();
+    let mut statements = vec![
+        sql!("create sequence if not exists {sequence}", sequence),
+        sql!(
+            "comment on sequence {sequence} is {comment}",
+            sequence,
+            comment = format!("{MARKER}: the latest day with messages"),
+        ),
+    ];
+    statements.extend(grants::restrict(&guard.parent, vec![&sequence]));
+    statements
 }

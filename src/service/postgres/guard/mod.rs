@@ -1,13 +1,164 @@
 //! Installs and updates the guard, the trigger that finds duplicates across partitions. Its code
 //! (`sql/guard/guard.sql`) and its state (`inbox/guard_state.rs`) change in one transaction.
 
-mod filter;
-mod functions;
+pub(super) mod filter;
 mod install;
-mod writers;
+pub(super) mod writers;
 
-pub(super) use self::functions::report_bypass;
-pub(crate) use self::{
-    functions::Guard,
-    install::{create, create_day_function, triggers},
+pub(crate) use self::install::{create, create_day_function, create_objects, triggers};
+use crate::service::{
+    error::{Error, Result},
+    inbox::{BYPASSED, GuardState, ObjectNames, PartitionMarker, QualifiedName, marker},
+    inspect::{GuardDefect, Inbox, Key, Parent, body_checksum, guard_signature},
+    postgres::{
+        Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog, key_sql, sql, sql_file,
+    },
 };
+
+/// The guard of one inbox, with everything that is needed to generate its functions.
+pub(crate) struct Guard {
+    pub(crate) parent: Parent,
+    pub(crate) key: Key,
+    pub(crate) names: ObjectNames,
+    pub(crate) state: GuardState,
+}
+
+impl Guard {
+    pub(crate) fn new(inbox: &Inbox, state: GuardState) -> Self {
+        Self {
+            parent: inbox.parent.clone(),
+            key: inbox.key.clone(),
+            names: inbox.object_names(),
+            state,
+        }
+    }
+
+    /// Reads the guard's state from the catalog, since an earlier step may have changed it.
+    pub(crate) async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self> {
+        let parent = catalog::table(session, inbox).await?;
+        let objects = parent.objects.as_ref().ok_or_else(missing_guard)?;
+        let key = Key::of(&parent).ok_or_else(missing_guard)?;
+        let state = parent.guard_state().ok_or_else(missing_guard)?;
+
+        Ok(Self {
+            names: objects.names.clone(),
+            parent,
+            key,
+            state,
+        })
+    }
+
+    /// Changes the guard's state and installs the result, unless the state stays the same.
+    pub(crate) async fn change(
+        &mut self,
+        session: &mut Session,
+        transition: impl FnOnce(&mut GuardState),
+    ) -> Result<()> {
+        let before = self.state.clone();
+        transition(&mut self.state);
+        if self.state == before {
+            return Ok(());
+        }
+
+        let statements = self.save();
+        session.execute_as(&self.parent.owner, statements).await
+    }
+
+    /// Returns the statements that install the state. Open transactions may still use the old one.
+    pub(crate) fn save(&mut self) -> Vec<Sql> {
+        let signature = guard_signature(&self.parent, &self.key, &self.names.prefix.schema);
+        if self.state.signature != signature {
+            // The key's definition changed, so the hashes in the filter may no longer match.
+            self.state.filter = None;
+            self.state.signature = signature;
+        }
+        self.state.old_transactions = None;
+
+        let functions = self.functions();
+        self.state.checksum = body_checksum(&functions.to_string());
+        vec![functions, self.comment()]
+    }
+
+    /// Returns the statement that raises the guard's sequence to the latest day that has rows.
+    pub(crate) fn raise_latest_day(&self) -> Sql {
+        sql!(
+            sql_file!("guard/raise_latest_day"),
+            inbox = self.parent.name,
+            closed_before = self.state.closed_before,
+            latest = self.names.sequence().quoted(),
+            sequence_locks = SEQUENCE_LOCKS,
+        )
+    }
+
+    /// Returns the SQL that creates the guard's functions, with the state written in as constants.
+    fn functions(&self) -> Sql {
+        let state = &self.state;
+        let new_key = key_sql::fields(&self.key, "new");
+
+        let filter = state.filter.as_ref();
+        let filter_until = filter.map(|filter| filter.until);
+        // The fast path is only open while the filter covers all closed days.
+        let fast_day = filter_until.filter(|day| *day == state.closed_before);
+        let yesterday = filter_until
+            .map(|day| day.plus(-1))
+            .filter(|day| state.known_days.contains(day));
+        let last_accepted_day = if state.is_pinned {
+            Some(&state.closed_before)
+        } else {
+            state.known_days.last()
+        };
+
+        sql!(
+            sql_file!("guard/guard"),
+            guard = self.names.guard(),
+            day_function = self.names.day_function(),
+            inbox = self.parent.name,
+            name = self.parent.name.quoted(),
+            hash = key_sql::hash(&self.key, &new_key, state.seed),
+            lock = key_sql::lock(&self.key, &new_key, sql!("hash")),
+            bypassed = BYPASSED,
+            report_bypass = report_bypass(&self.names),
+            same_key = key_sql::matches(&self.key, &new_key),
+            conflict_target = format!("({})", self.key.names().to_sql()),
+            first_open = state.open.first_open,
+            last_day = state.open.last_day,
+            closed_before = state.closed_before,
+            days = state.known_days,
+            is_pinned = state.is_pinned,
+            last_accepted_day,
+            has_keyless_day = self.parent.partitions.iter().any(|day| day.is_partitioned),
+            latest = self.names.sequence().quoted(),
+            sequence_locks = SEQUENCE_LOCKS,
+            filter = filter::source(&self.names, filter),
+            last_bucket = filter.map_or(0, |filter| filter.buckets - 1),
+            filter_until = filter_until.unwrap_or(state.closed_before),
+            yesterday,
+            fast_day,
+            fast_day_number = fast_day.map(|day| day.number()),
+        )
+    }
+
+    /// Returns the statement that stores the state in the comment on the guard's function.
+    fn comment(&self) -> Sql {
+        sql!(
+            "comment on function {guard}() is {state}",
+            guard = self.names.guard(),
+            state = marker::encode(&self.state)
+        )
+    }
+}
+
+/// The PL/pgSQL statements that make the guard search all days, until a run has repaired it.
+pub(super) fn report_bypass(names: &ObjectNames) -> Sql {
+    sql!(
+        sql_file!("guard/report_bypass"),
+        sequence = names.sequence(),
+        sequence_name = names.sequence().quoted(),
+        bypassed = BYPASSED,
+        marker = PartitionMarker::damaged().to_comment(),
+    )
+}
+
+fn missing_guard() -> Error {
+    Error::refused(GuardDefect::Triggers.to_string(), "Run `inboxd run`")
+}

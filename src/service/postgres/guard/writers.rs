@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::Guard;
 use crate::service::{
     error::{Error, ErrorKind, Result},
+    inspect::Parent,
     postgres::{Session, sql_file},
 };
 
@@ -18,68 +19,81 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A row of `sql/catalog/writers.sql`.
 #[derive(Deserialize)]
-struct Lock {
+struct Transaction {
     id: String,
     is_prepared: bool,
     is_writer: bool,
     is_active: bool,
 }
 
-impl Guard {
-    pub(crate) async fn wait_for_writers(&mut self, session: &mut Session) -> Result<()> {
-        let old = self.old_transactions(session).await?;
-        self.wait_for(session, old, |lock| lock.is_writer).await?;
-        // `prepare transaction` changes a transaction's id here, so also wait for prepared ones.
-        let prepared = self.transactions(session, |lock| lock.is_prepared).await?;
-        self.wait_for(session, prepared, |lock| lock.is_writer)
-            .await
+/// Waits until no transaction that has written with an older guard is open.
+pub(crate) async fn wait_for_writers(session: &mut Session, guard: &mut Guard) -> Result<()> {
+    let old = old_transactions(session, guard).await?;
+    wait_while(session, &guard.parent, &old, |one| one.is_writer).await?;
+
+    // `prepare transaction` changes a transaction's id here, so also wait for prepared ones.
+    let prepared = transaction_ids(session, &guard.parent, |one| one.is_prepared).await?;
+    wait_while(session, &guard.parent, &prepared, |one| one.is_writer).await
+}
+
+/// Waits until no transaction that may have seen an older guard is executing a statement.
+pub(crate) async fn wait_for_active_sessions(
+    session: &mut Session,
+    guard: &mut Guard,
+) -> Result<()> {
+    let old = old_transactions(session, guard).await?;
+    wait_while(session, &guard.parent, &old, |one| one.is_active).await
+}
+
+/// Returns the transactions that may use the old guard. They are listed once per guard change.
+async fn old_transactions(session: &mut Session, guard: &mut Guard) -> Result<BTreeSet<String>> {
+    if let Some(ids) = &guard.state.old_transactions {
+        return Ok(ids.clone());
     }
 
-    pub(crate) async fn wait_for_active_sessions(&mut self, session: &mut Session) -> Result<()> {
-        let old = self.old_transactions(session).await?;
-        self.wait_for(session, old, |lock| lock.is_active).await
+    let ids = transaction_ids(session, &guard.parent, |_| true).await?;
+    guard.state.old_transactions = Some(ids.clone());
+    let statements = vec![guard.comment()];
+    session.execute_as(&guard.parent.owner, statements).await?;
+    Ok(ids)
+}
+
+/// Waits while one of the transactions `ids` uses the inbox and meets the condition.
+async fn wait_while(
+    session: &mut Session,
+    parent: &Parent,
+    ids: &BTreeSet<String>,
+    condition: fn(&Transaction) -> bool,
+) -> Result<()> {
+    if ids.is_empty() {
+        return Ok(());
     }
 
-    /// Returns the transactions that may use the old guard. They are listed once per guard change.
-    async fn old_transactions(&mut self, session: &mut Session) -> Result<BTreeSet<String>> {
-        if self.state.old_transactions.is_none() {
-            self.state.old_transactions = Some(self.transactions(session, |_| true).await?);
-            session
-                .execute_as(&self.parent.owner, vec![self.comment()])
-                .await?;
+    let deadline = Instant::now() + MAX_WAIT;
+    loop {
+        let current = transaction_ids(session, parent, condition).await?;
+        if current.is_disjoint(ids) {
+            return Ok(());
         }
-        Ok(self.state.old_transactions.clone().unwrap_or_default())
-    }
-
-    async fn wait_for(
-        &self,
-        session: &mut Session,
-        ids: BTreeSet<String>,
-        matters: fn(&Lock) -> bool,
-    ) -> Result<()> {
-        let deadline = Instant::now() + MAX_WAIT;
-        while !ids.is_empty() && !ids.is_disjoint(&self.transactions(session, matters).await?) {
-            if Instant::now() > deadline {
-                let message = "a transaction that uses the inbox is still open";
-                return Err(
-                    Error::new(ErrorKind::Busy, message).with_hint("The next run tries again")
-                );
-            }
-            sleep(POLL_INTERVAL).await;
+        if Instant::now() > deadline {
+            let message = "a transaction that uses the inbox is still open";
+            return Err(Error::new(ErrorKind::Busy, message).with_hint("The next run tries again"));
         }
-        Ok(())
+        sleep(POLL_INTERVAL).await;
     }
+}
 
-    async fn transactions(
-        &self,
-        session: &mut Session,
-        matters: fn(&Lock) -> bool,
-    ) -> Result<BTreeSet<String>> {
-        let table = [("table", self.parent.oid.to_string())];
-        let mut locks = session
-            .read_catalog(sql_file!("catalog/writers"), &table)
-            .await?;
-        locks.retain(matters);
-        Ok(locks.into_iter().map(|lock| lock.id).collect())
-    }
+/// Returns the ids of the transactions that use the inbox now and meet the condition.
+async fn transaction_ids(
+    session: &mut Session,
+    parent: &Parent,
+    condition: fn(&Transaction) -> bool,
+) -> Result<BTreeSet<String>> {
+    let settings = [("table", parent.oid.to_string())];
+    let transactions: Vec<Transaction> = session
+        .read_catalog(sql_file!("catalog/writers"), &settings)
+        .await?;
+
+    let matching = transactions.into_iter().filter(condition);
+    Ok(matching.map(|transaction| transaction.id).collect())
 }

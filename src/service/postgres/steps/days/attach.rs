@@ -5,7 +5,6 @@
 
 use crate::service::{
     error::Result,
-    inbox::Partition,
     inspect::Inbox,
     plan::Target,
     postgres::{
@@ -18,8 +17,10 @@ use crate::service::{
 
 pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
     // If inboxd detached the partition itself, reattaching it is routine and not a repair.
-    let is_ours = |day: &Partition| day.name == target.partition && day.is_removing();
-    let is_routine = inbox.partitions.iter().any(is_ours);
+    let is_routine = inbox
+        .partitions
+        .iter()
+        .any(|day| day.name == target.partition && day.is_removing());
     Kind {
         retries: 4,
         waits_for: WaitsFor::Users,
@@ -33,31 +34,32 @@ pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
 }
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
-    after(
-        session,
-        inbox,
-        day,
-        lock_limits::lock_if_unused(&day.partition),
-    )
-    .await
+    let lock = lock_limits::lock_if_unused(&day.partition);
+    execute_and_attach(session, inbox, day, lock).await
 }
 
 /// Executes `statements`, and then attaches the partition in the same transaction.
-pub(super) async fn after(
+pub(super) async fn execute_and_attach(
     session: &mut Session,
     inbox: &Inbox,
     day: &Target,
     mut statements: Vec<Sql>,
 ) -> Result<()> {
     // The filter may lack this partition's messages, so the guard must stop trusting it first.
-    if inbox.filter().is_some_and(|one| one.covers(day.range)) {
+    if inbox
+        .filter()
+        .is_some_and(|filter| filter.covers(day.range))
+    {
         reset_guard::apply(session, inbox, None).await?;
     }
+
     if let Some(default) = inbox.parent.default_partition() {
         statements.push(lock_limits::yield_to_dump(&default.name, inbox.name()));
     }
+
     // A check constraint that matches the bounds lets the attach skip its scan of the rows.
-    let (partition, within) = (&day.partition, partitions::within(day.range, inbox));
+    let partition = &day.partition;
+    let within = partitions::within(day.range, inbox);
     statements.extend([
         sql!(
             "alter table {partition} add constraint inboxd_bounds check ({within})",

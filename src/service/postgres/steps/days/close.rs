@@ -8,7 +8,10 @@ use crate::service::{
     error::Result,
     inbox::{Bound, Day, GuardState},
     inspect::Inbox,
-    postgres::{History, Kind, Queue, Session, WaitsFor, guard::Guard},
+    postgres::{
+        History, Kind, Queue, Session, WaitsFor,
+        guard::{Guard, filter, writers},
+    },
 };
 
 pub(crate) const KIND: Kind = Kind {
@@ -23,10 +26,12 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Res
     guard
         .change(session, |state| state.move_default_to(day))
         .await?;
-    guard.wait_for_writers(session).await?;
+    writers::wait_for_writers(session, &mut guard).await?;
+
     guard.change(session, GuardState::refuse_past_days).await?;
-    guard.wait_for_writers(session).await?;
-    guard.drop_old_filters(session).await?;
+    writers::wait_for_writers(session, &mut guard).await?;
+
+    filter::drop_old(session, &guard).await?;
 
     let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
     // Reload the guard, because somebody may have attached a partition during the waits.
@@ -35,5 +40,5 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Res
         .partitions
         .first()
         .map_or(Bound::Min, |day| day.range.from);
-    guard.build_filter(session, oldest).await
+    filter::build(session, guard, oldest).await
 }

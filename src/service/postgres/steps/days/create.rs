@@ -18,5 +18,6 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
-    attach::after(session, inbox, day, partitions::create(day, inbox)).await
+    let create = partitions::create(day, inbox);
+    attach::execute_and_attach(session, inbox, day, create).await
 }

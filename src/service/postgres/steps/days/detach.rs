@@ -35,23 +35,29 @@ pub(crate) const FINALIZE: Kind = Kind {
     history: History::Routine,
 };
 
+/// Whether a partition is expected to be attached when its removal is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expected {
+    Attached,
+    Detached,
+}
+
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
-    let (partition, parent) = (&day.partition, &inbox.parent);
+    let parent = &inbox.parent;
+    let partition = &day.partition;
+
     let mut checks = vec![lock_limits::yield_to_dump(partition, &parent.name)];
-    checks.extend(check_removal(partition, inbox, true));
+    checks.extend(check_removal(partition, inbox, Expected::Attached));
     checks.push(partitions::begin_removal(inbox, partition));
     lock_limits::execute(session, parent, Part::Transaction(checks)).await?;
 
+    let detach = detach(inbox, day);
     let part = if lock_limits::needs_plain_detach(parent) {
-        Part::Transaction(
-            [
-                citus::lock_before_detach(parent),
-                vec![detach(inbox, day, "")],
-            ]
-            .concat(),
-        )
+        let mut statements = citus::lock_before_detach(parent);
+        statements.push(detach);
+        Part::Transaction(statements)
     } else {
-        Part::Standalone(detach(inbox, day, "concurrently"))
+        Part::Standalone(sql!("{detach} concurrently", detach))
     };
     lock_limits::execute(session, parent, part).await
 }
@@ -70,18 +76,18 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
         // Without a filter, every insert searches all partitions and could be blocked.
         visits_all = inbox.guard.is_some() && inbox.filter().is_none(),
     );
+
     let mut statements = lock_limits::lock_if_unused(&day.partition);
-    statements.extend([limit_wait, detach(inbox, day, "finalize")]);
+    statements.push(limit_wait);
+    statements.push(sql!("{detach} finalize", detach = detach(inbox, day)));
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
 }
 
-fn detach(inbox: &Inbox, day: &Target, mode: &'static str) -> Sql {
-    let (inbox, day, mode) = (inbox.name(), &day.partition, Sql::fixed(mode));
+fn detach(inbox: &Inbox, day: &Target) -> Sql {
     sql!(
-        "alter table {inbox} detach partition {day} {mode}",
-        inbox,
-        day,
-        mode
+        "alter table {inbox} detach partition {day}",
+        inbox = inbox.name(),
+        day = day.partition,
     )
 }
 
@@ -90,16 +96,17 @@ fn detach(inbox: &Inbox, day: &Target, mode: &'static str) -> Sql {
 pub(super) fn check_removal(
     partition: &QualifiedName,
     inbox: &Inbox,
-    is_attached: bool,
+    expected: Expected,
 ) -> Vec<Sql> {
-    let check = sql!(
+    let mut statements = keep_while::check(inbox, partition);
+    statements.push(sql!(
         sql_file!("partitions/check_removal"),
         partition,
         partition_name = partition.quoted(),
         inbox_name = inbox.name().quoted(),
         policy = marker::encode(&inbox.stored),
         pause_lock = PAUSE_LOCK,
-        is_attached,
-    );
-    [keep_while::check(inbox, partition), vec![check]].concat()
+        is_attached = expected == Expected::Attached,
+    ));
+    statements
 }

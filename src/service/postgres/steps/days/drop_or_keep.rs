@@ -2,7 +2,10 @@
 //!
 //! Both steps lock only the detached table, and fail at once if any other session uses it.
 
-use super::{attach, detach};
+use super::{
+    attach,
+    detach::{self, Expected},
+};
 use crate::service::{
     error::{ErrorKind, Result},
     inspect::Inbox,
@@ -39,18 +42,17 @@ pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target)
     check_and_execute(session, inbox, day, statements).await
 }
 
+/// Checks again that the day may be removed, and executes `removal` in the same transaction.
 async fn check_and_execute(
     session: &mut Session,
     inbox: &Inbox,
     day: &Target,
-    statements: Vec<Sql>,
+    removal: Vec<Sql>,
 ) -> Result<()> {
-    let all = [
-        detach::check_removal(&day.partition, inbox, false),
-        statements,
-    ]
-    .concat();
-    let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(all)).await;
+    let mut statements = detach::check_removal(&day.partition, inbox, Expected::Detached);
+    statements.extend(removal);
+    let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await;
+
     // A row began to match `keep_while` during the detach. Reattach, so that workers can find it.
     if matches!(&result, Err(error) if error.kind == ErrorKind::UnfinishedWork) {
         attach::apply(session, inbox, day).await?;

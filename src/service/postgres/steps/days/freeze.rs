@@ -24,10 +24,10 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
         "vacuum (freeze, index_cleanup off, truncate off) {day}",
         day = day.partition
     );
-    let parts = vec![Part::Standalone(vacuum)];
-    let script = Script::new(Role::owner(&inbox.parent.owner), parts);
+    let role = Role::owner(&inbox.parent.owner);
+    let script =
+        Script::new(role, vec![Part::Standalone(vacuum)]).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT);
+
     let _turn = session.wait_for_turn_to_scan(Queue::Freeze).await?;
-    session
-        .execute(&script.with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT))
-        .await
+    session.execute(&script).await
 }

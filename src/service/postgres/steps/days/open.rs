@@ -8,7 +8,11 @@ use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::OpenDays,
     inspect::Inbox,
-    postgres::{History, Kind, Session, WaitsFor, catalog, guard::Guard, sql},
+    postgres::{
+        History, Kind, Session, WaitsFor, catalog,
+        guard::{Guard, writers},
+        sql,
+    },
 };
 
 pub(crate) const KIND: Kind = Kind {
@@ -23,29 +27,31 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDay
     let today = catalog::today(session).await?;
     let mut guard = Guard::load(session, inbox.name()).await?;
     let attached = guard.parent.attached_days();
+
     guard
         .change(session, |state| state.accept_days(&attached))
         .await?;
-    guard.wait_for_active_sessions(session).await?;
+    writers::wait_for_active_sessions(session, &mut guard).await?;
 
     let days = guard.state.days_to_open(&attached, today);
+    guard.state.open = days;
     // This no-op `alter table` makes every session reload its cached list of partitions.
     let mut statements = vec![sql!(
         "alter table only {inbox} alter inbox_day set statistics -1",
         inbox = inbox.name()
     )];
-    guard.state.open = days;
     statements.extend(guard.save());
     statements.push(guard.raise_latest_day());
     session.execute_as(&guard.parent.owner, statements).await?;
 
+    if days.last_day < planned.last_day {
+        let message = format!("there is no partition after {}", days.last_day);
+        return Err(Error::new(ErrorKind::Refused, message));
+    }
     let current = days.current(today);
-    let message = if days.last_day < planned.last_day {
-        format!("there is no partition after {}", days.last_day)
-    } else if !attached.contains(&current) {
-        format!("there is no partition for {current}")
-    } else {
-        return Ok(());
-    };
-    Err(Error::new(ErrorKind::Refused, message))
+    if !attached.contains(&current) {
+        let message = format!("there is no partition for {current}");
+        return Err(Error::new(ErrorKind::Refused, message));
+    }
+    Ok(())
 }

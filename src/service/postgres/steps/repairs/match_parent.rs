@@ -26,18 +26,17 @@ pub(crate) async fn apply(
 ) -> Result<()> {
     let mut statements = vec![lock_limits::yield_to_dump(table, inbox.name())];
     statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
-    let adjustments = inspect::adjustments(&inbox.parent);
-    for change in adjustments.iter().filter(|one| one.table == *table) {
-        statements.extend(
-            change
-                .row_security
-                .map(|is_on| alter::row_security(table, is_on)),
-        );
-        statements.extend(
-            change
-                .replica_identity
-                .map(|to| alter::replica_identity(table, to)),
-        );
+
+    for adjustment in inspect::adjustments(&inbox.parent) {
+        if adjustment.table != *table {
+            continue;
+        }
+        if let Some(is_enabled) = adjustment.row_security {
+            statements.push(alter::row_security(table, is_enabled));
+        }
+        if let Some(identity) = adjustment.replica_identity {
+            statements.push(alter::replica_identity(table, identity));
+        }
     }
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
 }

@@ -30,53 +30,83 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
 /// Replaces a damaged guard in one transaction. The new guard searches all partitions
 /// until it has a filter. The inbox is locked only if a trigger, default or sequence must change.
 pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
-    let attached = inbox.parent.attached_days();
-    let mut state = inbox.guard.clone().unwrap_or_else(|| {
-        let day = attached.range(today..).next().or(attached.last());
-        GuardState::new(fastrand::i64(0..), day.copied().unwrap_or(today))
-    });
-    state.filter = None;
-    state.accept_days(&attached);
-    let mut guard = Guard::new(inbox, state);
     let table = inbox.name();
-    let has = |damage| inbox.guard_defects().any(|found| *found == damage);
+    let mut guard = Guard::new(inbox, repaired_state(inbox, today));
+    let mut statements = guard::create_objects(&mut guard);
 
-    let stray = inbox.parent.stray_triggers();
-    let mut locked = Vec::from_iter(
-        stray.map(|stray| sql!("drop trigger {name} on {table}", name = stray.name, table)),
-    );
-    if has(GuardDefect::Default) {
-        locked.push(sql!(
-            "alter table only {table} alter inbox_day set default {function}()",
-            table,
-            function = guard.names.day_function(),
-        ));
-    }
-    let must_stop_readers = !locked.is_empty();
-    if has(GuardDefect::Sequence) {
-        locked.push(restore_sequence(&guard));
-    }
-    if has(GuardDefect::Triggers) {
-        locked.push(guard::triggers(inbox));
-    }
-
-    let mut statements = guard.create();
-    if must_stop_readers {
+    let blocking_readers = repairs_that_block_readers(inbox);
+    let blocking_writers = repairs_that_block_writers(inbox);
+    if !blocking_readers.is_empty() {
         statements.push(lock_limits::yield_to_dump(table, table));
         statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
-    } else if !locked.is_empty() {
+    } else if !blocking_writers.is_empty() {
         statements.extend(lock_limits::lock_briefly(table, "share row exclusive"));
     }
-    Script::transaction(
-        Role::owner(&inbox.parent.owner),
-        [statements, locked].concat(),
-    )
+    statements.extend(blocking_readers);
+    statements.extend(blocking_writers);
+
+    Script::transaction(Role::owner(&inbox.parent.owner), statements)
+}
+
+/// Returns the guard's state without its filter, or a new state if the old one is lost.
+fn repaired_state(inbox: &Inbox, today: Day) -> GuardState {
+    let attached = inbox.parent.attached_days();
+    let mut state = match &inbox.guard {
+        Some(state) => state.clone(),
+        None => {
+            let nearest_day = attached.range(today..).next().or(attached.last());
+            let seed = fastrand::i64(0..);
+            GuardState::new(seed, nearest_day.copied().unwrap_or(today))
+        }
+    };
+
+    state.filter = None;
+    state.accept_days(&attached);
+    state
+}
+
+/// Returns the repairs that need an `access exclusive` lock on the inbox.
+fn repairs_that_block_readers(inbox: &Inbox) -> Vec<Sql> {
+    let table = inbox.name();
+    let mut statements = Vec::new();
+    for trigger in inbox.parent.stray_triggers() {
+        statements.push(sql!(
+            "drop trigger {name} on {table}",
+            name = trigger.name,
+            table
+        ));
+    }
+    if has_defect(inbox, &GuardDefect::Default) {
+        statements.push(sql!(
+            "alter table only {table} alter inbox_day set default {function}()",
+            table,
+            function = inbox.object_names().day_function(),
+        ));
+    }
+    statements
+}
+
+/// Returns the repairs that need a `share row exclusive` lock on the inbox.
+fn repairs_that_block_writers(inbox: &Inbox) -> Vec<Sql> {
+    let mut statements = Vec::new();
+    if has_defect(inbox, &GuardDefect::Sequence) {
+        statements.push(restore_sequence(inbox));
+    }
+    if has_defect(inbox, &GuardDefect::Triggers) {
+        statements.push(guard::triggers(inbox));
+    }
+    statements
+}
+
+fn has_defect(inbox: &Inbox, defect: &GuardDefect) -> bool {
+    inbox.guard_defects().any(|found| found == defect)
 }
 
 /// Restores the definition of the guard's sequence. The next filter build restores its value.
-fn restore_sequence(guard: &Guard) -> Sql {
-    let sequence = guard.names.sequence();
-    let facts = guard.parent.guard_relation(&sequence);
+fn restore_sequence(inbox: &Inbox) -> Sql {
+    let sequence = inbox.object_names().sequence();
+    let facts = inbox.parent.guard_relation(&sequence);
+
     // PostgreSQL 14 has no unlogged sequences, and no `set logged` for them.
     if facts.is_some_and(|facts| facts.is_unlogged) {
         sql!("alter sequence {sequence} set logged", sequence)
@@ -94,6 +124,18 @@ mod tests {
     use super::*;
     use crate::service::{inbox::Policy, inspect::Defect};
 
+    fn blocks_inserts(statement: &str) -> bool {
+        let starts = [
+            "lock table",
+            "alter table",
+            "alter sequence",
+            "drop trigger",
+        ];
+        let takes_lock = starts.iter().any(|start| statement.starts_with(start))
+            || statement.contains("replace trigger");
+        takes_lock && !statement.contains("share update exclusive")
+    }
+
     #[test]
     fn a_repair_lets_inserts_wait_for_one_short_lock_or_for_none() {
         let today = "2027-03-01".parse().unwrap();
@@ -105,19 +147,10 @@ mod tests {
             let mut inbox = Inbox::example("inbox", Policy::default(), [today]);
             inbox.defects.push(Defect::Guard(damage));
             let statements = guard_repair_script(&inbox, today).statements();
-            let statements = Vec::from_iter(statements.iter().map(Sql::to_string));
+            let statements: Vec<String> = statements.iter().map(Sql::to_string).collect();
+
             // Find the first statement that blocks inserts, and the statement before it.
-            let first = statements.windows(2).find(|pair| {
-                let starts = [
-                    "lock table",
-                    "alter table",
-                    "alter sequence",
-                    "drop trigger",
-                ];
-                let is_blocking = starts.iter().any(|start| pair[1].starts_with(start));
-                (is_blocking || pair[1].contains("replace trigger"))
-                    && !pair[1].contains("share update exclusive")
-            });
+            let first = statements.windows(2).find(|pair| blocks_inserts(&pair[1]));
             let expected = mode.map(|mode| {
                 let lock = format!(r#"lock table "public"."inbox" in {mode} mode"#);
                 vec!["set local statement_timeout = 80".into(), lock]

@@ -19,8 +19,10 @@ pub(crate) const KIND: Kind = Kind {
 
 pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
+
     let function = Part::Transaction(triggers::create_change_function(inbox));
     lock_limits::execute(session, &inbox.parent, function).await?;
+
     for day in inbox.days_without_change_trigger().unwrap_or_default() {
         let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
         statements.extend(triggers::create_on_day(inbox, day));
@@ -31,6 +33,7 @@ pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> 
 
 pub(crate) async fn on_parent(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
+
     let mut statements = lock_limits::lock_briefly(inbox.name(), "share row exclusive");
     statements.extend(triggers::create_ctid_check(inbox));
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await

@@ -4,9 +4,13 @@
 
 use crate::service::{
     error::Result,
-    inbox::{Day, GuardState, QualifiedName},
+    inbox::{Day, GuardState, OpenDays, QualifiedName},
     inspect::Inbox,
-    postgres::{History, Kind, Session, WaitsFor, guard::Guard, sql},
+    postgres::{
+        History, Kind, Session, WaitsFor,
+        guard::{Guard, writers},
+        sql,
+    },
 };
 
 pub(crate) const KIND: Kind = Kind {
@@ -26,14 +30,19 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<D
         state.accept_days(&attached);
     };
     guard.change(session, search_all_days).await?;
-    guard.wait_for_writers(session).await?;
+    writers::wait_for_writers(session, &mut guard).await?;
+
     if let Some(today) = reopen {
         guard
             .change(session, |state| state.accept_from(today))
             .await?;
-        guard.wait_for_writers(session).await?;
-        (guard.state.open.first_open, guard.state.open.last_day) = (today, today);
+        writers::wait_for_writers(session, &mut guard).await?;
+        guard.state.open = OpenDays {
+            first_open: today,
+            last_day: today,
+        };
     }
+
     // Lowering the sequence is safe, because no transaction relies on it now. The next filter build
     // waits for those that saw the old value, and raises it to the latest day that has rows.
     let lower = sql!(
@@ -41,13 +50,15 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<D
         sequence = guard.names.sequence().quoted(),
         day = guard.state.closed_before.number()
     );
-    let statements = [guard.save(), vec![lower]].concat();
+    let mut statements = guard.save();
+    statements.push(lower);
     session.execute_as(&guard.parent.owner, statements).await
 }
 
 /// Lets the next run build a filter, even if maintenance is paused.
 pub(crate) async fn request_filter(session: &mut Session, inbox: &QualifiedName) -> Result<()> {
-    let request = |state: &mut GuardState| state.is_filter_requested = true;
     let mut guard = Guard::load(session, inbox).await?;
-    guard.change(session, request).await
+    guard
+        .change(session, |state| state.is_filter_requested = true)
+        .await
 }

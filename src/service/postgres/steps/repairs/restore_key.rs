@@ -5,7 +5,7 @@
 
 use crate::service::{
     error::Result,
-    inbox::Identifier,
+    inbox::{Identifier, QualifiedName},
     inspect::Inbox,
     plan::Target,
     postgres::{
@@ -28,44 +28,66 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target) -> Result<()> {
-    let (day, parent) = (&target.partition, &inbox.parent);
-    let script = |parts| {
-        Script::new(Role::owner(&parent.owner), parts).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT)
-    };
+    let day = &target.partition;
     // Keep the suffix short, or long names lose their date and two partitions' indexes collide.
     let index = day.with_suffix("key");
-    let (name, key) = (Identifier(index.name.clone()), inbox.key.names());
-    let drop = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
-    let create = Part::Standalone(sql!(
-        "create unique index concurrently {name} on {day} ({key})",
-        name,
-        day,
-        key
-    ));
+
     let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
-    if let Err(error) = session.execute(&script(vec![drop.clone(), create])).await {
-        // Drop the invalid index. If that fails too, the next attempt drops it.
-        let _ = session.execute(&script(vec![drop])).await;
-        return Err(error);
-    }
-    let facts = parent.attached().filter(|facts| facts.name == *day);
-    let mut indexes = facts.flat_map(|facts| &facts.unique_indexes);
-    if inbox.key.is_nullable() || indexes.any(|index| index.is_primary) {
-        return Ok(());
-    }
+    build_index(session, inbox, day, &index).await?;
+
     // Logical replication needs a primary key to publish the guard's updates of duplicate rows.
+    if !inbox.key.is_nullable() && !has_primary_key(inbox, day) {
+        add_primary_key(session, inbox, day, &index).await?;
+    }
+    Ok(())
+}
+
+async fn build_index(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &QualifiedName,
+    index: &QualifiedName,
+) -> Result<()> {
+    let drop_index = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
+    let create_index = Part::Standalone(sql!(
+        "create unique index concurrently {name} on {day} ({key})",
+        name = Identifier(index.name.clone()),
+        day,
+        key = inbox.key.names(),
+    ));
+
+    let build = script(inbox, vec![drop_index.clone(), create_index]);
+    let result = session.execute(&build).await;
+    if result.is_err() {
+        // Drop the invalid index. If that fails too, the next attempt drops it.
+        let _ = session.execute(&script(inbox, vec![drop_index])).await;
+    }
+    result
+}
+
+fn has_primary_key(inbox: &Inbox, day: &QualifiedName) -> bool {
+    let facts = inbox.parent.attached().find(|facts| facts.name == *day);
+    facts.is_some_and(|facts| facts.unique_indexes.iter().any(|index| index.is_primary))
+}
+
+async fn add_primary_key(
+    session: &mut Session,
+    inbox: &Inbox,
+    day: &QualifiedName,
+    index: &QualifiedName,
+) -> Result<()> {
     let mut statements = vec![lock_limits::yield_to_dump(day, inbox.name())];
     statements.extend(lock_limits::lock_briefly(day, "access exclusive"));
     statements.push(sql!(
         "alter table {day} add primary key using index {name}",
         day,
-        name
+        name = Identifier(index.name.clone()),
     ));
-    retries::execute(
-        session,
-        &script(vec![Part::Transaction(statements)]),
-        parent,
-        LOCK_RETRIES,
-    )
-    .await
+
+    let script = script(inbox, vec![Part::Transaction(statements)]);
+    retries::execute(session, &script, &inbox.parent, LOCK_RETRIES).await
+}
+
+fn script(inbox: &Inbox, parts: Vec<Part>) -> Script {
+    Script::new(Role::owner(&inbox.parent.owner), parts).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT)
 }

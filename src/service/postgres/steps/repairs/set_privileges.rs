@@ -3,7 +3,7 @@
 
 use crate::service::{
     error::Result,
-    inspect::{self, Inbox, Relation},
+    inspect::{self, Inbox},
     postgres::{
         History, Kind, Part, Session, WaitsFor,
         ddl::{grants, lock_limits},
@@ -19,20 +19,24 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    let (parent, mut statements) = (&inbox.parent, Vec::new());
-    let (wrong, owner) = (
-        inspect::relations_with_wrong_privileges(parent),
-        &parent.owner.name,
-    );
-    for Relation { name, .. } in wrong.iter().filter(|found| found.owner_lacks_rights) {
-        statements.push(sql!("grant all on {name} to {owner}", name, owner));
+    let parent = &inbox.parent;
+    let relations = inspect::relations_with_wrong_privileges(parent);
+
+    let mut statements = Vec::new();
+    for relation in &relations {
+        if relation.owner_lacks_rights {
+            statements.push(sql!(
+                "grant all on {relation} to {owner}",
+                relation = relation.name,
+                owner = parent.owner.name,
+            ));
+        }
     }
     for function in inspect::functions_with_wrong_privileges(parent) {
         statements.push(grants::revoke_all_on_function(&function.name, ""));
     }
-    statements.extend(grants::restrict(
-        parent,
-        wrong.iter().map(|found| &found.name).collect(),
-    ));
-    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+    let names = relations.iter().map(|relation| &relation.name).collect();
+    statements.extend(grants::restrict(parent, names));
+
+    lock_limits::execute(session, parent, Part::Transaction(statements)).await
 }

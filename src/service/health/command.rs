@@ -1,0 +1,38 @@
+//! An `inboxd` command in a remedy. It names its database and inbox, so it can be run as it stands.
+
+use std::fmt;
+
+use crate::service::{format, inbox::QualifiedName, postgres::Database};
+
+/// A command line. It is displayed in backticks.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Command {
+    arguments: Vec<String>,
+}
+
+impl Command {
+    /// Returns the start of every command for this database, such as `inboxd --database orders`.
+    pub(super) fn for_database(database: &Database) -> Self {
+        match &database.name {
+            Some(name) => Self::default().with("--database").with(name),
+            None => Self::default(),
+        }
+    }
+
+    /// Returns this command with further arguments. They must be quoted already.
+    pub(super) fn with(&self, arguments: impl ToString) -> Self {
+        let mut command = self.clone();
+        command.arguments.push(arguments.to_string());
+        command
+    }
+
+    pub(super) fn with_inbox(&self, inbox: &QualifiedName) -> Self {
+        self.with(format::inbox_flag(inbox))
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`inboxd {}`", self.arguments.join(" "))
+    }
+}

@@ -1,0 +1,237 @@
+//! One inbox, as the API, the web page, the metrics and the CLI show it.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use strum::VariantArray;
+use utoipa::ToSchema;
+
+use super::{PartitionView, Problem, Status};
+use crate::service::{
+    format,
+    inbox::{Day, PartitionBy, Policy, QualifiedName, Stage},
+    inspect::Inbox,
+    plan::{Action, plan},
+    postgres::catalog::statistics::StatisticsByTable,
+    run::Observation,
+};
+
+pub(crate) const NO_COUNTS: &str = "The server setting track_counts is off.";
+
+const NOT_MEASURED: &str = "A day is locked, or its server does not answer.";
+
+const SECONDS_PER_DAY: u64 = 86_400;
+
+/// The numbers of an [`InboxView`] that may be unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, VariantArray)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Measure {
+    Bytes,
+    DeadRows,
+    DuplicatesPerMinute,
+    NewPerMinute,
+    Vacuums,
+}
+
+/// The health, settings, statistics and partitions of one inbox.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+pub(crate) struct InboxView {
+    /// The name of the inbox table.
+    #[schema(value_type = String)]
+    pub(crate) name: QualifiedName,
+    /// The health of this inbox: the severity of its worst problem, or healthy.
+    pub(crate) status: Status,
+    /// The column that decides a row's partition.
+    #[schema(value_type = String)]
+    pub(crate) partition_by: PartitionBy,
+    /// The columns that identify a message.
+    pub(crate) key: Vec<String>,
+    /// The inbox's stored settings, such as its retention. `None` if the table is not an inbox.
+    #[schema(value_type = Option<Object>)]
+    pub(crate) policy: Option<Policy>,
+    /// The minimum number of days for which duplicates are detected. `None` if unknown.
+    pub(crate) retention_days: Option<u64>,
+    /// The seconds until the inbox runs out of partitions. `None` if it never does, or if unknown.
+    pub(crate) runway_seconds: Option<i64>,
+    /// The size of all partitions and of the duplicate filter on disk.
+    pub(crate) bytes: Option<i64>,
+    /// The dead rows in all partitions, left by rollbacks, updates and duplicates of earlier days.
+    pub(crate) dead_rows: Option<i64>,
+    /// The total number of vacuums of the inbox's current partitions.
+    pub(crate) vacuums: Option<i64>,
+    /// The days that an operator has protected from removal with a hold, each with its reason.
+    #[schema(value_type = Object)]
+    pub(crate) holds: BTreeMap<Day, String>,
+    /// For each statistic that is `None`, the name of its field and the reason why it is unknown.
+    #[schema(value_type = Object)]
+    pub(crate) unknown: BTreeMap<Measure, &'static str>,
+    /// The number of new messages that were committed in the last minute.
+    pub(crate) new_per_minute: Option<u64>,
+    /// The duplicates skipped in the last minute. Those that raise a unique violation are left out.
+    pub(crate) duplicates_per_minute: Option<u64>,
+    /// The number of new messages since this process started. `None` if they cannot be counted.
+    #[serde(skip)]
+    pub(crate) messages: Option<u64>,
+    /// The number of duplicates since this process started. `None` if they cannot be counted.
+    #[serde(skip)]
+    pub(crate) duplicates: Option<u64>,
+    /// The new messages per minute, oldest first, for up to an hour since the service started.
+    pub(crate) last_hour: Vec<u64>,
+    /// The partitions of the inbox, oldest first, including missing and lost ones.
+    pub(crate) partitions: Vec<PartitionView>,
+}
+
+impl InboxView {
+    /// Returns the views of all inboxes, and of the tables that should be inboxes but are not.
+    pub(super) fn all(
+        observation: &Observation,
+        statistics: &StatisticsByTable,
+        problems: &[Problem],
+    ) -> Vec<Self> {
+        let mut views = Vec::new();
+        for inbox in &observation.inboxes {
+            views.push(Self::new(inbox, statistics, observation));
+        }
+        for table in &observation.unusable_tables {
+            views.push(Self::unusable(&table.name));
+        }
+
+        for view in &mut views {
+            view.status = Status::of_inbox(&view.name, problems);
+        }
+        views
+    }
+
+    fn new(inbox: &Inbox, statistics: &StatisticsByTable, observation: &Observation) -> Self {
+        let now = observation.now;
+        let policy = inbox.policy();
+        let attached: Vec<PartitionView> = inbox
+            .attached()
+            .map(|day| PartitionView::new(day, inbox, statistics, observation))
+            .collect();
+        let markers = inbox.partitions.iter().filter_map(|day| day.marker.clone());
+
+        let mut view = Self {
+            name: inbox.name().clone(),
+            partition_by: inbox.partition_by,
+            key: inbox.key.names().into_iter().map(|name| name.0).collect(),
+            policy: Some(policy.clone()),
+            retention_days: policy
+                .retention
+                .map(|time| time.as_secs() / SECONDS_PER_DAY),
+            runway_seconds: inbox.runway_end(now).map(|end| (end - now).num_seconds()),
+            bytes: total_bytes(inbox, &attached, statistics),
+            dead_rows: attached.iter().map(|day| day.dead_rows).sum(),
+            vacuums: attached.iter().map(|day| day.vacuums).sum(),
+            holds: markers.flat_map(|marker| marker.holds).collect(),
+            partitions: attached,
+            ..Self::default()
+        };
+        view.explain_unknown(observation);
+        view.add_absent_partitions(inbox, statistics, observation);
+        view
+    }
+
+    fn unusable(name: &QualifiedName) -> Self {
+        let unknown = Measure::VARIANTS
+            .iter()
+            .map(|measure| (*measure, "The table is not a working inbox."))
+            .collect();
+        Self {
+            name: name.clone(),
+            unknown,
+            ..Self::default()
+        }
+    }
+
+    fn explain_unknown(&mut self, observation: &Observation) {
+        if self.bytes.is_none() {
+            self.unknown.insert(Measure::Bytes, NOT_MEASURED);
+        }
+        if self.dead_rows.is_none() {
+            let reason = if observation.server.counts_rows {
+                NOT_MEASURED
+            } else {
+                NO_COUNTS
+            };
+            self.unknown.insert(Measure::DeadRows, reason);
+            self.unknown.insert(Measure::Vacuums, reason);
+        }
+        self.forget_rates("Only `inboxd serve` counts messages.");
+    }
+
+    /// Adds the partitions that are lost, and those that the next run would create or attach.
+    fn add_absent_partitions(
+        &mut self,
+        inbox: &Inbox,
+        statistics: &StatisticsByTable,
+        observation: &Observation,
+    ) {
+        let now = observation.now;
+        for day in inbox.lost(now) {
+            if day.stage != Stage::Attached {
+                self.partitions
+                    .push(PartitionView::new(day, inbox, statistics, observation));
+            }
+        }
+
+        for step in plan(inbox, observation.conditions_without_pause()) {
+            if let Action::Create(target) | Action::Attach(target) = step.action
+                && inbox.lost(now).all(|lost| lost.range != target.range)
+            {
+                self.partitions.push(PartitionView::missing(target));
+            }
+        }
+        self.partitions.sort_by_key(|partition| partition.from);
+    }
+
+    pub(crate) fn retention(&self) -> String {
+        match self.policy.as_ref().and_then(|policy| policy.retention) {
+            Some(retention) => format::duration(retention),
+            None => "unknown".to_owned(),
+        }
+    }
+
+    pub(crate) fn forget_rates(&mut self, reason: &'static str) {
+        self.set_rates(Err(reason), Err(reason));
+    }
+
+    /// Sets the new messages and duplicates per minute. An `Err` is the reason why one is unknown.
+    pub(crate) fn set_rates(
+        &mut self,
+        new: Result<u64, &'static str>,
+        duplicates: Result<u64, &'static str>,
+    ) {
+        self.new_per_minute = new.ok();
+        self.set_unknown(Measure::NewPerMinute, new.err());
+
+        self.duplicates_per_minute = duplicates.ok();
+        self.set_unknown(Measure::DuplicatesPerMinute, duplicates.err());
+    }
+
+    /// Stores why a number is unknown. Without a reason, the number is known.
+    fn set_unknown(&mut self, measure: Measure, reason: Option<&'static str>) {
+        match reason {
+            Some(reason) => self.unknown.insert(measure, reason),
+            None => self.unknown.remove(&measure),
+        };
+    }
+}
+
+/// Returns the size of the attached partitions and the filters. `None` if one size is unknown.
+fn total_bytes(
+    inbox: &Inbox,
+    attached: &[PartitionView],
+    statistics: &StatisticsByTable,
+) -> Option<i64> {
+    let mut total = 0;
+    for partition in attached {
+        total += partition.bytes?;
+    }
+    for filter in inbox.parent.filters() {
+        if let Some(measured) = statistics.get(&filter.oid) {
+            total += measured.bytes?;
+        }
+    }
+    Some(total)
+}

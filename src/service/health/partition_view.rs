@@ -1,0 +1,144 @@
+//! One partition of an inbox, as the API, the web page and the CLI show it.
+
+use chrono::{DateTime, Utc};
+use serde::Serialize;
+use strum::{Display, VariantArray};
+use utoipa::ToSchema;
+
+use crate::service::{
+    format::date,
+    inbox::{Day, Partition},
+    inspect::Inbox,
+    plan::{Target, removal_at},
+    postgres::catalog::statistics::StatisticsByTable,
+    run::Observation,
+};
+
+/// A partition of an inbox. It may also be one that should exist but is missing.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+pub(crate) struct PartitionView {
+    /// The first day that the partition covers, or its last day if it has no lower bound.
+    #[schema(value_type = Option<String>)]
+    pub(crate) day: Option<Day>,
+    /// The name of the partition's table.
+    pub(crate) table: String,
+    pub(crate) state: PartitionState,
+    /// The start of the partition's time range, inclusive.
+    pub(crate) from: Option<DateTime<Utc>>,
+    /// The end of the partition's time range, exclusive.
+    pub(crate) to: Option<DateTime<Utc>>,
+    /// The estimated number of rows.
+    pub(crate) rows_estimate: Option<i64>,
+    pub(crate) dead_rows: Option<i64>,
+    pub(crate) vacuums: Option<i64>,
+    /// The size of the partition on disk.
+    pub(crate) bytes: Option<i64>,
+    /// From when on a scheduled run removes it. `None` if no removal is planned.
+    pub(crate) removal_at: Option<DateTime<Utc>>,
+    /// The reason that an operator gave for holding the partition. `None` if it is not on hold.
+    pub(crate) hold: Option<String>,
+}
+
+/// The state of a partition.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema, Display, VariantArray,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum PartitionState {
+    /// The partition is for a future day.
+    Ahead,
+    /// New messages are inserted into this partition now.
+    Today,
+    /// The partition's day is over, and its messages are still within the retention.
+    Past,
+    /// The partition's retention is over, and it will be removed after the removal delay.
+    Expiring,
+    /// An operator has put the partition on hold, so it is not removed.
+    Held,
+    /// The partition was dropped, truncated or detached, and nobody has acknowledged the loss.
+    Lost,
+    /// The partition should exist, but has not been created or attached.
+    #[default]
+    Missing,
+}
+
+impl PartitionState {
+    fn of(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> Self {
+        if inbox.is_lost(partition, now) {
+            Self::Lost
+        } else if partition.is_held() {
+            Self::Held
+        } else if partition.range.contains(inbox.insert_time(now)) {
+            Self::Today
+        } else if !partition.range.ends_by(now) {
+            Self::Ahead
+        } else if inbox.policy().retains(partition, now) {
+            Self::Past
+        } else {
+            Self::Expiring
+        }
+    }
+}
+
+impl PartitionView {
+    pub(super) fn new(
+        partition: &Partition,
+        inbox: &Inbox,
+        statistics: &StatisticsByTable,
+        observation: &Observation,
+    ) -> Self {
+        let measured = statistics.get(&partition.oid);
+        let counted = if observation.server.counts_rows {
+            measured
+        } else {
+            None
+        };
+
+        Self {
+            state: PartitionState::of(partition, inbox, observation.now),
+            rows_estimate: counted.map(|table| table.rows),
+            dead_rows: counted.map(|table| table.dead),
+            vacuums: counted.map(|table| table.vacuums),
+            bytes: measured.and_then(|table| table.bytes),
+            removal_at: removal_at(partition, inbox, observation.now),
+            hold: reasons_for_hold(partition),
+            ..Self::missing(partition.into())
+        }
+    }
+
+    pub(super) fn missing(target: Target) -> Self {
+        Self {
+            day: target.range.day(),
+            table: target.partition.to_string(),
+            from: target.range.from.instant(),
+            to: target.range.to.instant(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn date(&self) -> String {
+        match (self.from, self.to) {
+            (Some(from), _) => date(from),
+            (None, Some(to)) => format!("before {}", date(to)),
+            (None, None) => "all other days".to_owned(),
+        }
+    }
+
+    pub(crate) fn label(&self) -> String {
+        match &self.hold {
+            Some(reason) => format!("{}: {}, {reason}", self.date(), self.state),
+            None => format!("{}: {}", self.date(), self.state),
+        }
+    }
+}
+
+/// Joins the reasons of a partition's holds. Returns `None` if it has no hold.
+fn reasons_for_hold(partition: &Partition) -> Option<String> {
+    let holds = &partition.marker.as_ref()?.holds;
+    if holds.is_empty() {
+        return None;
+    }
+    let reasons: Vec<&str> = holds.values().map(String::as_str).collect();
+    Some(reasons.join("; "))
+}

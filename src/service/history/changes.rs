@@ -1,0 +1,124 @@
+//! Compares the problems that were seen with those that are recorded as open.
+
+use chrono::{DateTime, Utc};
+
+use super::{exposures, problems};
+use crate::service::{
+    error::Result,
+    inbox::{QualifiedName, Scope},
+    postgres::{Event, OpenProblem, Session, Sql, Store, store},
+};
+
+/// The problems that one health check saw, or the exposures that one run saw.
+pub(crate) struct SeenProblems {
+    pub(crate) at: DateTime<Utc>,
+    pub(crate) problems: Vec<OpenProblem>,
+    pub(crate) coverage: Coverage,
+}
+
+/// The problems that a check looked for. An open problem that it did not look for stays open.
+pub(crate) enum Coverage {
+    /// The check could not read the database.
+    Nothing,
+    /// The problems of the database and of the inboxes in the scope, except those with these keys.
+    Problems { scope: Scope, except: Vec<String> },
+    /// The exposures with these keys.
+    Exposures { keys: Vec<String> },
+}
+
+/// A problem that has begun or ended, with one row of `inboxd.problems` for each affected inbox.
+pub(crate) struct Change {
+    pub(crate) transition: Transition,
+    pub(crate) rows: Vec<OpenProblem>,
+    /// The event for the history. `None` when an exposure begins, because only its end is logged.
+    pub(crate) event: Option<Event>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transition {
+    Began,
+    Ended,
+}
+
+impl SeenProblems {
+    /// Updates `inboxd.problems`, and writes an event for each change.
+    pub(crate) async fn record(&self, session: &mut Session) -> Result<()> {
+        let mut store = Store::open(session).await?;
+        let open = store.open_problems().await?;
+        let statements = self.changes(&open).iter().map(Change::statement).collect();
+        store.write(statements).await
+    }
+
+    /// Returns the open problems that have ended, and then the problems that are new.
+    pub(crate) fn changes(&self, open: &[OpenProblem]) -> Vec<Change> {
+        let mut ended = without(open, &self.problems);
+        ended.retain(|problem| self.coverage.includes(problem));
+        let begun = without(&self.problems, open);
+
+        let mut changes = Vec::new();
+        for rows in ended.chunk_by(OpenProblem::has_same_cause) {
+            changes.push(Change::new(Transition::Ended, rows, self.at));
+        }
+        for rows in begun.chunk_by(OpenProblem::has_same_cause) {
+            changes.push(Change::new(Transition::Began, rows, self.at));
+        }
+        changes
+    }
+}
+
+impl Coverage {
+    fn includes(&self, problem: &OpenProblem) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::Problems { scope, except } => {
+                let inbox = problem.inbox.as_ref();
+                let is_in_scope = inbox.is_none_or(|inbox| scope.includes(inbox));
+                is_in_scope && !problem.is_exposure() && !except.contains(&problem.key)
+            }
+            Self::Exposures { keys } => keys.contains(&problem.key),
+        }
+    }
+}
+
+impl Change {
+    fn new(transition: Transition, rows: &[OpenProblem], at: DateTime<Utc>) -> Self {
+        Self {
+            transition,
+            rows: rows.to_vec(),
+            event: event(transition, rows, at),
+        }
+    }
+
+    fn statement(&self) -> Sql {
+        match self.transition {
+            Transition::Began => store::problems::begin(&self.rows, self.event.as_ref()),
+            Transition::Ended => store::problems::end(&self.rows, self.event.as_ref()),
+        }
+    }
+}
+
+/// Returns the one event for all rows of a change, which have the same cause.
+fn event(transition: Transition, rows: &[OpenProblem], at: DateTime<Utc>) -> Option<Event> {
+    let first = rows.first()?;
+    let inboxes: Vec<QualifiedName> = rows.iter().filter_map(|row| row.inbox.clone()).collect();
+
+    let event = match transition {
+        Transition::Began if first.is_exposure() => return None,
+        Transition::Began => problems::began(first, &inboxes),
+        Transition::Ended if first.is_exposure() => exposures::ended(first, &inboxes, at),
+        Transition::Ended => problems::ended(first, &inboxes, at),
+    };
+    Some(Event {
+        at,
+        inboxes,
+        ..event
+    })
+}
+
+/// Returns the rows whose key is not among `others`.
+fn without(rows: &[OpenProblem], others: &[OpenProblem]) -> Vec<OpenProblem> {
+    rows.iter()
+        .filter(|row| others.iter().all(|other| other.key != row.key))
+        .cloned()
+        .collect()
+}

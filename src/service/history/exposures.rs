@@ -1,0 +1,63 @@
+//! Decides when an exposure begins and ends: a period in which an inbox could accept a duplicate.
+//!
+//! An exposure begins at the last time that its inbox was seen to refuse all duplicates. It ends
+//! with the first run that finds no cause any more. Only its end is an event in the history.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, TimeDelta, Utc};
+use uuid::Uuid;
+
+use super::{Coverage, SeenProblems, title};
+use crate::service::{
+    format,
+    inbox::QualifiedName,
+    inspect::Inbox,
+    postgres::{
+        Event, EventKind, OpenProblem,
+        store::problems::{UNKNOWN_TIME, exposure_key},
+    },
+};
+
+/// Finds the inboxes that could accept a duplicate now. `exact_at` has the last time that each
+/// inbox was seen to refuse all duplicates.
+pub(crate) fn find(
+    inboxes: &[Inbox],
+    exact_at: &HashMap<Uuid, DateTime<Utc>>,
+    now: DateTime<Utc>,
+) -> SeenProblems {
+    let mut exposures = Vec::new();
+    for inbox in inboxes {
+        if let Some(cause) = inbox.exposure(now) {
+            let since = exact_at.get(&inbox.stored.id).unwrap_or(&UNKNOWN_TIME);
+            exposures.push(OpenProblem::exposure(inbox, cause, *since));
+        }
+    }
+
+    SeenProblems {
+        at: now,
+        problems: exposures,
+        coverage: Coverage::Exposures {
+            keys: inboxes.iter().map(exposure_key).collect(),
+        },
+    }
+}
+
+/// Returns the event that reports the period of an exposure, and its cause.
+pub(super) fn ended(exposure: &OpenProblem, inboxes: &[QualifiedName], at: DateTime<Utc>) -> Event {
+    let from = if exposure.since == UNKNOWN_TIME {
+        "an unknown time".to_owned()
+    } else {
+        format::timestamp(exposure.since)
+    };
+    // Timestamps are printed in whole seconds, so round the end up to cover the whole period.
+    let to = format::timestamp(at + TimeDelta::seconds(1));
+    let summary = format!(
+        "messages that were delivered again between {from} and {to} may have been processed twice"
+    );
+
+    Event {
+        detail: Some(format!("The cause: {}.", exposure.title)),
+        ..Event::new(EventKind::Exposure, None, title(inboxes, &summary))
+    }
+}

@@ -1,0 +1,21 @@
+//! Tracks when problems and exposures begin and end, and writes each change into the history.
+//!
+//! Health checks report problems here, and runs report exposures before they repair the cause. Both
+//! are compared with the table `inboxd.problems`, so each change is recorded once, however many
+//! processes see it.
+
+mod changes;
+pub(crate) mod exposures;
+mod problems;
+
+pub(crate) use self::changes::{Coverage, SeenProblems, Transition};
+use crate::service::inbox::QualifiedName;
+
+/// Prefixes a summary with its inboxes: `orders: inserts fail`, or `3 inboxes: inserts fail`.
+pub(crate) fn title(inboxes: &[QualifiedName], summary: &str) -> String {
+    match inboxes {
+        [] => summary.into(),
+        [inbox] => format!("{}: {summary}", inbox.short()),
+        _ => format!("{} inboxes: {summary}", inboxes.len()),
+    }
+}
