@@ -30,6 +30,7 @@ pub(super) struct Arguments {
     /// One of the configured databases. Without it, serve, init, run, plan and status cover all.
     #[arg(long, global = true, value_name = "NAME")]
     pub(super) database: Option<String>,
+
     /// Print JSON instead of text, also for errors and the log.
     #[arg(long, global = true)]
     pub(super) json: bool,
@@ -345,7 +346,8 @@ impl Command {
     pub(super) fn changes_objects(&self) -> bool {
         match self {
             Self::Init { dry_run, .. } | Self::Adopt(Adopt { dry_run, .. }) => !dry_run,
-            other => matches!(other, Self::Run(_) | Self::Repair(_) | Self::Unmanage(_)),
+            Self::Run(_) | Self::Repair(_) | Self::Unmanage(_) => true,
+            _ => false,
         }
     }
 
@@ -379,20 +381,25 @@ fn column(text: &str) -> Result<Identifier, std::convert::Infallible> {
     let quoted = text
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'));
-    Ok(Identifier(
-        quoted.map_or(text.into(), |name| name.replace("\"\"", "\"")),
-    ))
+    let name = match quoted {
+        Some(name) => name.replace("\"\"", "\""),
+        None => text.to_owned(),
+    };
+    Ok(Identifier(name))
 }
 
 fn lock_timeout(text: &str) -> Result<Duration, &'static str> {
-    let accepted = Duration::from_millis(1)..=Duration::from_secs(60 * 60);
-    Some(duration::parse(text)?)
-        .filter(|timeout| accepted.contains(timeout))
-        .ok_or("use 1ms to 1h")
+    let timeout = duration::parse(text)?;
+    if timeout < Duration::from_millis(1) || timeout > Duration::from_hours(1) {
+        return Err("use 1ms to 1h");
+    }
+    Ok(timeout)
 }
 
 fn watch(text: &str) -> Result<Duration, &'static str> {
-    Some(duration::parse(text)?)
-        .filter(|length| length.as_secs() <= 7 * 24 * 60 * 60)
-        .ok_or("use 0s to 7d")
+    let length = duration::parse(text)?;
+    if length > Duration::from_hours(7 * 24) {
+        return Err("use 0s to 7d");
+    }
+    Ok(length)
 }

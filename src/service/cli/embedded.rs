@@ -67,6 +67,7 @@ impl Embedded {
             account,
             _lock: lock,
         };
+
         if !server.folder.join("data").exists() {
             server.create_data().await?;
         }
@@ -88,9 +89,13 @@ impl Embedded {
         if unfinished.exists() {
             fs::remove_dir_all(&unfinished).context("remove what an interrupted initdb left")?;
         }
-        let arguments = "-D unfinished -U postgres -A trust -E UTF8 --locale=C"
-            .split(' ')
-            .collect::<Vec<_>>();
+        let arguments = [
+            "--pgdata=unfinished",
+            "--username=postgres",
+            "--auth=trust",
+            "--encoding=UTF8",
+            "--locale=C",
+        ];
         self.run("initdb", &arguments).await?;
         fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
     }
@@ -131,23 +136,29 @@ impl Embedded {
             command.uid(user).gid(group);
         }
         // Use a separate process group, so that Ctrl-C reaches only inboxd and not PostgreSQL.
-        let output = command.process_group(0).output().await;
-        let output = output.with_context(|| {
-            let (programs, folder) = (self.programs.display(), self.folder.display());
+        command.process_group(0);
+
+        let folder = self.folder.display();
+        let output = command.output().await.with_context(|| {
+            let programs = self.programs.display();
             format!("run {programs}/{program} in {folder}, which its user must be able to reach")
         })?;
-        if output.status.success() {
-            return Ok(());
-        }
-        let log = open(File::options().read(true), &self.folder.join("log"));
-        let log = log.and_then(io::read_to_string).unwrap_or_default();
-        let last_lines: Vec<&str> = log.lines().rev().take(5).collect();
-        bail!(
-            "{program} failed in {}: {}\n{}",
-            self.folder.display(),
+        ensure!(
+            output.status.success(),
+            "{program} failed in {folder}: {}\n{}",
             String::from_utf8_lossy(&output.stderr).trim(),
-            last_lines.into_iter().rev().collect::<Vec<_>>().join("\n")
-        )
+            self.end_of_log()
+        );
+        Ok(())
+    }
+
+    /// The last lines of the server's log. Empty if there is no log.
+    fn end_of_log(&self) -> String {
+        let log = open(File::options().read(true), &self.folder.join("log"))
+            .and_then(io::read_to_string)
+            .unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(5)..].join("\n")
     }
 }
 
@@ -162,30 +173,35 @@ fn find_programs() -> Result<PathBuf> {
         );
         return Ok(folder);
     }
-    let installed = USUAL_PLACES
-        .iter()
-        .flat_map(|place| glob::glob(&format!("{place}/initdb")));
-    // Every supported PostgreSQL version has two digits, so the newest path sorts last.
-    let newest = || installed.flatten().flatten().max();
-    let initdb = which("initdb").ok().or_else(newest);
-    let folder = initdb.and_then(|initdb| Some(initdb.parent()?.to_owned()));
+    let initdb = which("initdb").ok().or_else(newest_installed_initdb);
+    let folder = initdb.as_deref().and_then(Path::parent).map(Path::to_owned);
     folder.context(
         "the server programs of PostgreSQL are missing: install them, for example with \
          `apt-get install postgresql`, or set PG_BINDIR to the folder of initdb",
     )
 }
 
+fn newest_installed_initdb() -> Option<PathBuf> {
+    // Every supported PostgreSQL version has two digits, so the newest path sorts last.
+    USUAL_PLACES
+        .iter()
+        .filter_map(|place| glob::glob(&format!("{place}/initdb")).ok())
+        .flat_map(|paths| paths.filter_map(Result::ok))
+        .max()
+}
+
+/// The path in an environment variable. `None` unless it is absolute.
+fn path_variable(name: &str) -> Option<PathBuf> {
+    let path = PathBuf::from(std::env::var_os(name)?);
+    path.is_absolute().then_some(path)
+}
+
 /// Chooses the server's folder. Root uses `/var/lib`, as PostgreSQL's account cannot read `/root`.
 fn folder(is_root: bool) -> Result<PathBuf> {
-    let variable = |name| {
-        std::env::var_os(name)
-            .filter(|value| Path::new(value).is_absolute())
-            .map(PathBuf::from)
-    };
-    let data = match variable("XDG_DATA_HOME") {
+    let data = match path_variable("XDG_DATA_HOME") {
         Some(folder) => folder,
         None if is_root => "/var/lib".into(),
-        None => variable("HOME")
+        None => path_variable("HOME")
             .context("the variable HOME is not set")?
             .join(".local/share"),
     };
@@ -202,17 +218,16 @@ fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
             path.display()
         );
     }
+
     fs::create_dir_all(folder).with_context(create)?;
     fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(create)?;
     if let Some(Account { user, group }) = account {
         let opened = open(File::options().read(true), folder).with_context(create)?;
         fchown(opened, Some(user), Some(group)).with_context(create)?;
     }
-    let lock = open(
-        File::options().append(true).create(true),
-        &folder.join("lock"),
-    );
-    let lock = lock.with_context(create)?;
+
+    let path = folder.join("lock");
+    let lock = open(File::options().append(true).create(true), &path).with_context(create)?;
     ensure!(
         lock.try_lock().is_ok(),
         "another `inboxd serve --embedded` uses {}",

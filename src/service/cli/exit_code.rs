@@ -3,7 +3,7 @@
 use crate::service::{
     health::{Snapshot, Status},
     inbox::Day,
-    plan::{Action, Phase},
+    plan::{Action, Phase, Step},
     postgres::RunRecord,
 };
 
@@ -28,25 +28,38 @@ pub(super) fn of_status(status: Status) -> u8 {
 /// `inboxd run` fails if a policy was not stored, the health status is failing, or an inbox lacks a
 /// partition for today or tomorrow.
 pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
-    let mut failed = run.steps.iter().filter(|record| record.error().is_some());
-    let now = snapshot.observed_at.unwrap_or_default();
-    let needed_seconds = (Day::containing(now).plus(1).end() - now).num_seconds();
-    let runways = snapshot.inboxes.iter().map(|inbox| inbox.runway_seconds);
-    if failed.any(|record| record.step.action == Action::StorePolicy)
-        || snapshot.status == Status::Failing
-        || runways.flatten().any(|runway| runway < needed_seconds)
-    {
-        return ERROR;
+    let has_unstored_policy = failed_steps(run).any(|step| step.action == Action::StorePolicy);
+    if has_unstored_policy || snapshot.status == Status::Failing || lacks_tomorrow(snapshot) {
+        ERROR
+    } else {
+        SUCCESS
     }
-    SUCCESS
 }
 
 /// `inboxd repair` fails if a duplicate filter was not rebuilt, or the health status is failing.
 pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
-    let mut failed = run.steps.iter().filter(|record| record.error().is_some());
-    if failed.any(|record| record.step.phase == Phase::Close) || snapshot.status == Status::Failing
-    {
-        return ERROR;
+    let has_old_filter = failed_steps(run).any(|step| step.phase == Phase::Close);
+    if has_old_filter || snapshot.status == Status::Failing {
+        ERROR
+    } else {
+        SUCCESS
     }
-    SUCCESS
+}
+
+fn failed_steps(run: &RunRecord) -> impl Iterator<Item = &Step> {
+    run.steps
+        .iter()
+        .filter(|record| record.error().is_some())
+        .map(|record| &record.step)
+}
+
+/// Whether the partitions of an inbox run out before the end of tomorrow.
+fn lacks_tomorrow(snapshot: &Snapshot) -> bool {
+    let now = snapshot.observed_at.unwrap_or_default();
+    let needed_seconds = (Day::containing(now).plus(1).end() - now).num_seconds();
+    snapshot
+        .inboxes
+        .iter()
+        .filter_map(|inbox| inbox.runway_seconds)
+        .any(|runway| runway < needed_seconds)
 }

@@ -20,19 +20,27 @@ pub(super) async fn serve(
     stop: &CancellationToken,
 ) -> Result<()> {
     let postgres = Embedded::start().await?;
-    let result = async {
-        let database = Database::new(None, postgres.connection_string()?);
-        let context = Context::new(database.clone(), config.scope.clone(), stop.clone());
-        init::init(&context).await?;
-        run::run(&context).await?;
-        let named = context.scope.named_tables().pop();
-        let inbox = named.unwrap_or_else(QualifiedName::default_inbox);
-        print_note(texts::first_look(&postgres, &inbox, config.http.listen));
-        tokio::select! {
-            result = server::serve(config, vec![context], false, stop) => result,
-            never = sample_messages::send(&database, &inbox), if with_samples => match never {},
-        }
-    };
-    let result = result.await;
-    postgres.stop().await.and(result)
+    let result = serve_on(&postgres, config, with_samples, stop).await;
+    postgres.stop().await?;
+    result
+}
+
+async fn serve_on(
+    postgres: &Embedded,
+    config: &Config,
+    with_samples: bool,
+    stop: &CancellationToken,
+) -> Result<()> {
+    let database = Database::new(None, postgres.connection_string()?);
+    let context = Context::new(database.clone(), config.scope.clone(), stop.clone());
+    init::init(&context).await?;
+    run::run(&context).await?;
+
+    let named = context.scope.named_tables().pop();
+    let inbox = named.unwrap_or_else(QualifiedName::default_inbox);
+    print_note(texts::first_look(postgres, &inbox, config.http.listen));
+    tokio::select! {
+        result = server::serve(config, vec![context], false, stop) => result,
+        never = sample_messages::send(&database, &inbox), if with_samples => match never {},
+    }
 }

@@ -1,12 +1,14 @@
 //! Executes the one-shot commands, such as `run` and `status`. Each returns both JSON and text.
 
+use std::time::Duration;
+
 use anyhow::Result;
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::TimeDelta;
 use serde_json::json;
 
 use super::{
     adopt_dialog,
-    arguments::{Acknowledge, Arguments, Command, OnDay, Policy},
+    arguments::{Acknowledge, Adopt, Arguments, Command, Policy},
     exit_code,
     print::{Output, print_note},
     texts,
@@ -17,118 +19,49 @@ use crate::service::{
     },
     format,
     health::{Snapshot, check},
-    inbox::Identifier,
+    inbox::{Day, Identifier},
     postgres::RunRecord,
     run::{self, Context},
 };
 
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
     match &arguments.command {
-        Command::Init { dry_run: true, .. } => {
-            let setups = init::plan(&mut context.database.connect().await?, context).await?;
-            Output::new(&setups, texts::setups(&setups))
-        }
-        Command::Init { .. } => {
-            let created = init::init(context).await?;
-            let mut output = run_and_check(context).await?;
-            output.text.extend(created.first().map(texts::first_insert));
-            Ok(output)
-        }
+        Command::Init { dry_run: true, .. } => show_setup(context).await,
+        Command::Init { .. } => init(context).await,
         Command::Run(_) => run_and_check(context).await,
-        Command::Adopt(options) if options.dry_run => {
-            adopt_dialog::dry_run(context, options, arguments.json).await
-        }
-        Command::Adopt(options) if options.cancel => {
-            let context = &adopt_dialog::cancel_undo(context, options).await?;
-            run_and_check(context).await
-        }
-        Command::Adopt(options) if options.undo => adopt_dialog::undo(context, options).await,
-        Command::Adopt(options) => {
-            let context = &adopt_dialog::ask_and_adopt(context, options).await?;
-            let mut output = run_and_check(context).await?;
-            output.text += "\nKeep the inbox ready with `inboxd serve`.";
-            Ok(output)
-        }
-        Command::Repair(_) => {
-            repair::repair(context).await?;
-            if !arguments.json {
-                print_note("inboxd: the guard is installed. Building the filter reads all days.");
-            }
-            let record = run::run_after_repair(context).await?;
-            check_after(context, &record, exit_code::of_repair).await
-        }
-        Command::Status => {
-            let snapshot = check::check_once(context).await;
-            let mut output = Output::new(&snapshot, texts::status(&snapshot))?;
-            output.exit_code = exit_code::of_status(snapshot.status);
-            Ok(output)
-        }
-        Command::History { limit, .. } => {
-            let events = history::events(context, None, *limit).await?;
-            Output::new(&events, texts::history(&events))
-        }
         Command::Policy(options) => show_or_change_policy(context, options).await,
-        Command::Plan { days, .. } => {
-            let steps = preview::preview(context, *days).await?;
-            Output::new(&steps, texts::plan(&steps))
-        }
-        Command::Hold(OnDay { day, .. }) => {
-            let inbox = hold::hold(context, *day).await?;
-            let text = format!(
-                "{day} of {inbox} is kept. The row of a redelivered message still moves to today."
-            );
-            Output::new(&json!({ "inbox": inbox, "day": day }), text)
-        }
-        Command::Release(OnDay { day, .. }) => {
-            let inbox = hold::release(context, *day).await?;
-            let text = format!("{day} of {inbox} may expire.");
-            Output::new(&json!({ "inbox": inbox, "day": day }), text)
-        }
-        Command::Acknowledge(options) => accept(context, options).await,
-        Command::Pause { length } => {
-            let length = TimeDelta::from_std(*length).unwrap_or(TimeDelta::MAX);
-            let end = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
-            let until = pause::pause(context, end).await?;
-            let text = format!(
-                "Maintenance is paused until {}. Inserts go on.",
-                format::time(until)
-            );
-            Output::new(&json!({ "until": until }), text)
-        }
-        Command::Resume => {
-            let was_paused = pause::resume(context).await?;
-            let text = if was_paused {
-                "Maintenance is resumed."
-            } else {
-                "Maintenance was not paused."
-            };
-            Output::new(&json!({ "was_paused": was_paused }), text)
-        }
-        Command::Message {
-            key, forget: true, ..
-        } => {
-            let inbox = message::forget(context, key).await?;
-            let text =
-                format!("{inbox} has forgotten the message: its next delivery is processed.");
-            Output::new(&json!({ "inbox": inbox, "forgotten": key }), text)
-        }
-        Command::Message { key, .. } => {
-            let messages = message::find(context, key).await?;
-            Output::new(
-                &messages,
-                String::from_iter(messages.iter().map(texts::message)),
-            )
-        }
-        Command::Unmanage(_) => {
-            let inbox = unmanage::unmanage(context).await?;
-            let text =
-                format!("inboxd no longer manages {inbox}. Remove any settings that name it.");
-            Output::new(&json!({ "inbox": inbox }), text)
-        }
+        Command::Plan { days, .. } => plan(context, *days).await,
+        Command::Status => status(context).await,
+        Command::History { limit, .. } => history(context, *limit).await,
+        Command::Hold(options) => hold(context, options.day).await,
+        Command::Release(options) => release(context, options.day).await,
+        Command::Acknowledge(options) => acknowledge(context, options).await,
+        Command::Repair(_) => repair(context, arguments).await,
+        Command::Pause { length } => pause(context, *length).await,
+        Command::Resume => resume(context).await,
+        Command::Message { key, forget, .. } if *forget => forget_message(context, key).await,
+        Command::Message { key, .. } => find_message(context, key).await,
+        Command::Adopt(options) => adopt(context, options, arguments).await,
+        Command::Unmanage(_) => unmanage(context).await,
         Command::Serve(_) | Command::Completions { .. } | Command::Manual { .. } => {
             unreachable!("dispatch.rs executes this command")
         }
     }
+}
+
+async fn show_setup(context: &Context) -> Result<Output> {
+    let mut session = context.database.connect().await?;
+    let setups = init::plan(&mut session, context).await?;
+    Output::new(&setups, texts::setups(&setups))
+}
+
+async fn init(context: &Context) -> Result<Output> {
+    let created = init::init(context).await?;
+    let mut output = run_and_check(context).await?;
+    if let Some(inbox) = created.first() {
+        output.text += &texts::first_insert(inbox);
+    }
+    Ok(output)
 }
 
 async fn show_or_change_policy(context: &Context, options: &Policy) -> Result<Output> {
@@ -166,18 +99,112 @@ async fn check_after(
     Ok(output)
 }
 
-async fn accept(
-    context: &Context,
-    Acknowledge {
-        days, publication, ..
-    }: &Acknowledge,
-) -> Result<Output> {
-    if let Some(publication) = publication.clone().map(Identifier) {
+async fn plan(context: &Context, days: u16) -> Result<Output> {
+    let steps = preview::preview(context, days).await?;
+    Output::new(&steps, texts::plan(&steps))
+}
+
+async fn status(context: &Context) -> Result<Output> {
+    let snapshot = check::check_once(context).await;
+    let mut output = Output::new(&snapshot, texts::status(&snapshot))?;
+    output.exit_code = exit_code::of_status(snapshot.status);
+    Ok(output)
+}
+
+async fn history(context: &Context, limit: u32) -> Result<Output> {
+    let events = history::events(context, None, limit).await?;
+    Output::new(&events, texts::history(&events))
+}
+
+async fn hold(context: &Context, day: Day) -> Result<Output> {
+    let inbox = hold::hold(context, day).await?;
+    let text =
+        format!("{day} of {inbox} is kept. The row of a redelivered message still moves to today.");
+    Output::new(&json!({ "inbox": inbox, "day": day }), text)
+}
+
+async fn release(context: &Context, day: Day) -> Result<Output> {
+    let inbox = hold::release(context, day).await?;
+    let text = format!("{day} of {inbox} may expire.");
+    Output::new(&json!({ "inbox": inbox, "day": day }), text)
+}
+
+async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output> {
+    if let Some(name) = &options.publication {
+        let publication = Identifier(name.clone());
         let inbox = acknowledge::publication(context, &publication).await?;
         let text = format!("The publication {publication} is no longer a warning for {inbox}.");
         return Output::new(&json!({ "inbox": inbox, "publication": publication }), text);
     }
+
+    let days = &options.days;
     let inbox = acknowledge::lost_days(context, days).await?;
     let text = format!("The loss of {} in {inbox} is accepted.", format::list(days));
     Output::new(&json!({ "inbox": inbox, "days": days }), text)
+}
+
+async fn repair(context: &Context, arguments: &Arguments) -> Result<Output> {
+    repair::repair(context).await?;
+    if !arguments.json {
+        print_note("inboxd: the guard is installed. Building the filter reads all days.");
+    }
+    let record = run::run_after_repair(context).await?;
+    check_after(context, &record, exit_code::of_repair).await
+}
+
+async fn pause(context: &Context, length: Duration) -> Result<Output> {
+    // A length that overflows ends the pause at once, which is then refused.
+    let length = TimeDelta::from_std(length).unwrap_or(TimeDelta::MAX);
+    let until = pause::pause(context, |now| now.checked_add_signed(length).unwrap_or(now)).await?;
+    let text = format!(
+        "Maintenance is paused until {}. Inserts go on.",
+        format::time(until)
+    );
+    Output::new(&json!({ "until": until }), text)
+}
+
+async fn resume(context: &Context) -> Result<Output> {
+    let was_paused = pause::resume(context).await?;
+    let text = if was_paused {
+        "Maintenance is resumed."
+    } else {
+        "Maintenance was not paused."
+    };
+    Output::new(&json!({ "was_paused": was_paused }), text)
+}
+
+async fn find_message(context: &Context, key: &[String]) -> Result<Output> {
+    let messages = message::find(context, key).await?;
+    let text: String = messages.iter().map(texts::message).collect();
+    Output::new(&messages, text)
+}
+
+async fn forget_message(context: &Context, key: &[String]) -> Result<Output> {
+    let inbox = message::forget(context, key).await?;
+    let text = format!("{inbox} has forgotten the message: its next delivery is processed.");
+    Output::new(&json!({ "inbox": inbox, "forgotten": key }), text)
+}
+
+async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Result<Output> {
+    if options.dry_run {
+        return adopt_dialog::dry_run(context, options, arguments.json).await;
+    }
+    if options.cancel {
+        let context = adopt_dialog::cancel_undo(context, options).await?;
+        return run_and_check(&context).await;
+    }
+    if options.undo {
+        return adopt_dialog::undo(context, options).await;
+    }
+
+    let context = adopt_dialog::ask_and_adopt(context, options).await?;
+    let mut output = run_and_check(&context).await?;
+    output.text += "\nKeep the inbox ready with `inboxd serve`.";
+    Ok(output)
+}
+
+async fn unmanage(context: &Context) -> Result<Output> {
+    let inbox = unmanage::unmanage(context).await?;
+    let text = format!("inboxd no longer manages {inbox}. Remove any settings that name it.");
+    Output::new(&json!({ "inbox": inbox }), text)
 }

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, bail};
 use clap::CommandFactory;
 use tracing_subscriber::{
     EnvFilter,
@@ -13,23 +13,12 @@ use tracing_subscriber::{
 use super::arguments::{Arguments, Command};
 use crate::service::config::{Config, LogFormat};
 
+const LOG_VARIABLE: &str = "INBOXD_LOG";
+
 /// Starts logging. `INBOXD_LOG` sets the filter, such as `debug` or `warn,inboxd=debug`.
 pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
-    let default = match arguments.command {
-        Command::Serve(_) => "info",
-        _ => "warn",
-    };
-    let text = std::env::var("INBOXD_LOG")
-        .ok()
-        .filter(|text| !text.is_empty());
-    let text = text.as_deref().unwrap_or(default);
-    let invalid = "INBOXD_LOG is invalid: use a level such as info, or target=level";
-    // Validate the levels here: `EnvFilter` would silently treat a misspelt one as a module name.
-    for level in text.split(',').filter(|part| !part.contains(['=', '['])) {
-        level.trim().parse::<LevelFilter>().ok().context(invalid)?;
-    }
     let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::builder().parse(text).ok().context(invalid)?)
+        .with_env_filter(filter(arguments, config)?)
         .with_writer(std::io::stderr)
         // If standard error is closed, reporting the failed log write there would panic.
         .log_internal_errors(false)
@@ -39,6 +28,7 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
         event.target().starts_with("inboxd")
             || *event.level() <= LevelFilter::WARN && event.fields().field("line").is_none()
     });
+
     if arguments.json || config.log.format == LogFormat::Json {
         log.json().finish().with(no_secrets).init();
     } else {
@@ -47,28 +37,50 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     Ok(())
 }
 
+fn filter(arguments: &Arguments, config: &Config) -> Result<EnvFilter> {
+    let text = match (config.variables.get(LOG_VARIABLE), &arguments.command) {
+        (Some(text), _) => text,
+        (None, Command::Serve(_)) => "info",
+        (None, _) => "warn",
+    };
+    // Validate the levels here: `EnvFilter` would silently treat a misspelt one as a module name.
+    let has_valid_levels = text
+        .split(',')
+        .filter(|part| !part.contains(['=', '[']))
+        .all(|level| level.trim().parse::<LevelFilter>().is_ok());
+    match EnvFilter::builder().parse(text) {
+        Ok(filter) if has_valid_levels => Ok(filter),
+        _ => bail!("{LOG_VARIABLE} is invalid: use a level such as info, or target=level"),
+    }
+}
+
 /// Warns of unknown `INBOXD_` environment variables. They are not errors, because Kubernetes sets
 /// such variables itself for a Service named inboxd.
 pub(super) fn warn_of_unknown(config: &Config) {
-    let program = Arguments::command();
-    let flags = program
-        .get_subcommands()
-        .chain([&program])
-        .flat_map(clap::Command::get_arguments);
-    let known = flags
-        .filter_map(|flag| flag.get_env()?.to_str())
-        .chain(["INBOXD_LOG"]);
-    let known = Vec::from_iter(known.chain(config.known_variables.iter().map(String::as_str)));
-    for name in config
-        .variables
-        .keys()
-        .filter(|name| name.starts_with("INBOXD_"))
-    {
-        let is_section_or_service = ["__", "_PORT", "_SERVICE_"]
-            .iter()
-            .any(|part| name.contains(part));
-        if !is_section_or_service && !known.contains(&name.as_str()) {
+    let mut known = variables_of_flags();
+    known.push(LOG_VARIABLE.into());
+    known.extend_from_slice(&config.known_variables);
+
+    for name in config.variables.keys() {
+        let is_of_section = name.contains("__");
+        let is_of_kubernetes = name.contains("_PORT") || name.contains("_SERVICE_");
+        if name.starts_with("INBOXD_")
+            && !is_of_section
+            && !is_of_kubernetes
+            && !known.contains(name)
+        {
             tracing::warn!("{name} is not a setting of inboxd, and is ignored");
         }
     }
+}
+
+fn variables_of_flags() -> Vec<String> {
+    let program = Arguments::command();
+    program
+        .get_subcommands()
+        .chain([&program])
+        .flat_map(clap::Command::get_arguments)
+        .filter_map(clap::Arg::get_env)
+        .map(|name| name.to_string_lossy().into())
+        .collect()
 }

@@ -25,33 +25,28 @@ impl Output {
         Ok(Self {
             json: serde_json::to_string_pretty(value)?,
             text: text.into(),
-            exit_code: 0,
+            exit_code: exit_code::SUCCESS,
         })
     }
 
     /// Combines the results for several databases. The worst comes first, and gives the exit code.
     pub(super) fn of_databases(all: impl Iterator<Item = (String, Result<Self>)>) -> Result<Self> {
-        let (mut outputs, mut json) = (Vec::new(), Map::new());
+        let mut outputs = Vec::new();
         for (name, result) in all {
-            let output = result.or_else(|error| {
-                let message = format!("{error:#}");
-                let mut output =
-                    Self::new(&json!({ "error": message }), format!("ERROR {message}"))?;
-                output.exit_code = exit_code::ERROR;
-                anyhow::Ok(output)
-            })?;
-            json.insert(name.clone(), serde_json::from_str(&output.json)?);
-            outputs.push((Reverse(output.exit_code), name, output.text));
+            outputs.push((name, result.or_else(Self::of_error)?));
         }
-        outputs.sort();
-        let section = |(_, name, text): &(_, String, String)| {
-            format!("== {name} ==\n{}\n\n", text.trim_end())
-        };
-        let mut text = String::from_iter(outputs.iter().map(section));
-        let failed = outputs
-            .iter()
-            .filter(|(code, ..)| code.0 != exit_code::SUCCESS);
-        let failed = Vec::from_iter(failed.map(|(_, name, _)| name));
+        outputs.sort_by_key(|(name, output)| (Reverse(output.exit_code), name.clone()));
+
+        let mut json = Map::new();
+        let mut text = String::new();
+        let mut failed = Vec::new();
+        for (name, output) in &outputs {
+            json.insert(name.clone(), serde_json::from_str(&output.json)?);
+            text += &format!("== {name} ==\n{}\n\n", output.text.trim_end());
+            if output.exit_code != exit_code::SUCCESS {
+                failed.push(name);
+            }
+        }
         if !failed.is_empty() {
             text += &format!(
                 "Problems in {} of {} databases: {}",
@@ -60,12 +55,19 @@ impl Output {
                 format::list(&failed)
             );
         }
-        Ok(Self {
-            exit_code: outputs
-                .first()
-                .map_or(exit_code::SUCCESS, |(code, ..)| code.0),
-            ..Self::new(&json!({ "databases": json }), text)?
-        })
+
+        let mut combined = Self::new(&json!({ "databases": json }), text)?;
+        if let Some((_, worst)) = outputs.first() {
+            combined.exit_code = worst.exit_code;
+        }
+        Ok(combined)
+    }
+
+    fn of_error(error: anyhow::Error) -> Result<Self> {
+        let message = format!("{error:#}");
+        let mut output = Self::new(&json!({ "error": message }), format!("ERROR {message}"))?;
+        output.exit_code = exit_code::ERROR;
+        Ok(output)
     }
 }
 

@@ -20,70 +20,92 @@ pub fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => return show_usage(error),
     };
-    let result = tokio::runtime::Runtime::new()
-        .context("start the runtime")
-        .and_then(|runtime| {
-            let result = runtime.block_on(run(&arguments));
-            // Exit without waiting for blocking tasks: a hanging DNS lookup cannot be cancelled.
-            runtime.shutdown_background();
-            result
-        });
-    ExitCode::from(result.unwrap_or_else(|error| {
-        if arguments.json {
-            report_as_json(&format!("{error:#}"));
-        } else {
-            print_note(format!("inboxd: {error:#}"));
-        }
-        match arguments.command {
-            Command::Status => exit_code::UNKNOWN,
-            _ => exit_code::ERROR,
-        }
-    }))
-}
-
-/// Treats empty environment variables as unset, because Compose and Helm pass them for no value.
-fn parse_arguments() -> Result<Arguments, clap::Error> {
-    let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
-    let ignore_empty = |argument: clap::Arg| match argument.get_env() {
-        Some(name) if is_empty(name.to_owned()) => argument.env(None),
-        Some(_) => argument.hide_env_values(true),
-        None => argument,
-    };
-    let program = Arguments::command().mut_args(ignore_empty);
-    let program = program.mut_subcommands(|command| command.mut_args(ignore_empty));
-    Arguments::from_arg_matches(&program.try_get_matches()?)
-}
-
-/// Prints the help or a usage error. Arguments that may contain a password are not echoed.
-fn show_usage(mut error: clap::Error) -> ExitCode {
-    let context = Vec::from_iter(error.context().map(|(kind, value)| (kind, value.clone())));
-    for (kind, value) in context {
-        match value {
-            ContextValue::String(input) => {
-                error.insert(kind, ContextValue::String(redact(&input).into()))
-            }
-            // Remove clap's tips, because they quote the input, which may contain a password.
-            ContextValue::StyledStrs(_) => error.remove(kind),
-            _ => None,
-        };
+    match execute(&arguments) {
+        Ok(code) => ExitCode::from(code),
+        Err(error) => show_error(&error, &arguments),
     }
-    let has = |word: &str| std::env::args_os().any(|argument| argument == word);
-    if error.use_stderr() && has("--json") {
+}
+
+fn execute(arguments: &Arguments) -> Result<u8> {
+    let runtime = tokio::runtime::Runtime::new().context("start the runtime")?;
+    let result = runtime.block_on(async {
+        let stop = signals::stop_on_signal()?;
+        dispatch::execute(arguments, &stop).await
+    });
+    // Exit without waiting for blocking tasks: a hanging DNS lookup cannot be cancelled.
+    runtime.shutdown_background();
+    result
+}
+
+fn show_error(error: &anyhow::Error, arguments: &Arguments) -> ExitCode {
+    if arguments.json {
+        report_as_json(&format!("{error:#}"));
+    } else {
+        print_note(format!("inboxd: {error:#}"));
+    }
+    match arguments.command {
+        Command::Status => ExitCode::from(exit_code::UNKNOWN),
+        _ => ExitCode::from(exit_code::ERROR),
+    }
+}
+
+fn parse_arguments() -> Result<Arguments, clap::Error> {
+    let matches = Arguments::command()
+        .mut_args(ignore_empty_variable)
+        .mut_subcommands(|command| command.mut_args(ignore_empty_variable))
+        .try_get_matches()?;
+    Arguments::from_arg_matches(&matches)
+}
+
+/// Treats an empty environment variable as unset, because Compose and Helm pass it for no value.
+/// It also keeps the variable's value out of `--help`.
+fn ignore_empty_variable(argument: clap::Arg) -> clap::Arg {
+    match argument.get_env().and_then(std::env::var_os) {
+        Some(value) if value.is_empty() => argument.env(None),
+        _ if argument.get_env().is_some() => argument.hide_env_values(true),
+        _ => argument,
+    }
+}
+
+/// Prints the help or a usage error.
+fn show_usage(mut error: clap::Error) -> ExitCode {
+    redact_input(&mut error);
+    let is_error = error.use_stderr();
+    if is_error && has_argument("--json") {
         report_as_json(error.to_string().trim_start_matches("error: ").trim_end());
     } else {
         let _ = error.print();
     }
-    if !error.use_stderr() {
-        return ExitCode::SUCCESS;
-    }
-    ExitCode::from(if has("status") {
-        exit_code::UNKNOWN
+
+    if !is_error {
+        ExitCode::SUCCESS
+    } else if has_argument("status") {
+        ExitCode::from(exit_code::UNKNOWN)
     } else {
-        exit_code::USAGE
-    })
+        ExitCode::from(exit_code::USAGE)
+    }
 }
 
-async fn run(arguments: &Arguments) -> Result<u8> {
-    let stop = signals::stop_on_signal()?;
-    dispatch::execute(arguments, &stop).await
+/// Removes arguments that may contain a password from an error, and clap's tips, which quote them.
+fn redact_input(error: &mut clap::Error) {
+    let context: Vec<_> = error
+        .context()
+        .map(|(kind, value)| (kind, value.clone()))
+        .collect();
+    for (kind, value) in context {
+        match value {
+            ContextValue::String(input) => {
+                error.insert(kind, ContextValue::String(redact(&input).into()));
+            }
+            ContextValue::StyledStrs(_) => {
+                error.remove(kind);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Looks at the raw arguments, because they could not be parsed.
+fn has_argument(word: &str) -> bool {
+    std::env::args_os().any(|argument| argument == word)
 }

@@ -31,10 +31,17 @@ pub(super) async fn send(database: &Database, inbox: &QualifiedName) -> Infallib
 async fn send_until_error(database: &Database, inbox: &QualifiedName) -> Result<Infallible> {
     let mut session = database.connect().await?;
     loop {
-        let messages: [_; MESSAGES_PER_DUPLICATE] =
-            std::array::from_fn(|number| (new_id(), TOPICS[number % TOPICS.len()]));
-        for (id, topic) in messages.iter().chain(fastrand::choice(&messages)) {
-            let insert = default_table::insert(&inbox.quoted(), *id, topic);
+        let mut messages: Vec<(Uuid, &str)> = TOPICS
+            .into_iter()
+            .cycle()
+            .take(MESSAGES_PER_DUPLICATE)
+            .map(|topic| (new_id(), topic))
+            .collect();
+        let duplicate = messages[fastrand::usize(..messages.len())];
+        messages.push(duplicate);
+
+        for (id, topic) in messages {
+            let insert = default_table::insert(&inbox.quoted(), id, topic);
             session
                 .execute(&Script::transaction(Role::Login, vec![insert]))
                 .await?;

@@ -69,54 +69,59 @@ fn comment(text: &str) -> String {
 }
 
 pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
-    let lines = run
-        .steps
-        .iter()
-        .map(|StepRecord { step, outcome, .. }| match outcome {
-            StepOutcome::Done => format!("{step}: {}\n", step.reason),
-            StepOutcome::Failed(error) => format!("{step}: FAILED: {error}\n"),
-            StepOutcome::Kept(_) => format!("{} {KEPT}\n", step.table()),
-        });
     let now = snapshot.observed_at.unwrap_or_default();
-    let inboxes = snapshot.inboxes.iter().map(|view| inbox(view, now));
-    String::from_iter(lines) + &verdict(snapshot, &String::from_iter(inboxes))
+    let steps: String = run.steps.iter().map(step).collect();
+    let inboxes: String = snapshot
+        .inboxes
+        .iter()
+        .map(|view| inbox(view, now))
+        .collect();
+    steps + &verdict(snapshot, &inboxes)
+}
+
+fn step(record: &StepRecord) -> String {
+    let step = &record.step;
+    match &record.outcome {
+        StepOutcome::Done => format!("{step}: {}\n", step.reason),
+        StepOutcome::Failed(error) => format!("{step}: FAILED: {error}\n"),
+        StepOutcome::Kept(_) => format!("{} {KEPT}\n", step.table()),
+    }
 }
 
 pub(super) fn status(snapshot: &Snapshot) -> String {
-    let row = |inbox: &InboxView| {
-        let runway = match inbox.runway_seconds {
-            None => "-".into(),
-            Some(0) => "none".into(),
-            Some(seconds) => rounded(TimeDelta::seconds(seconds)),
-        };
-        let holds = Vec::from_iter(inbox.holds.keys());
-        let cells = [
-            inbox.name.to_string(),
-            inbox.status.to_string(),
-            inbox.key.join(", "),
-            inbox.retention(),
-            inbox.bytes.map_or("unknown".into(), format::bytes),
-            runway,
-            if holds.is_empty() {
-                "-".into()
-            } else {
-                list(&holds)
-            },
-        ];
-        cells.join("\t") + "\n"
-    };
+    // Writing to a vector cannot fail.
     let mut table = TabWriter::new(Vec::new());
     if !snapshot.inboxes.is_empty() {
-        let rows = String::from_iter(snapshot.inboxes.iter().map(row));
-        let _ = write!(
-            table,
-            "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tRUNWAY\tHOLDS\n{rows}"
-        );
+        let _ = writeln!(table, "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tRUNWAY\tHOLDS");
     }
-    verdict(
-        snapshot,
-        &String::from_utf8_lossy(&table.into_inner().unwrap_or_default()),
-    )
+    for inbox in &snapshot.inboxes {
+        let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));
+    }
+    let aligned = table.into_inner().unwrap_or_default();
+    verdict(snapshot, &String::from_utf8_lossy(&aligned))
+}
+
+fn status_cells(inbox: &InboxView) -> [String; 7] {
+    let runway = match inbox.runway_seconds {
+        None => "-".into(),
+        Some(0) => "none".into(),
+        Some(seconds) => rounded(TimeDelta::seconds(seconds)),
+    };
+    let held_days: Vec<_> = inbox.holds.keys().collect();
+    let holds = if held_days.is_empty() {
+        "-".into()
+    } else {
+        list(&held_days)
+    };
+    [
+        inbox.name.to_string(),
+        inbox.status.to_string(),
+        inbox.key.join(", "),
+        inbox.retention(),
+        inbox.bytes.map_or("unknown".into(), format::bytes),
+        runway,
+        holds,
+    ]
 }
 
 pub(super) fn policies(policies: &[InboxPolicy]) -> String {
@@ -169,29 +174,40 @@ fn policy(shown: &InboxPolicy) -> String {
 }
 
 pub(super) fn history(events: &[Event]) -> String {
-    let mut text = String::new();
-    for event in events.iter().rev() {
-        let (at, level) = (format::timestamp(event.at), event.level);
-        let by = String::from_iter(event.attribution().map(|by| format!(" ({by})")));
-        let _ = writeln!(text, "{at}  {level:7}  {}{by}", event.description);
-        for line in event.detail.iter().flat_map(|detail| detail.lines()) {
-            let _ = writeln!(text, "    {line}");
-        }
-    }
     if events.is_empty() {
-        "No events.".into()
-    } else {
-        // Keys and reasons are untrusted, so remove terminal escape codes and other controls.
-        text.replace(
-            |character: char| character.is_control() && character != '\n',
-            " ",
-        )
+        return "No events.".into();
     }
+    let text: String = events.iter().rev().map(event).collect();
+    // Keys and reasons are untrusted, so remove terminal escape codes and other controls.
+    text.replace(
+        |character: char| character.is_control() && character != '\n',
+        " ",
+    )
+}
+
+fn event(event: &Event) -> String {
+    let at = format::timestamp(event.at);
+    let mut text = format!("{at}  {:7}  {}", event.level, event.description);
+    if let Some(by) = event.attribution() {
+        text += &format!(" ({by})");
+    }
+    text.push('\n');
+    if let Some(detail) = &event.detail {
+        text += &indented(detail, "    ");
+    }
+    text
+}
+
+fn indented(text: &str, indent: &str) -> String {
+    text.lines()
+        .map(|line| format!("{indent}{line}\n"))
+        .collect()
 }
 
 /// Formats a health report: the problems, then `inboxes`, then advice and other notes.
 fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
-    let mut text = String::from_iter(snapshot.problems.iter().map(problem)) + inboxes;
+    let mut text: String = snapshot.problems.iter().map(problem).collect();
+    text += inboxes;
     for advice in &snapshot.advice {
         let _ = writeln!(text, "Advice: {}", advice.text);
     }
@@ -214,12 +230,7 @@ fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
 
 fn problem(problem: &Problem) -> String {
     let severity = problem.severity.to_string().to_uppercase();
-    let details = String::from_iter(
-        problem
-            .explanation()
-            .lines()
-            .map(|line| format!("  {line}\n")),
-    );
+    let details = indented(&problem.explanation(), "  ");
     format!("{severity} {}\n{details}\n", problem.title)
 }
 
@@ -245,42 +256,37 @@ fn inbox(inbox: &InboxView, now: DateTime<Utc>) -> String {
 }
 
 pub(super) fn plan(steps: &[PlannedStep]) -> String {
+    if steps.is_empty() {
+        return "Nothing to do.".into();
+    }
     let mut text = String::new();
     for day in steps.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
         let _ = writeln!(text, "{}", date(day[0].at));
-        for PlannedStep {
-            step,
-            locks,
-            is_kept,
-            ..
-        } in day
-        {
-            if *is_kept {
-                let _ = writeln!(text, "  {} {KEPT}", step.table());
-                continue;
-            }
-            let _ = writeln!(text, "  {step}: {}", step.reason);
-            if !locks.is_empty() {
-                let _ = writeln!(text, "    waits up to 100 ms for a lock on {}", list(locks));
-            }
-        }
+        text.extend(day.iter().map(planned_step));
     }
-    if steps.is_empty() {
-        "Nothing to do.".into()
-    } else {
-        text
+    text
+}
+
+fn planned_step(planned: &PlannedStep) -> String {
+    let step = &planned.step;
+    if planned.is_kept {
+        return format!("  {} {KEPT}\n", step.table());
     }
+    let mut text = format!("  {step}: {}\n", step.reason);
+    if !planned.locks.is_empty() {
+        let tables = list(&planned.locks);
+        let _ = writeln!(text, "    waits up to 100 ms for a lock on {tables}");
+    }
+    text
 }
 
 pub(super) fn message(message: &Message) -> String {
-    let fields = message
-        .row
-        .iter()
-        .map(|(column, value)| format!("  {column}: {value}\n"));
-    format!(
-        "{} has the message, in {}.\n{}",
-        message.inbox,
-        message.partition,
-        String::from_iter(fields)
-    )
+    let mut text = format!(
+        "{} has the message, in {}.\n",
+        message.inbox, message.partition
+    );
+    for (column, value) in &message.row {
+        let _ = writeln!(text, "  {column}: {value}");
+    }
+    text
 }

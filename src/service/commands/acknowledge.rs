@@ -6,44 +6,29 @@ use crate::service::{
     error::{Error, Result},
     inbox::{Day, Identifier, Partition, QualifiedName, Stage},
     inspect::Inbox,
-    postgres::{Role, Script, catalog, ddl::comments, store::partitions},
+    postgres::{Role, Script, Sql, catalog, ddl::comments, store::partitions},
     run::Context,
 };
 
 /// Accepts the loss of these days, and returns the inbox's name. Detached ones become plain tables.
 pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
-    let (name, now) = (inbox.name(), catalog::server_state(&mut session).await?.now);
-    let has_day = |lost: &Partition, day: &Day| lost.range.overlaps((*day).into());
+    let name = inbox.name();
+    let now = catalog::server_state(&mut session).await?.now;
+
     let mut statements = Vec::new();
     for day in days {
-        if !inbox.lost(now).any(|lost| has_day(lost, day)) {
+        if !inbox.lost(now).any(|lost| has_day(lost, *day)) {
             return Err(Error::not_found(format!("{day} of {name} is not lost")));
         }
         statements.push(context.event(Some(name), format!("acknowledge {name} {day}")));
     }
-    for lost in inbox
-        .lost(now)
-        .filter(|lost| days.iter().any(|day| has_day(lost, day)))
-    {
-        let forget = partitions::delete_lost(&inbox, lost);
-        match (lost.stage, lost.marker.clone()) {
-            (Stage::Attached, Some(mut marker)) => {
-                marker.is_damaged = false;
-                statements.push(comments::replace_marker(lost, &marker));
-            }
-            (Stage::Detaching(_), _) => {
-                let text = format!("{} is not lost: `inboxd run` attaches it again", lost.name);
-                return Err(Error::invalid(text));
-            }
-            (Stage::Detached(_), Some(_)) => {
-                statements.extend([comments::unmark(&lost.name), forget])
-            }
-            (Stage::Attached | Stage::Detached(_), None) | (Stage::Gone, _) => {
-                statements.push(forget)
-            }
+    for lost in inbox.lost(now) {
+        if days.iter().any(|day| has_day(lost, *day)) {
+            statements.extend(forget_loss(&inbox, lost)?);
         }
     }
+
     let role = Role::owner_or_login(&inbox.parent.owner);
     session
         .execute(&Script::transaction(role, statements))
@@ -51,20 +36,43 @@ pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<Qualifi
     Ok(name.clone())
 }
 
+fn has_day(partition: &Partition, day: Day) -> bool {
+    partition.range.overlaps(day.into())
+}
+
+/// The statements after which a partition no longer counts as lost.
+fn forget_loss(inbox: &Inbox, lost: &Partition) -> Result<Vec<Sql>> {
+    let delete_record = partitions::delete_lost(inbox, lost);
+    match (lost.stage, lost.marker.clone()) {
+        (Stage::Attached, Some(mut marker)) => {
+            marker.is_damaged = false;
+            Ok(vec![comments::replace_marker(lost, &marker)])
+        }
+        (Stage::Detaching(_), _) => Err(Error::invalid(format!(
+            "{} is not lost: `inboxd run` attaches it again",
+            lost.name
+        ))),
+        (Stage::Detached(_), Some(_)) => Ok(vec![comments::unmark(&lost.name), delete_record]),
+        (Stage::Attached | Stage::Detached(_), None) | (Stage::Gone, _) => Ok(vec![delete_record]),
+    }
+}
+
+/// Stops the warning about a publication, and returns the inbox's name.
 pub(crate) async fn publication(
     context: &Context,
     publication: &Identifier,
 ) -> Result<QualifiedName> {
     let (mut session, Inbox { parent, .. }) = context.open_inbox().await?;
     let name = &parent.name;
-    if parent
+    let is_published = parent
         .publications
         .iter()
-        .all(|one| one.name != *publication)
-    {
+        .any(|found| found.name == *publication);
+    if !is_published {
         let text = format!("no publication {publication} includes {name}");
         return Err(Error::not_found(text));
     }
+
     let mut stored = parent
         .stored_policy()
         .ok_or_else(|| change_policy::unreadable(name))?;

@@ -6,6 +6,8 @@ use crate::service::{
     run::Context,
 };
 
+const LISTED_RUNS: u32 = 50;
+
 /// Returns up to `limit` events with ids below `before`. Database-wide events are always included.
 pub(crate) async fn events(
     context: &Context,
@@ -19,10 +21,10 @@ pub(crate) async fn events(
         .await
 }
 
-/// Returns the last 50 runs that had something to do. Older runs appear only as history events.
+/// Returns the latest runs that had something to do. Older runs appear only as history events.
 pub(crate) async fn runs(context: &Context) -> Result<Vec<RunRecord>> {
     let mut session = context.database.connect().await?;
-    Store::open(&mut session).await?.runs(50).await
+    Store::open(&mut session).await?.runs(LISTED_RUNS).await
 }
 
 pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {

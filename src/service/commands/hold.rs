@@ -5,56 +5,64 @@
 
 use crate::service::{
     error::{Error, Result},
-    inbox::{Day, PartitionMarker, QualifiedName},
-    postgres::{ddl::comments, store::partitions},
+    inbox::{Day, Inbox, Partition, PartitionMarker, QualifiedName},
+    postgres::{Sql, ddl::comments, store::partitions},
     run::Context,
 };
 
+/// Keeps a day until it is released. Returns the name of the inbox.
 pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName> {
-    let add = |marker: &mut PartitionMarker| {
+    let (mut session, inbox) = context.open_inbox().await?;
+    let name = inbox.name();
+
+    let mut statements = Vec::new();
+    for (partition, mut marker) in markers_of(&inbox, day) {
         marker.holds.insert(day, context.audit.reason.clone());
-        true
-    };
-    change_markers(
-        context,
-        day,
-        "hold",
-        add,
-        "has no partition that inboxd would remove",
-    )
-    .await
+        statements.extend(replace_marker(&inbox, partition, &marker));
+    }
+    if statements.is_empty() {
+        return Err(Error::not_found(format!(
+            "{day} of {name} has no partition that inboxd would remove"
+        )));
+    }
+
+    statements.push(context.event(Some(name), format!("hold {name} {day}")));
+    session.execute_as(&inbox.parent.owner, statements).await?;
+    Ok(name.clone())
 }
 
 /// Ends the hold on a day and restarts its `removal_delay`. Returns the name of the inbox.
 pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
-    let remove = |marker: &mut PartitionMarker| marker.holds.remove(&day).is_some();
-    change_markers(context, day, "release", remove, "is not on hold").await
-}
-
-/// Applies `change` to inboxd's comment on each partition of a day, and returns the inbox's name.
-/// Fails with the message `refusal` if `change` returns false for all of them.
-async fn change_markers(
-    context: &Context,
-    day: Day,
-    verb: &str,
-    change: impl Fn(&mut PartitionMarker) -> bool,
-    refusal: &str,
-) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
-    let (name, mut statements) = (inbox.name(), Vec::new());
-    for partition in &inbox.partitions {
-        if let Some(mut marker) = partition.marker.clone()
-            && partition.range.overlaps(day.into())
-            && change(&mut marker)
-        {
-            statements.push(comments::replace_marker(partition, &marker));
-            statements.push(partitions::restart_removal_delay(&inbox, &partition.name));
+    let name = inbox.name();
+
+    let mut statements = Vec::new();
+    for (partition, mut marker) in markers_of(&inbox, day) {
+        if marker.holds.remove(&day).is_some() {
+            statements.extend(replace_marker(&inbox, partition, &marker));
         }
     }
     if statements.is_empty() {
-        return Err(Error::not_found(format!("{day} of {name} {refusal}")));
+        return Err(Error::not_found(format!("{day} of {name} is not on hold")));
     }
-    statements.push(context.event(Some(name), format!("{verb} {name} {day}")));
+
+    statements.push(context.event(Some(name), format!("release {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(name.clone())
+}
+
+/// The partitions that have inboxd's comment and can contain rows of the day, with that comment.
+fn markers_of(inbox: &Inbox, day: Day) -> impl Iterator<Item = (&Partition, PartitionMarker)> {
+    inbox
+        .partitions
+        .iter()
+        .filter(move |partition| partition.range.overlaps(day.into()))
+        .filter_map(|partition| Some((partition, partition.marker.clone()?)))
+}
+
+fn replace_marker(inbox: &Inbox, partition: &Partition, marker: &PartitionMarker) -> [Sql; 2] {
+    [
+        comments::replace_marker(partition, marker),
+        partitions::restart_removal_delay(inbox, &partition.name),
+    ]
 }

@@ -16,7 +16,8 @@ use crate::service::{
 
 /// Returns the message from each inbox that contains it. Fails if no inbox does.
 pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>> {
-    let found = locate(&mut context.database.connect().await?, context, key).await?;
+    let mut session = context.database.connect().await?;
+    let found = locate(&mut session, context, key).await?;
     Ok(found.into_iter().map(|(_, message)| message).collect())
 }
 
@@ -25,11 +26,13 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     let mut session = context.database.connect().await?;
     let found = locate(&mut session, context, key).await?;
     let [(inbox, _)] = &found[..] else {
-        let names = format::list(&Vec::from_iter(found.iter().map(|(inbox, _)| inbox.name())));
+        let names: Vec<_> = found.iter().map(|(inbox, _)| inbox.name()).collect();
         return Err(Error::invalid(format!(
-            "{names} have this message: name one inbox"
+            "{} have this message: name one inbox",
+            format::list(&names)
         )));
     };
+
     let name = inbox.name();
     let event = context.event(Some(name), format!("forget {name} {}", format::tuple(key)));
     match messages::delete(&mut session, inbox, key, event).await? {
@@ -42,6 +45,7 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     }
 }
 
+/// Searches the inboxes whose key can have these values. Fails if none has the message.
 async fn locate(
     session: &mut Session,
     context: &Context,
@@ -52,27 +56,49 @@ async fn locate(
         Some(_) => vec![observation.only_inbox(&context.scope)?],
         None => observation.inboxes,
     };
-    let (mut found, mut other_keys, searched) = (Vec::new(), Vec::new(), inboxes.len());
+    let inbox_count = inboxes.len();
+
+    let mut found = Vec::new();
+    let mut other_keys = Vec::new();
     for inbox in inboxes {
-        if inbox.key.columns.len() == key.len() {
-            match messages::find(session, &inbox, key).await {
-                Err(error) if error.kind == ErrorKind::InvalidData => {}
-                result => {
-                    found.extend(result?.map(|message| (inbox, message)));
-                    continue;
-                }
+        match search(session, &inbox, key).await? {
+            Search::Found(message) => found.push((inbox, message)),
+            Search::NotFound => {}
+            Search::OtherKey => {
+                other_keys.push(format!("the key of {} is {}", inbox.name(), inbox.key));
             }
         }
-        other_keys.push(format!("the key of {} is {}", inbox.name(), inbox.key));
     }
-    if searched > 0 && other_keys.len() == searched {
-        let keys = format::list(&other_keys);
-        let text = format!("{keys}: give one value of the right type for each column");
-        return Err(Error::invalid(text));
+
+    if inbox_count > 0 && other_keys.len() == inbox_count {
+        return Err(Error::invalid(format!(
+            "{}: give one value of the right type for each column",
+            format::list(&other_keys)
+        )));
     }
-    Some(found)
-        .filter(|found| !found.is_empty())
-        .ok_or_else(unknown)
+    if found.is_empty() {
+        return Err(unknown());
+    }
+    Ok(found)
+}
+
+enum Search {
+    Found(Message),
+    NotFound,
+    /// The number or the types of the values do not fit the inbox's key.
+    OtherKey,
+}
+
+async fn search(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<Search> {
+    if inbox.key.columns.len() != key.len() {
+        return Ok(Search::OtherKey);
+    }
+    match messages::find(session, inbox, key).await {
+        Ok(Some(message)) => Ok(Search::Found(message)),
+        Ok(None) => Ok(Search::NotFound),
+        Err(error) if error.kind == ErrorKind::InvalidData => Ok(Search::OtherKey),
+        Err(error) => Err(error),
+    }
 }
 
 fn unknown() -> Error {

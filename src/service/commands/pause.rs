@@ -23,18 +23,25 @@ pub(crate) async fn pause(
     let mut session = context.database.connect().await?;
     let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
     let until = end(now);
-    let by_id = inboxes
+
+    let runway_end = inboxes
         .iter()
-        .filter(|inbox| inbox.partition_by == PartitionBy::MessageId);
-    let runway_end = by_id.filter_map(|inbox| inbox.runway_end(now)).min();
-    if let Some(end) = runway_end.filter(|end| *end <= until).map(format::time) {
-        let text = format!("the partitions run out on {end}: choose a shorter pause");
-        return Err(Error::invalid(text));
+        .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)
+        .filter_map(|inbox| inbox.runway_end(now))
+        .min();
+    if let Some(runway_end) = runway_end
+        && runway_end <= until
+    {
+        return Err(Error::invalid(format!(
+            "the partitions run out on {}: choose a shorter pause",
+            format::time(runway_end)
+        )));
     }
     if until <= now || until > now + MAX_PAUSE {
         let text = "a pause must end in the future, and within a year";
         return Err(Error::invalid(text));
     }
+
     let reason = context.audit.reason.clone();
     let statements = vec![
         pause::save(&Pause { until, reason }),
@@ -50,7 +57,9 @@ pub(crate) async fn resume(context: &Context) -> Result<bool> {
     let mut store = Store::open(&mut session).await?;
     let was_paused = store.pause().await?.is_some();
     let mut statements = vec![pause::delete()];
-    statements.extend(was_paused.then(|| context.event(None, "resume".into())));
+    if was_paused {
+        statements.push(context.event(None, "resume".into()));
+    }
     store.write(statements).await?;
     Ok(was_paused)
 }

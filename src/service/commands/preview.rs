@@ -6,10 +6,10 @@ use serde::Serialize;
 use crate::service::{
     change_policy,
     error::{Error, Result},
-    inbox::{Day, Partition, QualifiedName, Scope},
+    inbox::{Day, QualifiedName, Scope},
     inspect::UnusableTable,
     plan::{self, Action, Phase, Step},
-    postgres::ddl::keep_while,
+    postgres::{Session, ddl::keep_while},
     run::{Context, Observation},
 };
 
@@ -26,27 +26,20 @@ pub(crate) struct PlannedStep {
     pub(crate) is_kept: bool,
 }
 
+/// Returns the steps of a run now, and of the runs in the next `days` days.
 pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
-    let session = &mut context.database.connect().await?;
-    let mut observation = context.observe(session).await?;
+    let mut session = context.database.connect().await?;
+    let mut observation = context.observe(&mut session).await?;
     pretend_settings(&mut observation, &context.scope);
-
-    let mut kept = Vec::new();
-    for inbox in &observation.inboxes {
-        let is_expired = |day: &&Partition| !inbox.policy().retains(day, observation.now);
-        for day in inbox.attached().filter(is_expired) {
-            if keep_while::keeps(session, inbox, &day.name).await? {
-                kept.push(day.name.clone());
-            }
-        }
-    }
     for UnusableTable { name, defect } in &observation.unusable_tables {
         tracing::warn!("nothing is planned for {name}: {defect}");
     }
+
+    let kept = days_with_unfinished_work(&mut session, &observation).await?;
     // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
-    let forecast =
-        tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept)).await;
-    forecast.map_err(Error::bug)
+    tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept))
+        .await
+        .map_err(Error::bug)
 }
 
 /// Applies the settings to the observed inboxes, in memory only.
@@ -62,21 +55,41 @@ fn pretend_settings(observation: &mut Observation, scope: &Scope) {
     }
 }
 
-/// `kept` has the expired days that `keep_while` keeps at present.
+/// The expired days that `keep_while` keeps at present.
+async fn days_with_unfinished_work(
+    session: &mut Session,
+    observation: &Observation,
+) -> Result<Vec<QualifiedName>> {
+    let mut kept = Vec::new();
+    for inbox in &observation.inboxes {
+        for day in inbox.attached() {
+            let is_expired = !inbox.policy().retains(day, observation.now);
+            if is_expired && keep_while::keeps(session, inbox, &day.name).await? {
+                kept.push(day.name.clone());
+            }
+        }
+    }
+    Ok(kept)
+}
+
 fn forecast_all(observation: &Observation, days: u16, kept: &[QualifiedName]) -> Vec<PlannedStep> {
+    let conditions = observation.conditions_without_pause();
     let mut planned = Vec::new();
     for inbox in &observation.inboxes {
-        let conditions = observation.conditions_without_pause();
         for (at, step) in plan::forecast(inbox.clone(), conditions, days) {
+            // Of the steps that would remove a kept day, only the first is shown.
             let is_kept = step.phase == Phase::Remove && kept.contains(step.table());
             if is_kept && !matches!(step.action, Action::Detach(_)) {
                 continue;
             }
-            let related = step.target().map(|_| inbox.parent.related_tables.clone());
+            let locks = match step.target() {
+                Some(_) => inbox.parent.related_tables.clone(),
+                None => Vec::new(),
+            };
             planned.push(PlannedStep {
                 at,
                 day: step.target().and_then(|target| target.range.day()),
-                locks: related.unwrap_or_default(),
+                locks,
                 is_kept,
                 step,
             });

@@ -11,22 +11,24 @@ use crate::service::{
 
 /// Repairs the inboxes in the scope. The caller must then start a run, which builds the filters.
 pub(crate) async fn repair(context: &Context) -> Result<()> {
-    let session = &mut context.database.connect().await?;
-    advisory_locks::acquire_run_lock(session).await?;
-    control_schema::restore(session, &context.stop).await?;
-    let observation = context.observe(session).await?;
+    let mut session = context.database.connect().await?;
+    advisory_locks::acquire_run_lock(&mut session).await?;
+    control_schema::restore(&mut session, &context.stop).await?;
+    let observation = context.observe(&mut session).await?;
     observation.require_inbox(&context.scope)?;
+
     // Record any period in which duplicates were possible, before the repair removes the evidence.
-    record::observation(session, context, &observation).await?;
+    record::observation(&mut session, context, &observation).await?;
     for inbox in &observation.inboxes {
         let name = inbox.name();
         if inbox.parent.is_guarded() {
-            let result = steps::apply(session, &Action::RepairGuard, inbox).await;
-            result.map_err(|error| error.context(format!("repair the guard of {name}")))?;
-            steps::request_filter(session, name).await?;
+            steps::apply(&mut session, &Action::RepairGuard, inbox)
+                .await
+                .map_err(|error| error.context(format!("repair the guard of {name}")))?;
+            steps::request_filter(&mut session, name).await?;
         }
         let event = context.event(Some(name), format!("repair {name}"));
-        store::write(session, vec![event]).await?;
+        store::write(&mut session, vec![event]).await?;
     }
     Ok(())
 }

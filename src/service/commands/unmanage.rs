@@ -5,7 +5,7 @@ use crate::service::{
     error::{Error, Result},
     inbox::QualifiedName,
     postgres::{
-        advisory_locks, catalog,
+        Session, Sql, advisory_locks, catalog,
         ddl::comments,
         store::{self, inboxes},
     },
@@ -14,35 +14,47 @@ use crate::service::{
 
 /// Removes inboxd's comments and its record of the inbox, even if the table is gone.
 pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
-    let session = &mut context.database.connect().await?;
-    advisory_locks::acquire_run_lock(session).await?;
-    let unregister = |name| {
-        let event = context.event(Some(name), format!("unmanage {name}"));
-        vec![inboxes::delete(name), event]
-    };
-    let observation = context.observe(session).await?;
+    let mut session = context.database.connect().await?;
+    advisory_locks::acquire_run_lock(&mut session).await?;
+    let observation = context.observe(&mut session).await?;
+
     if let Some(name) = &context.scope.only
         && !observation.unusable_tables.is_empty()
-        && !catalog::find_table(session, name)
-            .await?
-            .is_some_and(|table| table.is_managed())
+        && !has_our_comments(&mut session, name).await?
     {
-        store::write(session, unregister(name)).await?;
+        store::write(&mut session, unregister(context, name)).await?;
         return Ok(name.clone());
     }
 
     let inbox = observation.only_inbox(&context.scope)?;
     if let Some(held) = inbox.partitions.iter().find(|day| day.is_held()) {
-        let text = format!(
+        return Err(Error::invalid(format!(
             "{} is on hold: end that with `inboxd release` first",
             held.name
-        );
-        return Err(Error::invalid(text));
+        )));
     }
-    let ours = inbox.partitions.iter().filter(|day| day.marker.is_some());
-    let mut statements = Vec::from_iter(ours.map(|day| comments::unmark(&day.name)));
+
+    let mut statements: Vec<Sql> = inbox
+        .partitions
+        .iter()
+        .filter(|day| day.marker.is_some())
+        .map(|day| comments::unmark(&day.name))
+        .collect();
     statements.push(comments::remove_policy(&inbox.parent));
-    statements.extend(unregister(inbox.name()));
+    statements.extend(unregister(context, inbox.name()));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(inbox.name().clone())
+}
+
+async fn has_our_comments(session: &mut Session, name: &QualifiedName) -> Result<bool> {
+    let table = catalog::find_table(session, name).await?;
+    Ok(table.is_some_and(|table| table.is_managed()))
+}
+
+/// The statements that delete the inbox from the schema `inboxd`, and record that in the history.
+fn unregister(context: &Context, name: &QualifiedName) -> Vec<Sql> {
+    vec![
+        inboxes::delete(name),
+        context.event(Some(name), format!("unmanage {name}")),
+    ]
 }

@@ -64,10 +64,9 @@ impl fmt::Display for Cron {
 }
 
 fn with_seconds(pattern: &str) -> String {
-    let prefix = if pattern.split_whitespace().count() == 5 {
-        "0 "
+    if pattern.split_whitespace().count() == 5 {
+        format!("0 {pattern}")
     } else {
-        ""
-    };
-    format!("{prefix}{pattern}")
+        pattern.to_owned()
+    }
 }

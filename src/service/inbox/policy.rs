@@ -109,9 +109,8 @@ impl Policy {
     /// The settings that are out of range, each with its accepted range.
     pub(crate) fn out_of_range(&self) -> Vec<(&'static str, &'static str)> {
         let mut problems = Vec::new();
-        if self
-            .retention
-            .is_some_and(|retention| !(DAY..=3660 * DAY).contains(&retention))
+        if let Some(retention) = self.retention
+            && !(DAY..=3660 * DAY).contains(&retention)
         {
             problems.push(("retention", "use 1d to 3660d"));
         }

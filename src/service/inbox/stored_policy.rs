@@ -94,8 +94,8 @@ impl StoredPolicy {
     /// Builds the column comment: the user's lines of the `present` comment, then the policy.
     pub(crate) fn to_comment(&self, present: Option<&str>) -> String {
         let ours = marker::encode(self);
-        [marker::users_lines(present), vec![&ours]]
-            .concat()
-            .join("\n")
+        let mut lines = marker::users_lines(present);
+        lines.push(&ours);
+        lines.join("\n")
     }
 }

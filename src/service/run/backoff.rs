@@ -37,21 +37,25 @@ pub(crate) fn after_failure(
     last_run: &[StepRecord],
     now: DateTime<Utc>,
 ) -> Option<Retry> {
+    let was_costly = match error.kind {
+        ErrorKind::Busy => took >= LONG_ATTEMPT,
+        ErrorKind::InvalidData => true,
+        _ => kind.reads_whole_days,
+    };
+    if !was_costly {
+        return None;
+    }
+
     let longest = if kind.reads_whole_days {
         LONGEST_PAUSE
     } else {
         LONGEST_URGENT_PAUSE
     };
-    let is_costly = match error.kind {
-        ErrorKind::Busy => took >= LONG_ATTEMPT,
-        ErrorKind::InvalidData => true,
-        _ => kind.reads_whole_days,
-    };
-    let earlier = find(step, last_run).map_or(0, |(_, retry)| retry.failures);
-    let pause = (FIRST_PAUSE * 2_i32.pow(earlier.min(10))).min(longest);
-    is_costly.then(|| Retry {
-        failures: earlier.saturating_add(1),
-        at: now + pause,
+    let earlier_failures = find(step, last_run).map_or(0, |(_, retry)| retry.failures);
+    let pause = FIRST_PAUSE * 2_i32.pow(earlier_failures.min(10));
+    Some(Retry {
+        failures: earlier_failures.saturating_add(1),
+        at: now + pause.min(longest),
     })
 }
 
@@ -67,7 +71,8 @@ pub(crate) fn postponed<'a>(
 }
 
 fn find<'a>(step: &Step, records: &'a [StepRecord]) -> Option<(&'a StepRecord, Retry)> {
-    let is_same = |other: &Step| other.inbox == step.inbox && other.action == step.action;
-    let mut same = records.iter().filter(|record| is_same(&record.step));
-    same.find_map(|record| Some((record, record.retry?)))
+    records
+        .iter()
+        .filter(|record| record.step.inbox == step.inbox && record.step.action == step.action)
+        .find_map(|record| Some((record, record.retry?)))
 }

@@ -8,15 +8,18 @@ use crate::service::{
     postgres::{Session, Store, advisory_locks, catalog},
 };
 
-/// Creates or upgrades the schema `inboxd`, but only if the database already has an inbox.
+/// Creates the schema `inboxd`, but only if the database already has an inbox.
 pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> Result<()> {
     match Store::open(session).await {
+        Ok(_) => return Ok(()),
         Err(error) if error.kind == ErrorKind::NotInitialized => {}
-        store => return store.map(drop),
+        Err(error) => return Err(error),
     }
+
     let tables = own_inboxes(session).await?;
     if !tables.is_empty() && advisory_locks::acquire_run_lock_unless(session, stop).await? {
-        Store::install(session, &Vec::from_iter(&tables)).await?;
+        let tables: Vec<&Parent> = tables.iter().collect();
+        Store::install(session, &tables).await?;
     }
     Ok(())
 }

@@ -62,9 +62,11 @@ impl Metadata {
             partitions: store.partitions().await?,
         };
         let wraparound = store.wraparound().await?;
+
         let mut names = scope.named_tables();
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
         let candidates = catalog::tables(session, &names).await?;
+
         // An undo may have removed an empty day between the two reads. That day is not lost.
         let mut guards = candidates.tables.iter().filter_map(Parent::guard_state);
         if guards.any(|guard| guard.is_pinned) {
@@ -101,6 +103,7 @@ impl Metadata {
             inboxes,
             unusable_tables,
         };
+
         let conditions = observation.conditions();
         for inbox in &mut observation.inboxes {
             inbox.stored.removed_until = plan::removed_until(inbox, conditions);
@@ -115,7 +118,8 @@ impl Metadata {
 impl Observation {
     /// The difference between the clocks of database and host, if it is beyond the tolerance.
     pub(crate) fn clock_difference(&self) -> Option<TimeDelta> {
-        Some((self.server.now - self.server.host_time).abs()).filter(|by| *by > CLOCK_TOLERANCE)
+        let difference = (self.server.now - self.server.host_time).abs();
+        (difference > CLOCK_TOLERANCE).then_some(difference)
     }
 
     pub(crate) fn conditions(&self) -> Conditions {
@@ -136,14 +140,16 @@ impl Observation {
     }
 
     pub(crate) fn advice(&self) -> Vec<Advice> {
+        let Some(wraparound) = self.wraparound else {
+            return Vec::new();
+        };
         // The days of a distributed inbox age with the transactions of other servers.
-        let local = self
+        let policies = self
             .inboxes
             .iter()
-            .filter(|one| !one.parent.is_distributed());
-        let policies = local.map(|inbox| (inbox.name(), inbox.policy()));
-        self.wraparound
-            .map_or(Vec::new(), |server| server.advise(policies))
+            .filter(|inbox| !inbox.parent.is_distributed())
+            .map(|inbox| (inbox.name(), inbox.policy()));
+        wraparound.advise(policies)
     }
 
     /// Fails if no inbox was observed within the scope.

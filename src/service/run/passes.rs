@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use chrono::{DateTime, Utc};
 
-use super::{Context, apply_settings, backoff, control_schema, record};
+use super::{Context, Observation, apply_settings, backoff, control_schema, record};
 use crate::service::{
-    error::{ErrorKind, Result},
+    error::{Error, ErrorKind, Result},
     inbox::Settings,
     inspect::Inbox,
     plan::{self, Phase, Step},
@@ -38,31 +38,33 @@ pub(crate) struct Run {
     pub(crate) id: i64,
     context: Context,
     session: Session,
-    steps: Vec<StepRecord>,
     started_by: StartedBy,
+    /// Each step of this run so far, with its outcome.
+    steps: Vec<StepRecord>,
+    /// The steps that have succeeded, for the run's event in the history.
     done: Vec<(Step, History)>,
     steps_of_last_run: Vec<StepRecord>,
 }
 
-/// Applies the steps that are due, for all inboxes in the scope.
+/// Stores the configured settings and applies the steps that are due, for all inboxes in the scope.
 pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
-    Run::begin(context, StartedBy::Operator)
-        .await?
-        .finish()
-        .await
+    let run = Run::begin(context, StartedBy::Operator).await?;
+    run.finish().await
 }
 
 /// Applies the steps that are due as [`run`] does, but stores none of this process's settings.
 pub(crate) async fn run_after_repair(context: &Context) -> Result<RunRecord> {
-    Run::begin(context, StartedBy::Repair).await?.finish().await
+    let run = Run::begin(context, StartedBy::Repair).await?;
+    run.finish().await
 }
 
 impl Run {
     pub(crate) async fn begin(context: &Context, started_by: StartedBy) -> Result<Self> {
         let mut session = context.database.connect().await?;
         control_schema::restore(&mut session, &context.stop).await?;
+        let id = Store::open(&mut session).await?.begin_run().await?;
         Ok(Self {
-            id: Store::open(&mut session).await?.begin_run().await?,
+            id,
             context: context.clone(),
             session,
             steps: Vec::new(),
@@ -74,17 +76,27 @@ impl Run {
 
     /// Applies the due steps and records the run. A failed step is recorded, not returned as `Err`.
     pub(crate) async fn finish(mut self) -> Result<RunRecord> {
-        let error = self.work().await.err();
-        let recorded = async {
-            if error.is_some() {
-                self.session = self.context.database.connect().await?;
-            }
-            self.record(record::of_run(self.id, &self.done)).await?;
-            let mut store = Store::open(&mut self.session).await?;
-            store.finish_run(self.id, &self.steps, error.as_ref()).await
+        let Err(error) = self.work().await else {
+            return self.record_end(None).await;
         };
-        let recorded = recorded.await;
-        error.map_or(recorded, Err)
+        if let Err(other) = self.record_failure(&error).await {
+            tracing::debug!(error = %other, "could not record the failed run");
+        }
+        Err(error)
+    }
+
+    /// Uses a new session, because the error may have broken the old one.
+    async fn record_failure(&mut self, error: &Error) -> Result<RunRecord> {
+        self.session = self.context.database.connect().await?;
+        self.record_end(Some(error)).await
+    }
+
+    async fn record_end(&mut self, error: Option<&Error>) -> Result<RunRecord> {
+        if let Some(event) = record::of_run(self.id, &self.done) {
+            self.record_event(event).await?;
+        }
+        let mut store = Store::open(&mut self.session).await?;
+        store.finish_run(self.id, &self.steps, error).await
     }
 
     async fn work(&mut self) -> Result<()> {
@@ -92,13 +104,16 @@ impl Run {
             return Ok(());
         }
         let mut store = Store::open(&mut self.session).await?;
-        self.steps_of_last_run = store.last_finished_run().await?.unwrap_or_default().steps;
+        if let Some(last_run) = store.last_finished_run().await? {
+            self.steps_of_last_run = last_run.steps;
+        }
+
         if self.started_by != StartedBy::Repair {
             self.apply_settings().await?;
         }
-        for pass in 0..MAX_PASSES {
+        for number in 1..=MAX_PASSES {
             let steps_before = self.steps.len();
-            self.pass(pass == 0).await?;
+            self.pass(number).await?;
             if self.steps.len() == steps_before {
                 break;
             }
@@ -122,36 +137,25 @@ impl Run {
     }
 
     /// Reads the database, plans, and applies the steps that have not already failed in this run.
-    ///
-    /// Only the first pass removes partitions, so a run never detaches one that it just attached.
-    async fn pass(&mut self, may_remove: bool) -> Result<()> {
+    async fn pass(&mut self, number: u32) -> Result<()> {
         let observation = self.context.observe(&mut self.session).await?;
         record::observation(&mut self.session, &self.context, &observation).await?;
 
-        let mut due = Vec::new();
-        for inbox in &observation.inboxes {
-            let steps = plan::plan(inbox, observation.conditions());
-            due.extend(steps.into_iter().map(|step| (inbox, step)));
-        }
-        due.sort_by_key(|(_, step)| step.phase);
-        for (inbox, step) in due {
-            let may_remove = may_remove && !apply_settings::is_pending(&self.context, inbox);
-            if step.phase == Phase::Remove && !may_remove {
+        for (inbox, step) in due_steps(&observation) {
+            if self.context.stop.is_cancelled() {
+                break;
+            }
+            if step.phase == Phase::Remove && !self.may_remove(inbox, number) {
                 continue;
             }
-            let follows_failure = |earlier: &StepRecord| {
-                earlier.error().is_some() && earlier.step.belongs_with(&step)
-            };
-            if self.context.stop.is_cancelled() || self.steps.iter().any(follows_failure) {
+            if find_failure(&self.steps, &step).is_some() {
                 continue;
             }
             if step.phase.waits_for_schedule() && self.started_by == StartedBy::Service {
                 // Repeat the last failure, so that its warning lasts until the next attempt.
-                let last = self
-                    .steps_of_last_run
-                    .iter()
-                    .find(|last| follows_failure(last));
-                self.steps.extend(last.cloned());
+                if let Some(failure) = find_failure(&self.steps_of_last_run, &step) {
+                    self.steps.push(failure.clone());
+                }
                 continue;
             }
             let record = self.take(step, inbox, observation.now).await?;
@@ -160,34 +164,42 @@ impl Run {
         Ok(())
     }
 
+    /// Only the first pass removes partitions, so a run never detaches one that it just attached.
+    fn may_remove(&self, inbox: &Inbox, pass: u32) -> bool {
+        pass == 1 && !apply_settings::is_pending(&self.context, inbox)
+    }
+
     /// Applies a step. A step in backoff returns its last failure, so health checks report it.
     async fn take(&mut self, step: Step, inbox: &Inbox, now: DateTime<Utc>) -> Result<StepRecord> {
-        let postponed = backoff::postponed(&step, &self.steps_of_last_run, now);
         let is_manual = matches!(self.started_by, StartedBy::Operator | StartedBy::Repair);
-        if let Some(record) = postponed
-            && !is_manual
+        if !is_manual && let Some(record) = backoff::postponed(&step, &self.steps_of_last_run, now)
         {
             return Ok(record.clone());
         }
-        let (start, kind) = (Instant::now(), steps::kind(&step.action, inbox));
-        let (outcome, retry) = match steps::apply(&mut self.session, &step.action, inbox).await {
+
+        let kind = steps::kind(&step.action, inbox);
+        let start = Instant::now();
+        let mut retry = None;
+        let outcome = match steps::apply(&mut self.session, &step.action, inbox).await {
             Ok(()) => {
-                tracing::debug!(reason = step.reason, "{step}");
-                self.record(record::of_step(&step, kind.history)).await?;
-                self.done.push((step.clone(), kind.history));
-                (StepOutcome::Done, None)
+                self.record_success(&step, kind.history).await?;
+                StepOutcome::Done
             }
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error.context(step)),
-            Err(error) if error.kind == ErrorKind::UnfinishedWork => {
-                (StepOutcome::Kept(error), None)
-            }
+            Err(error) if error.kind == ErrorKind::UnfinishedWork => StepOutcome::Kept(error),
             Err(error) => {
                 tracing::debug!(%error, "could not {step}");
+                let took = start.elapsed();
                 let now = catalog::server_state(&mut self.session).await?.now;
-                let last_run = &self.steps_of_last_run;
-                let retry =
-                    backoff::after_failure(&step, &kind, &error, start.elapsed(), last_run, now);
-                (StepOutcome::Failed(error), retry)
+                retry = backoff::after_failure(
+                    &step,
+                    &kind,
+                    &error,
+                    took,
+                    &self.steps_of_last_run,
+                    now,
+                );
+                StepOutcome::Failed(error)
             }
         };
         Ok(StepRecord {
@@ -197,12 +209,39 @@ impl Run {
         })
     }
 
-    async fn record(&mut self, event: Option<Event>) -> Result<()> {
-        let Some(event) = event else { return Ok(()) };
+    async fn record_success(&mut self, step: &Step, history: History) -> Result<()> {
+        tracing::debug!(reason = step.reason, "{step}");
+        if let Some(event) = record::of_step(step, history) {
+            self.record_event(event).await?;
+        }
+        self.done.push((step.clone(), history));
+        Ok(())
+    }
+
+    async fn record_event(&mut self, event: Event) -> Result<()> {
         let event = Event {
             run: Some(self.id),
             ..event.by(&self.context.audit)
         };
         store::write(&mut self.session, vec![event.insert()]).await
     }
+}
+
+/// The steps of all inboxes, the most urgent first.
+fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
+    let mut due = Vec::new();
+    for inbox in &observation.inboxes {
+        for step in plan::plan(inbox, observation.conditions()) {
+            due.push((inbox, step));
+        }
+    }
+    due.sort_by_key(|(_, step)| step.phase);
+    due
+}
+
+/// Finds a failed step of the same change, such as the detach before a drop.
+fn find_failure<'a>(records: &'a [StepRecord], step: &Step) -> Option<&'a StepRecord> {
+    records
+        .iter()
+        .find(|record| record.error().is_some() && record.step.belongs_with(step))
 }

@@ -9,7 +9,7 @@ use crate::service::{
     history::exposures,
     plan::Step,
     postgres::{
-        Event, EventKind, History, Session, Store,
+        Event, EventKind, History, Session, Sql, Store,
         store::{events, inboxes, partitions},
     },
 };
@@ -27,26 +27,37 @@ pub(crate) fn of_step(step: &Step, history: History) -> Option<Event> {
 
 /// The history event that sums up a run, as in `Run 7: created …`. `None` if it did nothing.
 pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<Event> {
-    let mut by_verb = Vec::<(&str, Vec<&String>)>::new();
+    let (first_step, _) = done.first()?;
+    let summary = summarize(done).unwrap_or_else(|| first_step.to_string());
+    let inboxes: BTreeSet<_> = done.iter().map(|(step, _)| step.inbox.clone()).collect();
+
+    let mut event = Event::new(EventKind::Run, None, format!("Run {id}: {summary}"));
+    event.inboxes = inboxes.into_iter().collect();
+    Some(event)
+}
+
+/// Groups the tables by verb, as in `created a and b; dropped c`. `None` if no step has a verb.
+fn summarize(done: &[(Step, History)]) -> Option<String> {
+    let mut tables_by_verb: Vec<(&str, Vec<&String>)> = Vec::new();
     for (step, history) in done {
-        if let History::Summary(verb) = history {
-            match by_verb.iter_mut().find(|(known, _)| known == verb) {
-                Some((_, tables)) => tables.push(&step.table().name),
-                None => by_verb.push((verb, vec![&step.table().name])),
-            }
+        let History::Summary(verb) = history else {
+            continue;
+        };
+        let table = &step.table().name;
+        match tables_by_verb.iter_mut().find(|(known, _)| known == verb) {
+            Some((_, tables)) => tables.push(table),
+            None => tables_by_verb.push((verb, vec![table])),
         }
     }
-    let parts = by_verb
+    if tables_by_verb.is_empty() {
+        return None;
+    }
+
+    let parts: Vec<String> = tables_by_verb
         .iter()
-        .map(|(verb, tables)| format!("{verb} {}", format::list(tables)));
-    let text = parts
-        .reduce(|all, part| format!("{all}; {part}"))
-        .unwrap_or(done.first()?.0.to_string());
-    let mut event = Event::new(EventKind::Run, None, format!("Run {id}: {text}"));
-    event.inboxes = Vec::from_iter(BTreeSet::from_iter(
-        done.iter().map(|(step, _)| step.inbox.clone()),
-    ));
-    Some(event)
+        .map(|(verb, tables)| format!("{verb} {}", format::list(tables)))
+        .collect();
+    Some(parts.join("; "))
 }
 
 /// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates.
@@ -55,8 +66,31 @@ pub(crate) async fn observation(
     context: &Context,
     observation: &Observation,
 ) -> Result<()> {
-    let (now, conditions) = (observation.now, observation.conditions());
+    let tables: Vec<_> = observation
+        .inboxes
+        .iter()
+        .map(|inbox| &inbox.parent)
+        .collect();
+    let mut store = Store::open(session).await?;
+    store.write(statements(observation)).await?;
+    store.share_with(&tables).await?;
+
+    let mut exact_at = context.memory().exact_at.clone();
+    for (id, stored) in store.exact_times().await? {
+        let latest = exact_at.entry(id).or_insert(stored);
+        *latest = stored.max(*latest);
+    }
+    let now = observation.now;
+    exposures::find(&observation.inboxes, &exact_at, now)
+        .record(session)
+        .await
+}
+
+fn statements(observation: &Observation) -> Vec<Sql> {
+    let now = observation.now;
+    let conditions = observation.conditions();
     let mut statements = Vec::new();
+    let mut exact_inboxes = Vec::new();
     for inbox in &observation.inboxes {
         if !inbox.parent.has_unreadable_policy() {
             statements.push(inboxes::save(&inbox.stored));
@@ -65,32 +99,14 @@ pub(crate) async fn observation(
         if conditions.clocks_agree && !conditions.is_paused {
             statements.push(partitions::save(inbox, now));
         }
+        if inbox.exposure(now).is_none() {
+            exact_inboxes.push(inbox.stored.id);
+        }
     }
-    let exact = observation
-        .inboxes
-        .iter()
-        .filter(|inbox| inbox.exposure(now).is_none());
-    statements.push(inboxes::confirm_exact(
-        exact.map(|inbox| inbox.stored.id).collect(),
-        now,
-    ));
-    statements.extend(conditions.clocks_agree.then(events::prune));
-    let mut store = Store::open(session).await?;
-    store.write(statements).await?;
-    store
-        .share_with(&Vec::from_iter(
-            observation.inboxes.iter().map(|inbox| &inbox.parent),
-        ))
-        .await?;
 
-    let mut exact_at = context.memory().exact_at.clone();
-    for (id, stored) in store.exact_times().await? {
-        exact_at.insert(
-            id,
-            exact_at.get(&id).map_or(stored, |seen| stored.max(*seen)),
-        );
+    statements.push(inboxes::confirm_exact(exact_inboxes, now));
+    if conditions.clocks_agree {
+        statements.push(events::prune());
     }
-    exposures::find(&observation.inboxes, &exact_at, now)
-        .record(session)
-        .await
+    statements
 }
