@@ -84,7 +84,7 @@ class Server:
 
     programs = BIN  # the folder with PostgreSQL's programs
     program = None  # see `use_program`
-    baseline = None  # an earlier version, which keeps the database `baseline`
+    baseline = None  # another build of inboxd, which keeps the database `baseline`
 
     def __init__(self, folder, clock):
         self.folder, self.clock, self.process, self.user = folder, clock, None, {}

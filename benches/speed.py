@@ -241,7 +241,7 @@ def measure(options):
             comparison.fill()
             results[retention] = {
                 "messages": options.messages,
-                "base": "earlier version" if options.baseline else "ordinary table",
+                "base": "other build" if options.baseline else "ordinary table",
                 "loads": {load.name: comparison.compare(load) for load in comparison.loads},
                 "nights": [comparison.spend_night(run)
                            for run in range(0 if options.baseline else options.runs)]}

@@ -126,6 +126,6 @@ ORDINARY_V7 = NightlyDelete("ordinary_v7", "UUIDv7, nightly DELETE", ASCENDING)
 INBOXD_V7 = Inboxd("inboxd_v7", "UUIDv7, inboxd", ASCENDING)
 ORDINARY_TEXT = NightlyDelete("ordinary_text", "text key, nightly DELETE", TEXT)
 INBOXD_TEXT = Inboxd("guarded_text", "text key, inboxd", TEXT)
-BASELINE = Inboxd("guarded", "an earlier inboxd", database="baseline")
+BASELINE = Inboxd("guarded", "another build of inboxd", database="baseline")
 
 COMPARED = ORDINARY, SMALL_DELETES, PARTMAN, INBOXD, ORDINARY_V7, INBOXD_V7
