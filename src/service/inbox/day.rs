@@ -29,11 +29,11 @@ impl Day {
     /// Adds a number of days, which may be negative. Saturates instead of overflowing.
     pub(crate) fn plus(self, days: i64) -> Self {
         let distance = Days::new(days.unsigned_abs());
-        Self(if days < 0 {
-            self.0.checked_sub_days(distance).unwrap_or(NaiveDate::MIN)
+        if days < 0 {
+            Self(self.0.checked_sub_days(distance).unwrap_or(NaiveDate::MIN))
         } else {
-            self.0.checked_add_days(distance).unwrap_or(NaiveDate::MAX)
-        })
+            Self(self.0.checked_add_days(distance).unwrap_or(NaiveDate::MAX))
+        }
     }
 
     /// 00:00 UTC of this day, the inclusive lower bound of its partition.
@@ -51,6 +51,7 @@ impl Day {
         (self.start() - DateTime::UNIX_EPOCH).num_days()
     }
 
+    /// The day as it is written in the name of a partition: `2026_12_22`.
     pub(crate) fn underscored(self) -> String {
         self.0.format("%Y_%m_%d").to_string()
     }
@@ -66,11 +67,11 @@ impl FromStr for Day {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        NaiveDate::parse_from_str(text, "%Y-%m-%d")
-            .ok()
-            .map(Self)
-            .filter(|day| day.to_string() == text)
-            .ok_or("not a day; write it as YYYY-MM-DD")
+        match NaiveDate::parse_from_str(text, "%Y-%m-%d").map(Self) {
+            // chrono also accepts other spellings, such as `2026-1-1`.
+            Ok(day) if day.to_string() == text => Ok(day),
+            _ => Err("not a day; write it as YYYY-MM-DD"),
+        }
     }
 }
 

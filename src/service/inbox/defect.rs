@@ -1,6 +1,8 @@
 //! The defects that an inbox can have: the ways in which it differs from what inboxd would create.
 //! `inspect/defects.rs` finds them, and `health/remedies.rs` has the remedy for each.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use super::{Identifier, Key, PartitionBy, QualifiedName, SessionSetting, TableObject};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,14 +78,39 @@ pub(crate) enum Defect {
 }
 
 impl Defect {
+    /// Whether a duplicate can be accepted while the inbox has this defect.
     pub(crate) fn can_double_messages(&self) -> bool {
         match self {
-            Self::Guard(damage) => damage.can_double_messages(),
+            Self::Guard(defect) => defect.can_double_messages(),
+
             Self::MissingKey { .. }
             | Self::BeforeTriggers(_)
             | Self::Rules(_)
             | Self::TriggersOff(_) => true,
-            _ => false,
+
+            Self::NoTable
+            | Self::NotManaged
+            | Self::NewerVersion
+            | Self::OtherPartitionKey(_)
+            | Self::RenamedDayColumn(_)
+            | Self::UnknownKey
+            | Self::MissingChangeTrigger(_)
+            | Self::MissingCtidCheck
+            | Self::UnprotectedDays(_)
+            | Self::WrongIdentity(_)
+            | Self::UnreadablePolicy
+            | Self::OtherUniqueIndexes(_)
+            | Self::AfterTriggers(_)
+            | Self::DayConstraints(_)
+            | Self::UnmarkedDays(_)
+            | Self::ExhaustedSequences(_)
+            | Self::UnloggedDays(_)
+            | Self::ForcedRowSecurity
+            | Self::DefaultPartition(_)
+            | Self::OtherOwner { .. }
+            | Self::NoAccess(_)
+            | Self::ClosedDatabase(_)
+            | Self::HarmfulSetting(_) => false,
         }
     }
 }
@@ -111,10 +138,20 @@ pub(crate) enum GuardDefect {
 }
 
 impl GuardDefect {
-    /// Whether the defect lets duplicates in. A rename or a revoked privilege only makes inserts
-    /// fail.
+    /// Whether a duplicate can be accepted while the guard has this defect.
     pub(crate) fn can_double_messages(&self) -> bool {
-        !matches!(self, Self::Renamed | Self::Privileges)
+        match self {
+            Self::Triggers
+            | Self::Default
+            | Self::Function(_)
+            | Self::Sequence
+            | Self::Filter
+            | Self::UnknownRows
+            | Self::Bypassed => true,
+
+            // These only make inserts fail.
+            Self::Renamed | Self::Privileges => false,
+        }
     }
 }
 

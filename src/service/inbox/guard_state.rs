@@ -46,34 +46,13 @@ pub(crate) struct GuardState {
     pub(crate) old_transactions: Option<BTreeSet<String>>,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct OpenDays {
-    pub(crate) first_open: Day,
-    pub(crate) last_day: Day,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct Filter {
-    /// The suffix of the filter's table name, such as 3 for `inbox_filter_3`.
-    pub(crate) number: u32,
-    pub(crate) buckets: i64,
-    pub(crate) until: Day,
-    /// Each partition's `Relation::attachment` when the filter was built, to detect a re-attach.
-    pub(crate) attachments: Vec<String>,
-    /// The latest future day that had rows when the guard was last reset, as [`Day::number`], or 0.
-    pub(crate) latest_day: i64,
-}
-
 impl GuardState {
     /// A new guard that accepts rows for one day. It has no filter yet, so it searches all days.
     pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
             version: marker::VERSION,
             seed,
-            open: OpenDays {
-                first_open: day,
-                last_day: day,
-            },
+            open: OpenDays::only(day),
             closed_before: day,
             known_days: [day].into(),
             ..Self::default()
@@ -82,8 +61,8 @@ impl GuardState {
 
     /// When the partition with this range was closed to inserts. `None` while it can get rows.
     pub(crate) fn closed_at(&self, range: Range) -> Option<DateTime<Utc>> {
-        let mut closings = self.closings.iter();
-        closings
+        self.closings
+            .iter()
             .find(|(before, _)| range.ends_by(before.start()))
             .map(|(_, at)| *at)
     }
@@ -94,12 +73,22 @@ impl GuardState {
     /// day, a duplicate of one of its messages would be accepted.
     pub(crate) fn days_to_open(&self, attached: &BTreeSet<Day>, today: Day) -> OpenDays {
         let today = today.max(self.open.first_open);
-        let Some(last_day) = last_without_gap(attached, today, 1) else {
+        if !attached.contains(&today) {
             return self.open;
-        };
-        let first = last_without_gap(attached, today, -1).unwrap_or(today);
+        }
+
+        let mut first_open = today;
+        while first_open > self.open.first_open && attached.contains(&first_open.plus(-1)) {
+            first_open = first_open.plus(-1);
+        }
+
+        let mut last_day = today;
+        while attached.contains(&last_day.plus(1)) {
+            last_day = last_day.plus(1);
+        }
+
         OpenDays {
-            first_open: first.max(self.open.first_open),
+            first_open,
             last_day,
         }
     }
@@ -129,14 +118,19 @@ impl GuardState {
         self.closings.entry(filter.until).or_insert(now);
         self.closings
             .retain(|day, _| Bound::At(day.start()) > oldest);
-        (self.filter, self.is_filter_requested) = (Some(filter), false);
+
+        self.filter = Some(filter);
+        self.is_filter_requested = false;
     }
 
     /// Reopens the days from `day` on, which were closed too early because the clock was ahead.
     pub(crate) fn accept_from(&mut self, day: Day) {
         self.closed_before = self.closed_before.min(day);
-        if let Some((_, at)) = self.closings.split_off(&day).pop_first() {
-            self.closings.insert(day, at);
+
+        // The days before `day` stay closed, and keep the time at which that happened.
+        let undone = self.closings.split_off(&day);
+        if let Some((_, closed_at)) = undone.first_key_value() {
+            self.closings.insert(day, *closed_at);
         }
     }
 
@@ -144,24 +138,53 @@ impl GuardState {
     /// that moment. A filter cannot be kept if it covers that day.
     pub(crate) fn pin(&mut self, day: Day, attached: &BTreeSet<Day>) {
         self.accept_from(day);
-        (self.closed_before, self.open.first_open, self.open.last_day) = (day, day, day);
-        self.filter.take_if(|filter| filter.until > day);
+        self.closed_before = day;
+        self.open = OpenDays::only(day);
         self.accept_days(attached);
         self.is_pinned = true;
+
+        if self
+            .filter
+            .as_ref()
+            .is_some_and(|filter| filter.until > day)
+        {
+            self.filter = None;
+        }
     }
 }
 
+/// The days that take new rows, both inclusive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct OpenDays {
+    pub(crate) first_open: Day,
+    pub(crate) last_day: Day,
+}
+
 impl OpenDays {
+    fn only(day: Day) -> Self {
+        Self {
+            first_open: day,
+            last_day: day,
+        }
+    }
+
     /// The day that new rows get: today, clamped to the open days.
     pub(crate) fn current(self, today: Day) -> Day {
         today.max(self.first_open).min(self.last_day)
     }
 }
 
-/// Walks through consecutive `days` from `start`, forward (1) or back (-1), and returns the last.
-fn last_without_gap(days: &BTreeSet<Day>, start: Day, direction: i64) -> Option<Day> {
-    let walk = std::iter::successors(Some(start), |day| Some(day.plus(direction)));
-    walk.take_while(|day| days.contains(day)).last()
+/// A table with a hash of each key in the days before `until`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Filter {
+    /// The suffix of the filter's table name, such as 3 for `inbox_filter_3`.
+    pub(crate) number: u32,
+    pub(crate) buckets: i64,
+    pub(crate) until: Day,
+    /// Each partition's `Relation::attachment` when the filter was built, to detect a re-attach.
+    pub(crate) attachments: Vec<String>,
+    /// The latest future day that had rows when the guard was last reset, as [`Day::number`], or 0.
+    pub(crate) latest_day: i64,
 }
 
 impl Filter {

@@ -90,11 +90,17 @@ impl Inbox {
         &self.stored.policy
     }
 
+    /// The names of the inbox's existing objects, or else the names that they will get.
     pub(crate) fn object_names(&self) -> ObjectNames {
-        let mut prefix = self.name().clone();
-        prefix.schema.clone_from(&self.policy().partition_schema.0);
-        let existing = self.parent.objects.as_ref().map(|ours| ours.names.clone());
-        existing.unwrap_or(ObjectNames { prefix })
+        match &self.parent.objects {
+            Some(objects) => objects.names.clone(),
+            None => ObjectNames {
+                prefix: QualifiedName {
+                    schema: self.policy().partition_schema.0.clone(),
+                    name: self.name().name.clone(),
+                },
+            },
+        }
     }
 
     /// The guard's filter of key hashes. `None` if there is no guard, or it searches all days.
@@ -114,7 +120,7 @@ impl Inbox {
 
     pub(crate) fn guard_defects(&self) -> impl Iterator<Item = &GuardDefect> {
         self.defects.iter().filter_map(|defect| match defect {
-            Defect::Guard(damage) => Some(damage),
+            Defect::Guard(defect) => Some(defect),
             _ => None,
         })
     }
@@ -123,40 +129,55 @@ impl Inbox {
     /// trigger's function is damaged, and `None` if nothing is wrong.
     pub(crate) fn days_without_change_trigger(&self) -> Option<&[QualifiedName]> {
         self.defects.iter().find_map(|defect| match defect {
-            Defect::MissingChangeTrigger(days) => Some(&days[..]),
+            Defect::MissingChangeTrigger(days) => Some(days.as_slice()),
             _ => None,
         })
     }
 
     /// Why the inbox could accept a duplicate right now. `None` if it refuses all duplicates.
     pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
-        let defect = self.defects.iter().find(|one| one.can_double_messages());
-        let lost = self.lost(now).next().map(|day| match day.stage {
+        if let Some(defect) = self
+            .defects
+            .iter()
+            .find(|defect| defect.can_double_messages())
+        {
+            return Some(defect.to_string());
+        }
+
+        let day = self.lost(now).next()?;
+        Some(match day.stage {
             Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
-            _ => format!(
+            Stage::Attached | Stage::Gone => format!(
                 "{} was dropped or truncated. Unless it is restored, its messages count as new",
                 day.name
             ),
-        });
-        defect.map(ToString::to_string).or(lost)
+        })
     }
 
     /// Starts each partition's retention when it was closed to inserts. While inboxd is down, the
     /// last partition may get rows for weeks, and those must not expire early.
     pub(crate) fn apply_closings(&mut self) {
-        if self.partition_by == PartitionBy::InboxDay {
-            for day in &mut self.partitions {
-                let closed_at = self.guard.as_ref().and_then(|one| one.closed_at(day.range));
-                day.retained_from =
-                    closed_at.and_then(|at| day.range.to.max(Bound::At(at)).instant());
-            }
+        if self.partition_by != PartitionBy::InboxDay {
+            return;
+        }
+        for day in &mut self.partitions {
+            let closed_at = self
+                .guard
+                .as_ref()
+                .and_then(|guard| guard.closed_at(day.range));
+            day.retained_from = match (closed_at, day.range.to) {
+                (Some(closed_at), Bound::At(end)) => Some(closed_at.max(end)),
+                _ => None,
+            };
         }
     }
 
     /// Whether the column comment holds exactly this policy. A removal rechecks that under a lock.
     pub(crate) fn is_policy_stored(&self) -> bool {
-        let comment = self.parent.policy_comment.as_ref();
-        comment.is_some_and(|comment| comment.contains(&marker::encode(&self.stored)))
+        self.parent
+            .policy_comment
+            .as_ref()
+            .is_some_and(|comment| comment.contains(&marker::encode(&self.stored)))
     }
 
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Partition> {
@@ -165,6 +186,7 @@ impl Inbox {
             .filter(|partition| partition.stage == Stage::Attached)
     }
 
+    /// Whether inserts have reached this partition, so that it may have rows.
     pub(crate) fn has_begun(&self, day: &Partition, now: DateTime<Utc>) -> bool {
         day.range.from <= Bound::At(self.insert_time(now))
     }
@@ -173,10 +195,12 @@ impl Inbox {
     /// acknowledged that.
     pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
         let is_lost = match day.stage {
-            Stage::Attached => day.marker.as_ref().is_some_and(|marker| marker.is_damaged),
+            Stage::Attached => day.is_damaged(),
             // An undo detaches a day only after it has moved all rows out of it.
-            _ if self.is_pinned() && day.is_removing() => false,
-            _ => self.has_begun(day, now),
+            Stage::Detaching(_) | Stage::Detached(_) if self.is_pinned() && day.is_removing() => {
+                false
+            }
+            Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => self.has_begun(day, now),
         };
         is_lost && self.policy().retains(day, now)
     }
@@ -192,14 +216,19 @@ impl Inbox {
         if self.is_pinned() {
             return None;
         }
+
         let mut end = Bound::At(self.insert_time(now));
         for partition in self.attached() {
             if partition.range.from <= end {
                 end = end.max(partition.range.to);
             }
         }
-        let last = self.last_open_day().map(|day| Bound::At(day.end()));
-        end.min(last.unwrap_or(end)).max(Bound::At(now)).instant()
+
+        // A partition is of no use until the guard has opened its day.
+        if let Some(last_day) = self.last_open_day() {
+            end = end.min(Bound::At(last_day.end()));
+        }
+        end.max(Bound::At(now)).instant()
     }
 
     /// Whether a message that is inserted now has a partition to go to.
@@ -212,9 +241,10 @@ impl Inbox {
 
     /// A time within the partition that a message inserted at `now` goes to.
     pub(crate) fn insert_time(&self, now: DateTime<Utc>) -> DateTime<Utc> {
-        self.guard.as_ref().map_or(now, |guard| {
-            guard.open.current(Day::containing(now)).start()
-        })
+        match &self.guard {
+            Some(guard) => guard.open.current(Day::containing(now)).start(),
+            None => now,
+        }
     }
 
     /// Builds an inbox with a stored policy and partitions for these days, for unit tests.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{Column, Identifier, Index, Parent, PartitionBy, Relation};
+use crate::service::format;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Key {
@@ -12,67 +13,91 @@ pub(crate) struct Key {
 impl Key {
     /// Looks up the named columns. `None` if there are no names, or if the table lacks a column.
     pub(crate) fn new(table: &Parent, names: &[Identifier]) -> Option<Self> {
-        let found = names.iter().map(|name| table.column(name).cloned());
-        let columns = found.collect::<Option<Vec<_>>>()?;
-        (!columns.is_empty()).then_some(Self { columns })
+        if names.is_empty() {
+            return None;
+        }
+        let columns = names
+            .iter()
+            .map(|name| table.column(name).cloned())
+            .collect::<Option<_>>()?;
+        Some(Self { columns })
     }
 
-    /// Finds an inbox's key. It prefers the columns of the trigger `inboxd_key`, which follow
-    /// renames. In case that trigger was replaced, a partition must have a unique index on them.
+    /// Finds an inbox's key. `None` if the table is no inbox, or the key's columns are gone.
     pub(crate) fn of(table: &Parent) -> Option<Self> {
         match table.partition_by()? {
-            PartitionBy::MessageId => Self::with_id(table),
-            PartitionBy::InboxDay => {
-                let of_trigger = Self::new(table, &table.key_trigger_columns);
-                let is_unique =
-                    |key: &Self| table.partitions.iter().any(|day| key.is_unique_in(day));
-                let stored = || Self::new(table, &table.stored_policy()?.key);
-                let unique = of_trigger.clone().filter(is_unique);
-                unique.or_else(stored).or(of_trigger)
-            }
+            PartitionBy::InboxDay => Self::of_guarded_inbox(table),
+            PartitionBy::MessageId => Self::of_uuid_inbox(table),
         }
     }
 
-    /// Finds a UUIDv7 inbox's key: the stored key if it still has an index, or else another unique
-    /// key. The id alone is the last resort: a key that is too narrow would skip new messages.
-    fn with_id(table: &Parent) -> Option<Self> {
-        let stored = table.stored_policy();
-        let stored = stored.and_then(|stored| Self::new(table, &stored.key));
-        let keys = Self::all_with_id(table);
-        let own = keys
-            .iter()
-            .find(|key| stored.as_ref().is_some_and(|stored| stored.is_same(key)));
-        own.or(keys.first())
-            .cloned()
-            .or(stored)
-            .or_else(|| Self::new(table, table.range_column.as_slice()))
+    /// Prefers the columns of the trigger `inboxd_key` to the stored names, because they follow
+    /// renames. Somebody may have replaced that trigger, so a partition's index must confirm it.
+    fn of_guarded_inbox(table: &Parent) -> Option<Self> {
+        let of_trigger = Self::new(table, &table.key_trigger_columns);
+        if let Some(key) = &of_trigger
+            && table.partitions.iter().any(|day| key.is_unique_in(day))
+        {
+            return of_trigger;
+        }
+        Self::stored(table).or(of_trigger)
+    }
+
+    /// Prefers the stored key if it still has an index, and then any other unique key. The id alone
+    /// is the last resort, because a key that is too narrow would skip new messages.
+    fn of_uuid_inbox(table: &Parent) -> Option<Self> {
+        let stored = Self::stored(table);
+        let indexed = Self::all_with_id(table);
+
+        if let Some(stored) = &stored
+            && let Some(key) = indexed.iter().find(|key| key.is_same(stored))
+        {
+            return Some(key.clone());
+        }
+        if let Some(shortest) = indexed.first() {
+            return Some(shortest.clone());
+        }
+        stored.or_else(|| Self::new(table, table.range_column.as_slice()))
+    }
+
+    /// The key whose column names are stored with the policy.
+    fn stored(table: &Parent) -> Option<Self> {
+        Self::new(table, &table.stored_policy()?.key)
     }
 
     /// The unique keys that contain the UUIDv7 column, the shortest first. They come from the
     /// parent's indexes if it has any, or else from those of the partitions.
     pub(crate) fn all_with_id(table: &Parent) -> Vec<Self> {
-        let has_id = |index: &&Index| {
-            index.is_plain()
-                && table
-                    .range_column
-                    .iter()
-                    .all(|id| index.columns.contains(id))
-        };
-        let mut indexes = Vec::from_iter(table.unique_indexes.iter().filter(has_id));
+        let id = table.range_column.as_ref();
+        let is_key_with_id =
+            |index: &&Index| index.is_plain() && id.is_none_or(|id| index.columns.contains(id));
+
+        let mut indexes: Vec<_> = table.unique_indexes.iter().filter(is_key_with_id).collect();
         if indexes.is_empty() {
-            let of_days = table.partitions.iter().flat_map(|day| &day.unique_indexes);
-            indexes.extend(of_days.filter(has_id));
+            indexes = table
+                .partitions
+                .iter()
+                .flat_map(|day| &day.unique_indexes)
+                .filter(is_key_with_id)
+                .collect();
         }
         indexes.sort_by_key(|index| (index.columns.len(), !index.is_primary));
-        let keys = indexes.iter().map(|index| Self::new(table, &index.columns));
-        keys.flatten().collect()
+
+        indexes
+            .iter()
+            .filter_map(|index| Self::new(table, &index.columns))
+            .collect()
     }
 
     /// The column that holds the UUIDv7: `message_id`, or else the key's last UUID column.
     pub(crate) fn id_column(&self) -> Option<Identifier> {
-        let uuids = self.columns.iter().filter(|column| column.is_uuid());
-        let id = uuids.max_by_key(|column| column.name.0 == "message_id")?;
-        Some(id.name.clone())
+        let uuids: Vec<_> = self
+            .columns
+            .iter()
+            .filter(|column| column.is_uuid())
+            .collect();
+        let named = uuids.iter().find(|column| column.name.0 == "message_id");
+        named.or(uuids.last()).map(|column| column.name.clone())
     }
 
     /// Whether two keys have the same columns, in any order.
@@ -81,13 +106,17 @@ impl Key {
     }
 
     pub(crate) fn names(&self) -> Vec<Identifier> {
-        Vec::from_iter(self.columns.iter().map(|column| column.name.clone()))
+        self.columns
+            .iter()
+            .map(|column| column.name.clone())
+            .collect()
     }
 
     pub(crate) fn is_nullable(&self) -> bool {
         self.columns.iter().any(|column| !column.is_not_null)
     }
 
+    /// Whether each column of the key is among `columns`.
     pub(crate) fn is_within(&self, columns: &[Identifier]) -> bool {
         self.columns
             .iter()
@@ -109,8 +138,11 @@ impl Key {
 
     /// Counts the unique indexes besides the key, in the partition that has the fewest.
     pub(crate) fn count_other_keys(&self, table: &Parent) -> usize {
-        let days = table.partitions.iter().filter(|day| !day.is_partitioned);
-        days.map(|day| self.other_indexes(day).count())
+        table
+            .partitions
+            .iter()
+            .filter(|day| !day.is_partitioned)
+            .map(|day| self.other_indexes(day).count())
             .min()
             .unwrap_or_default()
     }
@@ -129,6 +161,6 @@ impl Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&crate::service::format::tuple(&self.names()))
+        f.write_str(&format::tuple(&self.names()))
     }
 }

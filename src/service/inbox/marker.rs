@@ -24,27 +24,40 @@ pub(crate) fn encode(state: &impl Serialize) -> String {
 /// Parses inboxd's JSON from an SQL comment, which may also contain the user's own lines. `None` if
 /// the JSON is missing, is invalid, or was written by a newer inboxd.
 pub(crate) fn decode<T: DeserializeOwned>(comment: &str) -> Option<T> {
-    serde_json::from_str(json(comment).filter(|_| !is_newer(comment))?).ok()
+    if is_newer(comment) {
+        return None;
+    }
+    serde_json::from_str(json(comment)?).ok()
 }
 
+/// Whether an SQL comment has a line with inboxd's state, even one that cannot be parsed.
 pub(crate) fn has_state(comment: &str) -> bool {
     json(comment).is_some()
 }
 
 /// Whether the JSON in an SQL comment was written by a newer version of inboxd.
 pub(crate) fn is_newer(comment: &str) -> bool {
-    let state = json(comment).and_then(|json| serde_json::from_str::<Value>(json).ok());
-    state.is_some_and(|state| state["version"].as_u64() > Some(VERSION.into()))
+    version(comment).is_some_and(|version| version > u64::from(VERSION))
+}
+
+fn version(comment: &str) -> Option<u64> {
+    let state: Value = serde_json::from_str(json(comment)?).ok()?;
+    state["version"].as_u64()
 }
 
 fn json(comment: &str) -> Option<&str> {
-    let mut lines = comment.lines();
-    lines.find_map(|line| line.strip_prefix(MARKER)?.strip_prefix(':'))
+    comment
+        .lines()
+        .find_map(|line| line.strip_prefix(MARKER)?.strip_prefix(':'))
 }
 
+/// The lines of an SQL comment that inboxd did not write.
 pub(crate) fn users_lines(comment: Option<&str>) -> Vec<&str> {
-    let lines = comment.unwrap_or_default().lines();
-    lines.filter(|line| !line.starts_with(MARKER)).collect()
+    comment
+        .unwrap_or_default()
+        .lines()
+        .filter(|line| !line.starts_with(MARKER))
+        .collect()
 }
 
 /// The comment of a partition that inboxd has created or adopted.

@@ -51,25 +51,15 @@ pub(crate) struct Expiry {
     pub(crate) last_seen: DateTime<Utc>,
 }
 
-/// A partition as the last run recorded it in the table `inboxd.partitions`.
-#[derive(Debug, Clone, Deserialize, Serialize)]
-pub(crate) struct PartitionRow {
-    pub(crate) name: QualifiedName,
-    pub(crate) table_oid: u32,
-    pub(crate) range: Range,
-    pub(crate) expiry: Option<Expiry>,
-    pub(crate) is_removing: bool,
-}
-
 impl Partition {
+    /// An attached partition with inboxd's comment, as a run creates it.
     pub(crate) fn new(name: QualifiedName, range: Range) -> Self {
-        let marker = Some(PartitionMarker::default());
         Self {
             name,
             range,
             retained_from: range.to.instant(),
             stage: Stage::Attached,
-            marker,
+            marker: Some(PartitionMarker::default()),
             expiry: None,
             comment: None,
             oid: 0,
@@ -77,12 +67,18 @@ impl Partition {
         }
     }
 
+    /// A partition that an earlier run has seen, and whose table no longer exists.
     pub(crate) fn gone(name: QualifiedName, range: Range) -> Self {
         Self {
             stage: Stage::Gone,
             marker: None,
             ..Self::new(name, range)
         }
+    }
+
+    /// Whether the partition has lost rows, and no operator has acknowledged that.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.marker.as_ref().is_some_and(|marker| marker.is_damaged)
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -103,5 +99,26 @@ impl Partition {
             self.stage,
             Stage::Detaching(DetachedBy::Run) | Stage::Detached(DetachedBy::Run)
         )
+    }
+}
+
+/// A partition as the last run recorded it in the table `inboxd.partitions`.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct PartitionRow {
+    pub(crate) name: QualifiedName,
+    pub(crate) table_oid: u32,
+    pub(crate) range: Range,
+    pub(crate) expiry: Option<Expiry>,
+    pub(crate) is_removing: bool,
+}
+
+impl PartitionRow {
+    /// Who has detached the partition, if it turns out to be detached.
+    pub(crate) fn detached_by(&self) -> DetachedBy {
+        if self.is_removing {
+            DetachedBy::Run
+        } else {
+            DetachedBy::Person
+        }
     }
 }

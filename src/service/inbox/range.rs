@@ -6,6 +6,9 @@ use uuid::Uuid;
 
 use super::Day;
 
+/// The first 48 of a UUIDv7's 128 bits are the Unix time in milliseconds.
+const BITS_AFTER_TIME: u32 = 80;
+
 /// The lower or upper bound of a partition: `MINVALUE`, a point in time, or `MAXVALUE`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
@@ -33,15 +36,17 @@ impl Bound {
 
     /// Parses one value of a partition bound: a date, a UUIDv7, `MINVALUE` or `MAXVALUE`.
     fn parse(text: &str) -> Option<Self> {
-        let instant = match text.trim_matches('\'') {
-            "MINVALUE" | "-infinity" => return Some(Self::Min),
-            "MAXVALUE" | "infinity" => return Some(Self::Max),
+        match text.trim_matches('\'') {
+            "MINVALUE" | "-infinity" => Some(Self::Min),
+            "MAXVALUE" | "infinity" => Some(Self::Max),
             value => match Uuid::try_parse(value) {
-                Ok(id) => DateTime::from_timestamp_millis((id.as_u128() >> 80).try_into().ok()?)?,
-                Err(_) => value.parse::<Day>().ok()?.start(),
+                Ok(id) => time_of_uuid(id).map(Self::At),
+                Err(_) => {
+                    let day: Day = value.parse().ok()?;
+                    Some(Self::At(day.start()))
+                }
             },
-        };
-        Some(Self::At(instant))
+        }
     }
 }
 
@@ -90,19 +95,20 @@ impl Range {
 
     /// The first day of the range, or its last day if the range has no lower bound.
     pub(crate) fn day(self) -> Option<Day> {
-        let last = self.to.instant().map(|to| to - TimeDelta::microseconds(1));
-        self.from.instant().or(last).map(Day::containing)
+        match (self.from, self.to) {
+            (Bound::At(from), _) => Some(Day::containing(from)),
+            (_, Bound::At(to)) => Some(Day::containing(to - TimeDelta::microseconds(1))),
+            _ => None,
+        }
     }
 
     /// The days that the range covers. A range that lacks a bound counts as a single day.
     pub(crate) fn days(self) -> impl Iterator<Item = Day> {
-        let next = move |day: &Day| {
-            self.to
-                .instant()
-                .and(Some(day.plus(1)))
-                .filter(|day| self.contains(day.start()))
-        };
-        std::iter::successors(self.day(), next)
+        let has_end = self.to.instant().is_some();
+        std::iter::successors(self.day(), move |day| {
+            let next = day.plus(1);
+            (has_end && self.contains(next.start())).then_some(next)
+        })
     }
 
     /// Parses the output of `pg_get_expr(relpartbound, oid)`. `None` for a default partition.
@@ -122,10 +128,15 @@ impl From<Day> for Range {
     }
 }
 
-/// The lowest UUID for a point in time. A UUIDv7 begins with 48 bits of Unix time in milliseconds.
+/// The lowest UUIDv7 for a point in time.
 pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
     let milliseconds = u128::try_from(instant.timestamp_millis()).unwrap_or(0);
-    Uuid::from_u128(milliseconds << 80)
+    Uuid::from_u128(milliseconds << BITS_AFTER_TIME)
+}
+
+fn time_of_uuid(id: Uuid) -> Option<DateTime<Utc>> {
+    let milliseconds = i64::try_from(id.as_u128() >> BITS_AFTER_TIME).ok()?;
+    DateTime::from_timestamp_millis(milliseconds)
 }
 
 #[cfg(test)]

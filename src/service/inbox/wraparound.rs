@@ -42,8 +42,10 @@ impl Wraparound {
     /// The age of a day at its removal, if it is frozen `days_early` days before it begins. `None`
     /// if it stays below the limit, or is never removed.
     pub(crate) fn excess_age(self, policy: &Policy, days_early: u16) -> Option<i64> {
-        let kept = (policy.retention? + policy.removal_delay).as_secs();
-        let seconds = kept.cast_signed() + (i64::from(days_early) + 1) * DAY_SECONDS;
+        let kept = policy.retention? + policy.removal_delay;
+        let days_until_its_end = i64::from(days_early) + 1;
+        let seconds = days_until_its_end * DAY_SECONDS + kept.as_secs().cast_signed();
+
         let age = self.transactions_per_day.saturating_mul(seconds) / DAY_SECONDS;
         (age > self.max_age).then_some(age)
     }
@@ -53,16 +55,28 @@ impl Wraparound {
         self,
         inboxes: impl Iterator<Item = (&'a QualifiedName, &'a Policy)>,
     ) -> Vec<Advice> {
-        let aged = inboxes.filter_map(|(name, policy)| Some((name, self.excess_age(policy, 1)?)));
-        let (helped, others) = aged.partition(|(_, age)| *age <= HIGHEST_LIMIT);
-        let groups = [helped, others].into_iter();
-        groups.filter_map(|group| self.advice(group)).collect()
+        let mut helped = Vec::new();
+        let mut beyond_help = Vec::new();
+        for (name, policy) in inboxes {
+            match self.excess_age(policy, 1) {
+                Some(age) if age <= HIGHEST_LIMIT => helped.push((name, age)),
+                Some(age) => beyond_help.push((name, age)),
+                None => {}
+            }
+        }
+
+        [helped, beyond_help]
+            .iter()
+            .filter_map(|ages| self.advice(ages))
+            .collect()
     }
 
-    fn advice(self, ages: Vec<(&QualifiedName, i64)>) -> Option<Advice> {
-        let age = ages.iter().map(|(_, age)| *age).max()?;
-        let inboxes = Vec::from_iter(ages.into_iter().map(|(name, _)| name.clone()));
+    /// The advice for inboxes whose days reach these ages. `None` if there are no such inboxes.
+    fn advice(self, ages: &[(&QualifiedName, i64)]) -> Option<Advice> {
+        let age = ages.iter().map(|&(_, age)| age).max()?;
+        let inboxes: Vec<_> = ages.iter().map(|&(name, _)| name.clone()).collect();
         let value = (age <= HIGHEST_LIMIT).then(|| with_headroom(age).min(HIGHEST_LIMIT));
+
         let remedy = match value {
             Some(value) => format!(
                 "To avoid that, run `alter system set {SETTING} = {value}` and restart the server."
@@ -74,14 +88,15 @@ impl Wraparound {
             ),
         };
         let text = format!(
-            "The server's transactions of the last {} add up to about {} a day. If that rate lasts, \
-             the days of {} reach {SETTING} ({}) before their removal, and are vacuumed against \
-             wraparound. {remedy}",
+            "The server's transactions of the last {} add up to about {} a day. If that rate \
+             lasts, the days of {} reach {SETTING} ({}) before their removal, and are vacuumed \
+             against wraparound. {remedy}",
             format::rounded(TimeDelta::seconds(self.measured_seconds)),
             round_number(self.transactions_per_day),
             format::list(&inboxes),
             round_number(self.max_age),
         );
+
         Some(Advice {
             inboxes,
             setting: SETTING,

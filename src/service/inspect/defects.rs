@@ -3,204 +3,336 @@
 
 use std::collections::BTreeSet;
 
-use super::{Adjustment, access, adjustments, guard_defects};
+use super::{access, adjustments, guard_defects};
 use crate::service::inbox::{
-    Day, Defect, Key, Parent, PartitionBy, QualifiedName, Relation, StoredPolicy, TableObject,
-    Trigger, marker,
+    Defect, GuardState, Key, Parent, PartitionBy, QualifiedName, Relation, StoredPolicy,
+    TableObject, Trigger, marker,
 };
 
 /// Checks that a table is partitioned and keyed as an inbox must be, and returns its key.
 pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
-    let state = table
+    let guard_comment = table
         .guard_function()
         .and_then(|guard| guard.comment.as_deref());
-    if state.is_some_and(marker::is_newer) {
+    if guard_comment.is_some_and(marker::is_newer) {
         return Err(Defect::NewerVersion);
     }
+
     let Some(found) = table.partition_by() else {
-        return Err(match (table.guard_state(), &table.range_column) {
-            (Some(_), Some(column)) => Defect::RenamedDayColumn(column.clone()),
-            _ => Defect::OtherPartitionKey(wanted.unwrap_or_default()),
-        });
+        // Only a table that was partitioned by `inbox_day` has a guard.
+        if let Some(column) = &table.range_column
+            && table.guard_state().is_some()
+        {
+            return Err(Defect::RenamedDayColumn(column.clone()));
+        }
+        return Err(Defect::OtherPartitionKey(wanted.unwrap_or_default()));
     };
-    match wanted {
-        Some(wanted) if found != wanted => Err(Defect::OtherPartitionKey(wanted)),
-        _ => Key::of(table).ok_or(Defect::UnknownKey),
+    if let Some(wanted) = wanted
+        && wanted != found
+    {
+        return Err(Defect::OtherPartitionKey(wanted));
     }
+
+    Key::of(table).ok_or(Defect::UnknownKey)
 }
 
 /// Lists the defects of a table that has passed the basic checks in [`fit`].
 pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
-    let is_guarded = table.is_guarded();
-    let can_change_rows = |trigger: &Trigger| trigger.is_before() && trigger.is_for_each_row();
-    let before = |trigger: &Trigger| {
-        can_change_rows(trigger)
-            && (is_guarded && trigger.fires_for_moves() || trigger.is_on_insert())
-    };
-    let after =
-        |trigger: &Trigger| !can_change_rows(trigger) && is_guarded && trigger.fires_for_moves();
-    let is_unmarked = |day: &Relation| day.marker().is_none() && table.has_change_trigger(day);
-    let is_unlogged = |day: &Relation| day.is_unlogged && !day.is_adopted();
-    let closed_before = table.guard_state().map(|state| state.closed_before);
-
-    let found = [
+    let checks = [
         other_owner(table),
         missing_key(table, key),
-        guard_defects::days_without_change_trigger(table)
-            .filter(|_| table.takes_triggers())
-            .map(Defect::MissingChangeTrigger),
-        (table.takes_triggers() && !guard_defects::has_ctid_check(table))
-            .then_some(Defect::MissingCtidCheck),
-        days_to_adjust(table, |one| one.row_security == Some(true)).map(Defect::UnprotectedDays),
-        days_to_adjust(table, |one| one.replica_identity.is_some())
-            .filter(|_| !table.publications.is_empty())
-            .map(Defect::WrongIdentity),
-        table
-            .has_unreadable_policy()
-            .then_some(Defect::UnreadablePolicy),
-        other_unique_indexes(table, key, stored, closed_before),
-        users_triggers(table, before).map(Defect::BeforeTriggers),
-        users_triggers(table, after).map(Defect::AfterTriggers),
-        days_where(table, is_unmarked).map(Defect::UnmarkedDays),
-        non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences),
+        missing_change_trigger(table),
+        missing_ctid_check(table),
+        unprotected_days(table),
+        wrong_identity(table),
+        unreadable_policy(table),
+        other_unique_indexes(table, key, stored),
+        before_triggers(table),
+        after_triggers(table),
+        unmarked_days(table),
+        exhausted_sequences(table),
         rules(table),
-        day_constraints(table, closed_before),
-        days_where(table, is_unlogged).map(Defect::UnloggedDays),
-        (is_guarded && table.has_row_security && table.forces_row_security)
-            .then_some(Defect::ForcedRowSecurity),
-        table
-            .default_partition()
-            .map(|found| Defect::DefaultPartition(found.name.clone())),
+        day_constraints(table),
+        unlogged_days(table),
+        forced_row_security(table),
+        default_partition(table),
     ];
-    let mut defects = Vec::from_iter(found.into_iter().flatten());
+    let mut defects: Vec<_> = checks.into_iter().flatten().collect();
+
     // A change of owner also removes privileges. Report only the new owner, which is the cause.
-    if !matches!(defects[..], [Defect::OtherOwner { .. }, ..]) || table.owner_lacks_rights {
-        defects.extend(non_empty(access::missing(table, stored)).map(Defect::NoAccess));
-        let closed = Defect::ClosedDatabase(table.database.clone());
-        defects.extend(table.is_database_closed.then_some(closed));
-        for setting in access::harmful_settings(table, stored) {
-            defects.push(if setting.disables_triggers() {
-                Defect::TriggersOff(setting.clone())
-            } else {
-                Defect::HarmfulSetting(setting.clone())
-            });
-        }
+    if other_owner(table).is_none() || table.owner_lacks_rights {
+        defects.extend(access_defects(table, stored));
     }
-    if is_guarded {
-        defects.extend(
-            guard_defects::find(table, key)
-                .into_iter()
-                .map(Defect::Guard),
-        );
+
+    if table.is_guarded() {
+        for defect in guard_defects::find(table, key) {
+            defects.push(Defect::Guard(defect));
+        }
     }
     defects
 }
 
-fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
-    // An adopted table that is itself partitioned takes no new rows, and needs no unique index.
-    let needs_key = |day: &Relation| !(day.is_partitioned && day.is_adopted());
-    let days = days_where(table, |day| needs_key(day) && !key.is_unique_in(day))?;
-    Some(Defect::MissingKey {
-        key: key.clone(),
-        // A UUIDv7 inbox has its unique index on the parent, so the parent is reported.
-        tables: if table.is_guarded() {
-            days
-        } else {
-            vec![table.name.clone()]
-        },
-    })
-}
-
-fn other_unique_indexes(
-    table: &Parent,
-    key: &Key,
-    stored: &StoredPolicy,
-    closed_before: Option<Day>,
-) -> Option<Defect> {
-    let open = table.attached().filter(|day| is_open(day, closed_before));
-    let indexes = open.flat_map(|day| {
-        let added = key.other_indexes(day).skip(stored.other_keys);
-        added.chain(
-            day.unique_indexes
-                .iter()
-                .filter(|index| index.is_deferrable_or_exclusion),
-        )
-    });
-    let origins = BTreeSet::from_iter(indexes.map(|index| index.origin.clone()));
-    non_empty(origins).map(Defect::OtherUniqueIndexes)
-}
-
-fn rules(table: &Parent) -> Option<Defect> {
-    let of_days = table.attached().map(|day| (&day.name, &day.rules));
-    let all = of_days.chain([(&table.name, &table.rules)]);
-    let rules =
-        all.flat_map(|(table, names)| names.iter().map(|name| TableObject::new(table, name)));
-    non_empty(rules).map(Defect::Rules)
-}
-
-fn day_constraints(table: &Parent, closed_before: Option<Day>) -> Option<Defect> {
-    let mut found = Vec::new();
-    for day in table.attached().filter(|day| !day.is_adopted()) {
-        let matters = |constraint: &&TableObject| {
-            if constraint.table == day.name {
-                is_open(day, closed_before)
-            } else {
-                // Foreign keys to closed days matter too: the guard moves rows out of them.
-                table.is_guarded()
-            }
-        };
-        found.extend(day.constraints.iter().filter(matters).cloned());
-    }
-    non_empty(found).map(Defect::DayConstraints)
-}
-
-fn days_where(table: &Parent, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
-    let days = table.attached().filter(|day| matches(day));
-    non_empty(days.map(|day| day.name.clone()))
-}
-
-fn days_to_adjust(table: &Parent, matches: fn(&Adjustment) -> bool) -> Option<Vec<QualifiedName>> {
-    let adjustments = adjustments(table).into_iter().filter(matches);
-    non_empty(adjustments.map(|one| one.table))
-}
-
-fn is_open(day: &Relation, closed_before: Option<Day>) -> bool {
-    let range = day.range().zip(closed_before);
-    range.is_none_or(|(range, closed_before)| !range.ends_by(closed_before.start()))
-}
-
-fn users_triggers(table: &Parent, matters: impl Fn(&Trigger) -> bool) -> Option<Vec<TableObject>> {
-    let is_users = |trigger: &Trigger| {
-        !trigger.has_our_name() && table.stray_triggers().all(|ours| ours != trigger)
-    };
-    let days = table
-        .partitions
-        .iter()
-        .map(|day| (&day.name, &day.triggers));
-    let mut found = Vec::new();
-    for (name, triggers) in days.chain([(&table.name, &table.triggers)]) {
-        // A statement trigger on a partition does not fire for statements on the parent.
-        let fires = |one: &&Trigger| one.is_for_each_row() || *name == table.name;
-        let active = triggers.iter().filter(|one| one.is_enabled).filter(fires);
-        let harmful = active.filter(|trigger| is_users(trigger) && matters(trigger));
-        found.extend(harmful.map(|trigger| TableObject::new(name, &trigger.name)));
-    }
-    non_empty(found)
-}
-
 fn other_owner(table: &Parent) -> Option<Defect> {
-    let owner = table.owner.name.clone();
-    let relations = table.our_relations().filter(|found| found.owner != owner);
-    let relations = Vec::from_iter(relations.map(|found| found.name.clone()));
-    let functions = table.functions().filter(|found| found.owner != owner);
-    let functions = Vec::from_iter(functions.map(|found| found.name.clone()));
-    (!functions.is_empty() || !relations.is_empty()).then_some(Defect::OtherOwner {
-        owner,
+    let owner = &table.owner.name;
+    let relations: Vec<_> = table
+        .our_relations()
+        .filter(|relation| relation.owner != *owner)
+        .map(|relation| relation.name.clone())
+        .collect();
+    let functions: Vec<_> = table
+        .functions()
+        .filter(|function| function.owner != *owner)
+        .map(|function| function.name.clone())
+        .collect();
+
+    if relations.is_empty() && functions.is_empty() {
+        return None;
+    }
+    Some(Defect::OtherOwner {
+        owner: owner.clone(),
         relations,
         functions,
     })
 }
 
+fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
+    let days = days_where(table, |day| {
+        // An adopted table that is itself partitioned takes no new rows, and needs no unique index.
+        let is_exempt = day.is_partitioned && day.is_adopted();
+        !is_exempt && !key.is_unique_in(day)
+    })?;
+
+    // A UUIDv7 inbox has its unique index on the parent, so the parent is reported.
+    let tables = if table.is_guarded() {
+        days
+    } else {
+        vec![table.name.clone()]
+    };
+    Some(Defect::MissingKey {
+        key: key.clone(),
+        tables,
+    })
+}
+
+/// The defect lists no day if only the trigger's function is damaged.
+fn missing_change_trigger(table: &Parent) -> Option<Defect> {
+    if !table.takes_triggers() {
+        return None;
+    }
+
+    let days: Vec<_> = table
+        .partitions
+        .iter()
+        .filter(|day| day.is_marked() && !table.has_change_trigger(day))
+        .map(|day| day.name.clone())
+        .collect();
+    if days.is_empty() && guard_defects::has_change_function(table) {
+        return None;
+    }
+    Some(Defect::MissingChangeTrigger(days))
+}
+
+fn missing_ctid_check(table: &Parent) -> Option<Defect> {
+    let is_missing = table.takes_triggers() && !guard_defects::has_ctid_check(table);
+    is_missing.then_some(Defect::MissingCtidCheck)
+}
+
+fn unprotected_days(table: &Parent) -> Option<Defect> {
+    let days = adjustments(table)
+        .into_iter()
+        .filter(|adjustment| adjustment.row_security == Some(true))
+        .map(|adjustment| adjustment.table);
+    non_empty(days).map(Defect::UnprotectedDays)
+}
+
+/// The replica identity matters only to a table that is published.
+fn wrong_identity(table: &Parent) -> Option<Defect> {
+    if table.publications.is_empty() {
+        return None;
+    }
+    let tables = adjustments(table)
+        .into_iter()
+        .filter(|adjustment| adjustment.replica_identity.is_some())
+        .map(|adjustment| adjustment.table);
+    non_empty(tables).map(Defect::WrongIdentity)
+}
+
+fn unreadable_policy(table: &Parent) -> Option<Defect> {
+    table
+        .has_unreadable_policy()
+        .then_some(Defect::UnreadablePolicy)
+}
+
+/// Finds unique indexes that were added after the table became an inbox, and any deferrable or
+/// exclusion constraint. They matter only in days that still take rows.
+fn other_unique_indexes(table: &Parent, key: &Key, stored: &StoredPolicy) -> Option<Defect> {
+    let guard = table.guard_state();
+
+    // An index of the parent has a copy in each day, and is reported once.
+    let mut origins = BTreeSet::new();
+    for day in table.attached() {
+        if is_closed(day, guard.as_ref()) {
+            continue;
+        }
+        let added = key.other_indexes(day).skip(stored.other_keys);
+        let special = day
+            .unique_indexes
+            .iter()
+            .filter(|index| index.is_deferrable_or_exclusion);
+        origins.extend(added.chain(special).map(|index| index.origin.clone()));
+    }
+    non_empty(origins).map(Defect::OtherUniqueIndexes)
+}
+
+/// Finds the user's triggers that can change or drop a new row, or one that the guard moves.
+fn before_triggers(table: &Parent) -> Option<Defect> {
+    let triggers = users_triggers(table, |trigger| {
+        let sees_messages =
+            trigger.is_on_insert() || (table.is_guarded() && trigger.fires_for_moves());
+        can_change_rows(trigger) && sees_messages
+    });
+    triggers.map(Defect::BeforeTriggers)
+}
+
+/// Finds the user's other triggers that fire when the guard moves the stored row of a duplicate.
+fn after_triggers(table: &Parent) -> Option<Defect> {
+    let triggers = users_triggers(table, |trigger| {
+        !can_change_rows(trigger) && table.is_guarded() && trigger.fires_for_moves()
+    });
+    triggers.map(Defect::AfterTriggers)
+}
+
+/// Finds the days that have lost inboxd's comment. Their trigger shows that they once had it.
+fn unmarked_days(table: &Parent) -> Option<Defect> {
+    days_where(table, |day| {
+        day.marker().is_none() && table.has_change_trigger(day)
+    })
+    .map(Defect::UnmarkedDays)
+}
+
+fn exhausted_sequences(table: &Parent) -> Option<Defect> {
+    non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences)
+}
+
+fn rules(table: &Parent) -> Option<Defect> {
+    let mut rules = Vec::new();
+    for day in table.attached() {
+        for rule in &day.rules {
+            rules.push(TableObject::new(&day.name, rule));
+        }
+    }
+    for rule in &table.rules {
+        rules.push(TableObject::new(&table.name, rule));
+    }
+    non_empty(rules).map(Defect::Rules)
+}
+
+fn day_constraints(table: &Parent) -> Option<Defect> {
+    let guard = table.guard_state();
+
+    let mut constraints = Vec::new();
+    for day in table.attached().filter(|day| !day.is_adopted()) {
+        for constraint in &day.constraints {
+            let can_fail_inserts = if constraint.table == day.name {
+                !is_closed(day, guard.as_ref())
+            } else {
+                // Foreign keys to closed days matter too: the guard moves rows out of them.
+                table.is_guarded()
+            };
+            if can_fail_inserts {
+                constraints.push(constraint.clone());
+            }
+        }
+    }
+    non_empty(constraints).map(Defect::DayConstraints)
+}
+
+fn unlogged_days(table: &Parent) -> Option<Defect> {
+    days_where(table, |day| day.is_unlogged && !day.is_adopted()).map(Defect::UnloggedDays)
+}
+
+fn forced_row_security(table: &Parent) -> Option<Defect> {
+    let hides_rows = table.is_guarded() && table.has_row_security && table.forces_row_security;
+    hides_rows.then_some(Defect::ForcedRowSecurity)
+}
+
+fn default_partition(table: &Parent) -> Option<Defect> {
+    let partition = table.default_partition()?;
+    Some(Defect::DefaultPartition(partition.name.clone()))
+}
+
+/// Lists the defects of the roles and of the database, as opposed to those of the table.
+fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
+    let mut defects = Vec::new();
+
+    let missing = access::missing(table, stored);
+    if !missing.is_empty() {
+        defects.push(Defect::NoAccess(missing));
+    }
+    if table.is_database_closed {
+        defects.push(Defect::ClosedDatabase(table.database.clone()));
+    }
+
+    for setting in access::harmful_settings(table, stored) {
+        if setting.disables_triggers() {
+            defects.push(Defect::TriggersOff(setting.clone()));
+        } else {
+            defects.push(Defect::HarmfulSetting(setting.clone()));
+        }
+    }
+    defects
+}
+
+/// The enabled triggers that match, and that are not inboxd's. `None` if there are none.
+fn users_triggers(table: &Parent, matches: impl Fn(&Trigger) -> bool) -> Option<Vec<TableObject>> {
+    let mut candidates = Vec::new();
+    for day in &table.partitions {
+        // A statement trigger on a partition does not fire for statements on the parent.
+        for trigger in day
+            .triggers
+            .iter()
+            .filter(|trigger| trigger.is_for_each_row())
+        {
+            candidates.push((&day.name, trigger));
+        }
+    }
+    for trigger in &table.triggers {
+        candidates.push((&table.name, trigger));
+    }
+
+    let triggers = candidates
+        .into_iter()
+        .filter(|(_, trigger)| trigger.is_enabled && !is_ours(table, trigger) && matches(trigger))
+        .map(|(table, trigger)| TableObject::new(table, &trigger.name));
+    non_empty(triggers)
+}
+
+fn is_ours(table: &Parent, trigger: &Trigger) -> bool {
+    trigger.has_our_name() || table.stray_triggers().any(|renamed| renamed == trigger)
+}
+
+fn can_change_rows(trigger: &Trigger) -> bool {
+    trigger.is_before() && trigger.is_for_each_row()
+}
+
+/// The attached partitions that match. `None` if there are none.
+fn days_where(table: &Parent, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
+    let days = table
+        .attached()
+        .filter(|day| matches(day))
+        .map(|day| day.name.clone());
+    non_empty(days)
+}
+
+/// Whether the guard refuses new rows for this partition.
+fn is_closed(day: &Relation, guard: Option<&GuardState>) -> bool {
+    match (day.range(), guard) {
+        (Some(range), Some(guard)) => range.ends_by(guard.closed_before.start()),
+        _ => false,
+    }
+}
+
 fn non_empty<T>(items: impl IntoIterator<Item = T>) -> Option<Vec<T>> {
-    Some(Vec::from_iter(items)).filter(|items| !items.is_empty())
+    let items: Vec<T> = items.into_iter().collect();
+    if items.is_empty() { None } else { Some(items) }
 }

@@ -6,8 +6,11 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::{Defect, Inbox, Parent, Publication, Relation, access, defects, fit};
-use crate::service::inbox::{Partition, PartitionRow, Policy, QualifiedName, Stage, StoredPolicy};
+use super::{access, defects, fit, partitions};
+use crate::service::inbox::{
+    Defect, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation, Stage,
+    StoredPolicy,
+};
 
 /// The catalog facts about all tables that are inboxes, or are expected to be.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -195,7 +198,7 @@ fn assemble(
         .map(|day| day.name.clone())
         .collect();
     let mut inbox = Inbox {
-        partitions: Partition::list(&table, detached, seen),
+        partitions: partitions::list(&table, detached, seen),
         abandoned_days,
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),

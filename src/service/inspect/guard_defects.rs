@@ -5,8 +5,8 @@ use sha2::{Digest, Sha256};
 use crate::service::{
     format,
     inbox::{
-        BYPASSED, GuardDefect, GuardState, Key, OpenDays, OwnObjects, Parent, PartitionMarker,
-        QualifiedName, Relation, Trigger,
+        BYPASSED, Filter, GuardDefect, GuardState, Key, ObjectNames, OpenDays, OwnObjects, Parent,
+        PartitionMarker, QualifiedName, Relation, Trigger,
     },
 };
 
@@ -37,134 +37,165 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
         ];
     };
     let names = &objects.names;
-    let function = |name: QualifiedName, checksum: &str, attributes| {
-        let is_intact = has_function(objects, &name, checksum, attributes);
-        (is_intact, GuardDefect::Function(name))
-    };
-    let signature = guard_signature(table, key, &names.prefix.schema);
-    let filter = state
-        .filter
-        .as_ref()
-        .filter(|one| !one.is_restored(&table.partitions));
-    let is_missed = |day| filter.is_some_and(|filter| filter.misses(day));
 
-    let has_triggers = has_guard_trigger(table, objects) && has_all_triggers(table, objects, key);
-
-    let comparisons = [
-        (has_triggers, GuardDefect::Triggers),
-        (
-            table.default_function() == Some(names.day_function()),
-            GuardDefect::Default,
-        ),
-        function(names.guard(), &state.checksum, OF_GUARD),
-        function(names.day_function(), &day_checksum(state.open), OF_DAY),
-        (state.signature == signature, GuardDefect::Renamed),
-        (has_privileges(objects), GuardDefect::Privileges),
-        (has_sequence(objects, &state), GuardDefect::Sequence),
-        (has_filter(objects, &state), GuardDefect::Filter),
-        (
-            !table.partitions.iter().any(is_missed),
-            GuardDefect::UnknownRows,
-        ),
-        (!is_bypassed(objects, &state), GuardDefect::Bypassed),
-        function(names.keep_key(), &body_checksum(KEEP_KEY), PLAIN),
-    ];
-    let differences = comparisons.into_iter().filter(|(is_same, _)| !is_same);
-    differences.map(|(_, defect)| defect).collect()
+    let mut defects = Vec::new();
+    if !has_triggers(table, names, key) {
+        defects.push(GuardDefect::Triggers);
+    }
+    if table.default_function() != Some(names.day_function()) {
+        defects.push(GuardDefect::Default);
+    }
+    if !has_function(objects, &names.guard(), &state.checksum, OF_GUARD) {
+        defects.push(GuardDefect::Function(names.guard()));
+    }
+    if !has_function(
+        objects,
+        &names.day_function(),
+        &day_checksum(state.open),
+        OF_DAY,
+    ) {
+        defects.push(GuardDefect::Function(names.day_function()));
+    }
+    if state.signature != guard_signature(table, key, &names.prefix.schema) {
+        defects.push(GuardDefect::Renamed);
+    }
+    if !has_privileges(objects) {
+        defects.push(GuardDefect::Privileges);
+    }
+    if !has_sequence(objects, &state) {
+        defects.push(GuardDefect::Sequence);
+    }
+    if let Some(filter) = &state.filter {
+        if !has_filter_table(objects, filter) {
+            defects.push(GuardDefect::Filter);
+        }
+        if has_unknown_rows(table, filter) {
+            defects.push(GuardDefect::UnknownRows);
+        }
+    }
+    if is_bypassed(objects, &state) {
+        defects.push(GuardDefect::Bypassed);
+    }
+    if !has_function(objects, &names.keep_key(), &body_checksum(KEEP_KEY), PLAIN) {
+        defects.push(GuardDefect::Function(names.keep_key()));
+    }
+    defects
 }
 
-fn has_function(ours: &OwnObjects, name: &QualifiedName, checksum: &str, attributes: &str) -> bool {
-    let found = ours.function(name);
-    found.is_some_and(|found| found.checksum == checksum && found.attributes == attributes)
+fn has_function(
+    objects: &OwnObjects,
+    name: &QualifiedName,
+    checksum: &str,
+    attributes: &str,
+) -> bool {
+    objects
+        .function(name)
+        .is_some_and(|function| function.checksum == checksum && function.attributes == attributes)
 }
 
-/// Whether the guard's insert trigger exists, and is enabled on the parent and on all partitions.
-fn has_guard_trigger(table: &Parent, objects: &OwnObjects) -> bool {
-    let is_guard = |trigger: &&Trigger| trigger.function == objects.names.guard();
-    let copies = table.partitions.iter().flat_map(|day| &day.triggers);
-    let mut all = table.triggers.iter().chain(copies).filter(is_guard);
-    table.triggers.iter().any(|trigger| is_guard(&trigger)) && all.all(|one| one.is_enabled)
-}
-
-fn has_all_triggers(table: &Parent, objects: &OwnObjects, key: &Key) -> bool {
-    let expected = Trigger::of_guard(&objects.names);
-    // A partition lists a cloned trigger only if it is enabled differently from the parent's.
-    let mut copies = table.partitions.iter().flat_map(|day| &day.triggers);
-    expected
+/// Whether the guard's triggers are as inboxd creates them, on the parent and on all partitions.
+fn has_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
+    let expected = Trigger::of_guard(names);
+    let is_parent_intact = expected
         .iter()
         .all(|trigger| table.triggers.contains(trigger))
         && table.key_trigger_columns == key.names()
-        && table.stray_triggers().next().is_none()
-        && copies.all(|copy| expected.iter().all(|ours| ours.name != copy.name))
+        && table.stray_triggers().next().is_none();
+
+    // A partition lists a cloned trigger only if it is enabled differently from the parent's.
+    let has_changed_clone = table
+        .partitions
+        .iter()
+        .flat_map(|day| &day.triggers)
+        .any(|clone| {
+            let is_disabled_guard = clone.function == names.guard() && !clone.is_enabled;
+            is_disabled_guard || expected.iter().any(|trigger| trigger.name == clone.name)
+        });
+
+    is_parent_intact && !has_changed_clone
 }
 
-/// Whether rows were inserted without the guard's check (see `sql/guard/report_bypass.sql`). The
-/// sequence stays at `BYPASSED` for a while after a repair, so that counts only with a filter.
+/// Whether all roles may call the default of `inbox_day`, and the owner may use the other objects.
+fn has_privileges(objects: &OwnObjects) -> bool {
+    let all_may_call_default = objects
+        .function(&objects.names.day_function())
+        .is_none_or(|function| function.all_may_execute);
+    let owner_may_execute = objects
+        .functions
+        .iter()
+        .all(|function| function.owner_may_execute);
+    let owner_lacks_rights = objects
+        .relations
+        .iter()
+        .any(|relation| relation.is_marked() && relation.owner_lacks_rights);
+
+    all_may_call_default && owner_may_execute && !owner_lacks_rights
+}
+
+/// Whether the sequence is defined as inboxd creates it, and has not been set back.
+fn has_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
+    let Some(sequence) = objects.relation(&objects.names.sequence()) else {
+        return false;
+    };
+    let lowest_value = state.filter.as_ref().map_or(0, |filter| filter.latest_day);
+
+    sequence.limits == Some([1, i64::MAX])
+        && !sequence.is_unlogged
+        && objects.latest_day.is_none_or(|value| value >= lowest_value)
+}
+
+fn has_filter_table(objects: &OwnObjects, filter: &Filter) -> bool {
+    let Some(table) = objects.relation(&objects.names.filter(filter.number)) else {
+        return false;
+    };
+    // A column that somebody has added does no harm.
+    let first_columns = table.typed_columns().take(FILTER_COLUMNS.len());
+
+    first_columns.eq(FILTER_COLUMNS)
+        && table.is_marked()
+        && table
+            .triggers
+            .contains(&Trigger::change_on_filter(&objects.names))
+        && !table.may_hide_or_add_rows
+        && table.marker().is_none_or(|marker| !marker.is_damaged)
+}
+
+/// Whether a closed day may have got rows that are not in the filter.
+fn has_unknown_rows(table: &Parent, filter: &Filter) -> bool {
+    !filter.is_restored(&table.partitions) && table.partitions.iter().any(|day| filter.misses(day))
+}
+
+/// Whether rows were inserted without the guard's check. `sql/guard/report_bypass.sql` records that
+/// in the sequence's comment and in its value.
 fn is_bypassed(objects: &OwnObjects, state: &GuardState) -> bool {
     let sequence = objects.relation(&objects.names.sequence());
-    sequence.and_then(Relation::marker) == Some(PartitionMarker::damaged())
-        || state.filter.is_some() && objects.latest_day == Some(BYPASSED.into())
-}
-
-fn has_privileges(objects: &OwnObjects) -> bool {
-    let day = objects.function(&objects.names.day_function());
-    let mut relations = objects.relations.iter().filter(|found| found.is_marked());
-    day.is_none_or(|day| day.all_may_execute)
-        && objects.functions.iter().all(|one| one.owner_may_execute)
-        && !relations.any(|found| found.owner_lacks_rights)
-}
-
-fn has_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
-    let needed = state.filter.as_ref().map_or(0, |filter| filter.latest_day);
-    let sequence = objects.relation(&objects.names.sequence());
-    sequence.is_some_and(|found| found.limits == Some([1, i64::MAX]) && !found.is_unlogged)
-        && objects.latest_day.is_none_or(|latest| latest >= needed)
-}
-
-fn has_filter(objects: &OwnObjects, state: &GuardState) -> bool {
-    let Some(filter) = &state.filter else {
+    if sequence.and_then(Relation::marker) == Some(PartitionMarker::damaged()) {
         return true;
-    };
-    let is_intact = |found: &Relation| {
-        let trigger = Trigger::change_on_filter(&objects.names);
-        found
-            .typed_columns()
-            .take(FILTER_COLUMNS.len())
-            .eq(FILTER_COLUMNS)
-            && found.is_marked()
-            && found.triggers.contains(&trigger)
-            && !found.may_hide_or_add_rows
-            && found.marker().is_none_or(|marker| !marker.is_damaged)
-    };
-    objects
-        .relation(&objects.names.filter(filter.number))
-        .is_some_and(is_intact)
+    }
+    // After a repair, the value stays at `BYPASSED` until the next filter is built.
+    state.filter.is_some() && objects.latest_day == Some(BYPASSED.into())
 }
 
-/// The partitions that lack the truncate trigger. `None` if all have it and its function is intact.
-pub(super) fn days_without_change_trigger(table: &Parent) -> Option<Vec<QualifiedName>> {
-    let is_intact = table.objects.as_ref().is_some_and(|ours| {
-        let checksum = body_checksum(NOTE_CHANGE);
-        has_function(ours, &ours.names.note_change(), &checksum, OF_NOTE_CHANGE)
-    });
-    let ours = table.partitions.iter().filter(|day| day.is_marked());
-    let days = Vec::from_iter(
-        ours.filter(|day| !table.has_change_trigger(day))
-            .map(|day| day.name.clone()),
-    );
-    (!is_intact || !days.is_empty()).then_some(days)
+/// Whether the function that records a truncated partition is intact.
+pub(super) fn has_change_function(table: &Parent) -> bool {
+    let Some(objects) = &table.objects else {
+        return false;
+    };
+    let name = objects.names.note_change();
+    has_function(objects, &name, &body_checksum(NOTE_CHANGE), OF_NOTE_CHANGE)
 }
 
+/// Whether the triggers that refuse a statement by `ctid` alone, and their function, are intact.
 pub(super) fn has_ctid_check(table: &Parent) -> bool {
-    table.objects.as_ref().is_some_and(|ours| {
-        let expected = Trigger::of_ctid_check(&ours.names);
-        has_function(
-            ours,
-            &ours.names.check_ctid(),
-            &body_checksum(CHECK_CTID),
-            PLAIN,
-        ) && expected.iter().all(|one| table.triggers.contains(one))
-    })
+    let Some(objects) = &table.objects else {
+        return false;
+    };
+    let name = objects.names.check_ctid();
+    let has_triggers = Trigger::of_ctid_check(&objects.names)
+        .iter()
+        .all(|trigger| table.triggers.contains(trigger));
+
+    has_triggers && has_function(objects, &name, &body_checksum(CHECK_CTID), PLAIN)
 }
 
 /// Whether the default of `inbox_day` allows a different range of days than the stored state.
@@ -188,16 +219,16 @@ pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String
 /// The SHA-256 of the last function body in an SQL script. The script must end with its `$tag$`.
 pub(crate) fn body_checksum(statement: &str) -> String {
     let quote = statement.lines().last().unwrap_or_default();
-    hex::encode(Sha256::digest(
-        statement.rsplit(quote).nth(1).unwrap_or_default(),
-    ))
+    let body = statement.rsplit(quote).nth(1).unwrap_or_default();
+    hex::encode(Sha256::digest(body))
 }
 
 /// The expected checksum of the `inbox_day` default function, in the form that PostgreSQL prints.
 fn day_checksum(open: OpenDays) -> String {
-    hex::encode(Sha256::digest(format!(
+    let body = format!(
         "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
          '{}'::date), '{}'::date)",
         open.first_open, open.last_day
-    )))
+    );
+    hex::encode(Sha256::digest(body))
 }

@@ -18,7 +18,7 @@ pub(crate) use self::{
         has_other_day_function,
     },
     privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
-    properties::{Adjustment, adjustments},
+    properties::adjustments,
     subscribers::{SubscriberRisk, publications_of, risky_publications},
 };
 // These types live in `inbox`. Import them from there.

@@ -1,85 +1,96 @@
 //! Lists an inbox's partitions by matching the catalog with the rows in `inboxd.partitions`. A row
 //! without a table reveals a partition that somebody has dropped.
 
-use super::{Parent, Relation};
-use crate::service::inbox::{DetachedBy, Expiry, Partition, PartitionRow, Range, Stage};
+use crate::service::inbox::{DetachedBy, Parent, Partition, PartitionRow, Range, Relation, Stage};
 
-impl Partition {
-    /// Lists a table's partitions by range. `detached` has the detached partitions of all inboxes.
-    pub(super) fn list(
-        table: &Parent,
-        detached: &[Relation],
-        mut unmatched: Vec<PartitionRow>,
-    ) -> Vec<Self> {
-        let mut partitions = Vec::new();
-        let is_seen = |day: &Relation| unmatched.iter().any(|seen| seen.is_table(day));
-        let is_restored = !table.partitions.iter().any(is_seen);
-        for relation in &table.partitions {
-            let Some(range) = relation.range() else {
-                continue;
-            };
-            // Recognize a known partition by its oid (after a rename) or by inboxd's comment (after
-            // a restore). An empty table that somebody created in its place has neither.
-            let is_same = |seen: &mut PartitionRow| {
-                seen.is_table(relation)
-                    || (seen.name == relation.name || seen.range == range)
-                        && (relation.is_marked() || is_restored)
-            };
-            let seen = unmatched.extract_if(.., is_same).last();
-            partitions.push(Self::in_table(relation, range, seen.as_ref()));
-        }
-        for seen in unmatched {
-            let is_same = |relation: &&Relation| {
-                relation.owner == table.owner.name
-                    && (relation.name == seen.name
-                        || relation.oid == seen.table_oid && !is_restored && !seen.is_removing)
-            };
-            partitions.extend(Self::outside_table(detached.iter().find(is_same), seen));
-        }
-        partitions.sort_by_key(|partition| partition.range);
-        partitions
-    }
+/// Lists a table's partitions by range. `detached` has the detached partitions of all inboxes, and
+/// `rows` has this inbox's partitions as the last run recorded them.
+pub(super) fn list(
+    table: &Parent,
+    detached: &[Relation],
+    mut rows: Vec<PartitionRow>,
+) -> Vec<Partition> {
+    // A restore gives each table a new oid, so that no partition matches its row any more.
+    let is_restored = !table
+        .partitions
+        .iter()
+        .any(|relation| rows.iter().any(|row| has_same_oid(row, relation)));
 
-    fn in_table(relation: &Relation, range: Range, seen: Option<&PartitionRow>) -> Self {
-        let stage = if relation.is_detach_pending {
-            Stage::Detaching(seen.map_or(DetachedBy::Person, PartitionRow::detached_by))
-        } else {
-            Stage::Attached
+    let mut partitions = Vec::new();
+    for relation in &table.partitions {
+        let Some(range) = relation.range() else {
+            continue;
         };
-        Self::found(relation, range, stage, seen.and_then(|seen| seen.expiry))
+        let row = rows
+            .extract_if(.., |row| is_row_of_partition(row, relation, is_restored))
+            .last();
+        partitions.push(in_table(relation, range, row.as_ref()));
     }
 
-    /// Describes a recorded partition that is no longer attached. `None` if a run has removed it.
-    fn outside_table(relation: Option<&Relation>, seen: PartitionRow) -> Option<Self> {
-        let stage = Stage::Detached(seen.detached_by());
-        relation
-            .map(|relation| Self::found(relation, seen.range, stage, seen.expiry))
-            .or_else(|| (!seen.is_removing).then(|| Self::gone(seen.name, seen.range)))
-    }
-
-    fn found(relation: &Relation, range: Range, stage: Stage, expiry: Option<Expiry>) -> Self {
-        Self {
-            stage,
-            marker: relation.marker(),
-            expiry,
-            comment: relation.comment.clone(),
-            oid: relation.oid,
-            columns: Vec::from_iter(relation.columns.iter().map(|(name, _)| name.clone())),
-            ..Self::new(relation.name.clone(), range)
+    // The remaining rows belong to partitions that were detached or dropped.
+    for row in rows {
+        let relation = detached.iter().find(|relation| {
+            relation.owner == table.owner.name && is_row_of_detached(&row, relation, is_restored)
+        });
+        match relation {
+            Some(relation) => {
+                let stage = Stage::Detached(row.detached_by());
+                partitions.push(describe(relation, row.range, stage, Some(&row)));
+            }
+            // A run has completed its removal.
+            None if row.is_removing => {}
+            None => partitions.push(Partition::gone(row.name, row.range)),
         }
     }
+
+    partitions.sort_by_key(|partition| partition.range);
+    partitions
 }
 
-impl PartitionRow {
-    fn is_table(&self, day: &Relation) -> bool {
-        self.table_oid == day.oid && Some(self.range) == day.range()
-    }
+/// Recognizes a partition by its oid after a rename, and by inboxd's comment after a restore. An
+/// empty table that somebody has created in its place has neither.
+fn is_row_of_partition(row: &PartitionRow, relation: &Relation, is_restored: bool) -> bool {
+    let has_same_place = row.name == relation.name || Some(row.range) == relation.range();
+    has_same_oid(row, relation) || (has_same_place && (relation.is_marked() || is_restored))
+}
 
-    fn detached_by(&self) -> DetachedBy {
-        if self.is_removing {
-            DetachedBy::Run
-        } else {
-            DetachedBy::Person
-        }
+/// Recognizes a detached partition by its name, or by its oid if it was renamed. A partition that
+/// was renamed during its removal is given up, so that a run does not drop it.
+fn is_row_of_detached(row: &PartitionRow, relation: &Relation, is_restored: bool) -> bool {
+    row.name == relation.name || (row.table_oid == relation.oid && !is_restored && !row.is_removing)
+}
+
+/// The range must match too, because a restore can give the oid to another partition.
+fn has_same_oid(row: &PartitionRow, relation: &Relation) -> bool {
+    row.table_oid == relation.oid && Some(row.range) == relation.range()
+}
+
+fn in_table(relation: &Relation, range: Range, row: Option<&PartitionRow>) -> Partition {
+    let stage = if relation.is_detach_pending {
+        Stage::Detaching(row.map_or(DetachedBy::Person, PartitionRow::detached_by))
+    } else {
+        Stage::Attached
+    };
+    describe(relation, range, stage, row)
+}
+
+fn describe(
+    relation: &Relation,
+    range: Range,
+    stage: Stage,
+    row: Option<&PartitionRow>,
+) -> Partition {
+    Partition {
+        stage,
+        marker: relation.marker(),
+        expiry: row.and_then(|row| row.expiry),
+        comment: relation.comment.clone(),
+        oid: relation.oid,
+        columns: relation
+            .columns
+            .iter()
+            .map(|(name, _)| name.clone())
+            .collect(),
+        ..Partition::new(relation.name.clone(), range)
     }
 }

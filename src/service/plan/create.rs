@@ -3,75 +3,89 @@
 use chrono::{DateTime, Utc};
 
 use super::{Action, Conditions, Phase, Step, Target, expire::reason_to_attach};
-use crate::service::{
-    inbox::{Bound, Day, Partition, PartitionBy, QualifiedName, Range, Stage},
-    inspect::Inbox,
+use crate::service::inbox::{
+    Bound, Day, Inbox, Partition, PartitionBy, QualifiedName, Range, Stage,
 };
 
-/// Plans the partitions that inserts need now and in the next days. None extends past midnight UTC.
+/// Plans the partitions that inserts need now and in the next days.
 pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
-    let now = conditions.now;
-    let (first, end) = needed(inbox, conditions);
-    let covers_its_range = |partition: &&Partition| {
-        // Do not recreate a dropped past partition: an empty one would hide the loss of its rows.
-        let is_lost =
-            partition.stage == Stage::Gone && partition.range.ends_by(inbox.insert_time(now));
-        matches!(partition.stage, Stage::Attached | Stage::Detaching(_))
-            || is_lost
-            || partition.is_detached_and_unmarked()
-            || reason_to_attach(partition, inbox, conditions).is_some()
-    };
-    let present = inbox.partitions.iter().filter(covers_its_range);
-    let present = Vec::from_iter(present.map(|day| day.range));
+    let needed = needed(inbox, conditions.now);
+    let taken: Vec<Range> = inbox
+        .partitions
+        .iter()
+        .filter(|partition| keeps_its_range(partition, inbox, conditions))
+        .map(|partition| partition.range)
+        .collect();
+
     let mut steps = Vec::new();
-    let mut next = first;
-    while let Some(from) = next.instant().filter(|from| *from < end) {
-        if let Some(range) = present.iter().find(|range| range.contains(from)) {
+    let mut next = needed.from;
+    while let Bound::At(from) = next
+        && needed.contains(from)
+    {
+        if let Some(range) = taken.iter().find(|range| range.contains(from)) {
             next = range.to;
             continue;
         }
-        let later_starts = present
-            .iter()
-            .map(|range| range.from)
-            .filter(|start| *start > next);
-        let range = Range {
-            from: next,
-            to: later_starts.fold(Bound::At(Day::containing(from).end()), Ord::min),
-        };
-        let reason = if from <= now {
+
+        let range = free_range(from, &taken);
+        let partition = free_name(inbox, from);
+        let reason = if from <= conditions.now {
             "inserts need it now"
         } else {
             "inserts need it soon"
         };
-        let target = Target {
-            partition: free_name(inbox, from),
-            range,
-        };
-        steps.push(Step::new(
-            inbox,
-            Phase::Provide,
-            Action::Create(target),
-            reason,
-        ));
+        let action = Action::Create(Target { partition, range });
+        steps.push(Step::new(inbox, Phase::Provide, action, reason));
         next = range.to;
     }
     steps
 }
 
-/// The start and the end of the period that must be covered by partitions.
-fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
-    let (policy, now) = (inbox.policy(), conditions.now);
+/// The period that must be covered by partitions.
+fn needed(inbox: &Inbox, now: DateTime<Utc>) -> Range {
+    let policy = inbox.policy();
     let today = Day::containing(now);
-    let first = match (&inbox.guard, inbox.partition_by, policy.retention) {
-        (Some(guard), ..) => today.max(guard.open.first_open),
-        (_, PartitionBy::MessageId, Some(retention)) => Day::containing(now - retention),
-        _ => today,
+
+    let first = if let Some(guard) = &inbox.guard {
+        today.max(guard.open.first_open)
+    } else if inbox.partition_by == PartitionBy::MessageId
+        && let Some(retention) = policy.retention
+    {
+        // The id chooses the partition, and a message may arrive long after its id was made.
+        Day::containing(now - retention)
+    } else {
+        today
     };
     let last = today.plus(policy.ahead.into()).max(first);
-    (
-        Bound::At(first.start()).max(inbox.stored.removed_until),
-        last.end(),
-    )
+
+    Range {
+        from: Bound::At(first.start()).max(inbox.stored.removed_until),
+        to: Bound::At(last.end()),
+    }
+}
+
+/// Whether no new partition may be created in the range of this one.
+fn keeps_its_range(partition: &Partition, inbox: &Inbox, conditions: Conditions) -> bool {
+    match partition.stage {
+        Stage::Attached | Stage::Detaching(_) => true,
+        Stage::Detached(_) => {
+            partition.is_detached_and_unmarked()
+                || reason_to_attach(partition, inbox, conditions).is_some()
+        }
+        // Do not recreate a dropped past partition: an empty one would hide the loss of its rows.
+        Stage::Gone => partition.range.ends_by(inbox.insert_time(conditions.now)),
+    }
+}
+
+/// The range from `from` until midnight UTC, or until a taken range that begins before that.
+fn free_range(from: DateTime<Utc>, taken: &[Range]) -> Range {
+    let mut free = Range::new(from, Day::containing(from).end());
+    for range in taken {
+        if range.from > free.from {
+            free.to = free.to.min(range.from);
+        }
+    }
+    free
 }
 
 /// Names a new partition `inbox_2026_12_22`. Its start time is appended (`…_1500`) if that name is
@@ -79,10 +93,15 @@ fn needed(inbox: &Inbox, conditions: Conditions) -> (Bound, DateTime<Utc>) {
 fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
     let name = inbox.object_names().partition(day);
-    let uses_name = |other: &Partition| other.name == name && other.stage != Stage::Gone;
-    let is_taken = inbox.partitions.iter().any(uses_name) || inbox.abandoned_days.contains(&name);
-    if day.start() == from && !is_taken {
-        return name;
+    let is_taken = inbox.abandoned_days.contains(&name)
+        || inbox
+            .partitions
+            .iter()
+            .any(|other| other.name == name && other.stage != Stage::Gone);
+
+    if from == day.start() && !is_taken {
+        name
+    } else {
+        name.with_suffix(&from.format("%H%M").to_string())
     }
-    name.with_suffix(&from.format("%H%M").to_string())
 }

@@ -7,43 +7,48 @@ use chrono::{DateTime, Utc};
 use super::{Action, Conditions, Phase, Step};
 use crate::service::{
     format,
-    inbox::{Bound, Expiry, OnExpiry, Partition, PartitionBy, Policy, Stage},
-    inspect::Inbox,
+    inbox::{Bound, Expiry, Inbox, OnExpiry, Partition, PartitionBy, Policy, Stage},
 };
 
 /// Plans the removal of expired partitions, including removals that an earlier run left unfinished.
 pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let step = |action, reason: &str| Step::new(inbox, Phase::Remove, action, reason);
     let mut steps = Vec::new();
+
     // PostgreSQL allows only one pending detach per table, so finalize an interrupted one first.
     for partition in &inbox.partitions {
         if matches!(partition.stage, Stage::Detaching(_))
             && reason_to_attach(partition, inbox, conditions).is_none()
         {
-            steps.push(step(
-                Action::Finalize(partition.into()),
-                "its detach was interrupted",
-            ));
+            let reason = "its detach was interrupted";
+            steps.push(step(Action::Finalize(partition.into()), reason));
         }
     }
-    let retention = format::duration(inbox.policy().retention.unwrap_or_default());
-    let mut reason = format!("expired; messages are remembered for {retention}");
-    if inbox.policy().keep_while.is_some() {
-        reason += ", or longer if a row matches keep_while";
-    }
-    let last_action = match inbox.policy().on_expiry {
-        OnExpiry::Drop => Action::Drop,
-        OnExpiry::Keep => Action::Keep,
-    };
+
+    let reason = reason_to_remove(inbox.policy());
     for partition in removable(inbox, conditions) {
         if partition.stage == Stage::Attached {
             steps.push(step(Action::Detach(partition.into()), &reason));
         }
-        steps.push(step(last_action(partition.into()), &reason));
+        let action = match inbox.policy().on_expiry {
+            OnExpiry::Drop => Action::Drop(partition.into()),
+            OnExpiry::Keep => Action::Keep(partition.into()),
+        };
+        steps.push(step(action, &reason));
     }
     steps
 }
 
+fn reason_to_remove(policy: &Policy) -> String {
+    let retention = format::duration(policy.retention.unwrap_or_default());
+    let mut reason = format!("expired; messages are remembered for {retention}");
+    if policy.keep_while.is_some() {
+        reason.push_str(", or longer if a row matches keep_while");
+    }
+    reason
+}
+
+/// The partitions that this run removes. One that a person has detached is never among them.
 fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Partition> {
     inbox.partitions.iter().filter(move |partition| {
         conditions.clocks_agree
@@ -57,8 +62,9 @@ pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
     if inbox.partition_by != PartitionBy::MessageId {
         return inbox.stored.removed_until;
     }
-    let ends = removable(inbox, conditions).map(|day| day.range.to);
-    ends.fold(inbox.stored.removed_until, Ord::max)
+    removable(inbox, conditions)
+        .map(|day| day.range.to)
+        .fold(inbox.stored.removed_until, Ord::max)
 }
 
 fn is_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
@@ -73,12 +79,15 @@ pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>)
     if policy.retains(partition, now) || partition.is_held() {
         return None;
     }
-    let lasted = partition.expiry.map_or(Duration::ZERO, |before| {
-        let since = (now - before.last_seen).to_std().unwrap_or_default();
-        before
-            .lasted
-            .saturating_add(since.min(policy.removal_delay / 2))
-    });
+
+    let lasted = match partition.expiry {
+        Some(before) => {
+            let gap = (now - before.last_seen).to_std().unwrap_or_default();
+            let counted = gap.min(policy.removal_delay / 2);
+            before.lasted.saturating_add(counted)
+        }
+        None => Duration::ZERO,
+    };
     Some(Expiry {
         lasted,
         last_seen: now,
@@ -95,9 +104,13 @@ pub(crate) fn removal_at(
         return None;
     }
     let policy = inbox.policy();
+    let by_the_calendar = policy.expires_at(partition)? + policy.removal_delay;
+
+    // Only the time in which runs have found the partition expired counts towards the delay.
     let lasted = expiry(partition, policy, now).map_or(Duration::ZERO, |expiry| expiry.lasted);
-    let earliest = policy.expires_at(partition)? + policy.removal_delay;
-    Some(earliest.max(now + policy.removal_delay.saturating_sub(lasted)))
+    let by_the_runs = now + policy.removal_delay.saturating_sub(lasted);
+
+    Some(by_the_calendar.max(by_the_runs))
 }
 
 /// Why a detached or half-detached partition must be attached again. `None` if it need not be.
@@ -106,19 +119,22 @@ pub(super) fn reason_to_attach(
     inbox: &Inbox,
     conditions: Conditions,
 ) -> Option<&'static str> {
-    let Conditions { now, is_paused, .. } = conditions;
     if matches!(partition.stage, Stage::Attached | Stage::Gone) || partition.marker.is_none() {
-        None
-    } else if is_paused {
-        partition
+        return None;
+    }
+    if conditions.is_paused {
+        return partition
             .is_removing()
-            .then_some("maintenance was paused during its removal")
-    } else if partition.is_held() {
+            .then_some("maintenance was paused during its removal");
+    }
+
+    if partition.is_held() {
         Some("it is on hold")
-    } else if inbox.policy().retains(partition, now) {
+    } else if inbox.policy().retains(partition, conditions.now) {
         Some("it was detached but is still needed")
+    } else if partition.is_removing() && !is_due(partition, inbox, conditions.now) {
+        Some("its removal is no longer due")
     } else {
-        (partition.is_removing() && !is_due(partition, inbox, now))
-            .then_some("its removal is no longer due")
+        None
     }
 }

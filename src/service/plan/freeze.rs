@@ -2,47 +2,48 @@
 //! vacuum the day against wraparound before the day is removed.
 
 use super::{Action, Conditions, Phase, Step, Target};
-use crate::service::{
-    inbox::Day,
-    inspect::{Inbox, Relation},
-};
+use crate::service::inbox::{Day, Inbox};
 
 /// Plans a freeze at the two moments at which it is cheap:
 ///
-/// 1. Tomorrow's partition is empty. Freezing it resets its age, which has grown since it was created.
-/// 2. The filter's build has just changed the hint bits on all of yesterday's pages. Freezing
+/// 1. The filter's build has just changed the hint bits on all of yesterday's pages. Freezing
 ///    them now shares that write. A UUIDv7 inbox has no filter, and so would gain nothing.
+/// 2. Tomorrow's partition is empty. Freezing it resets the age that it has gained since it was
+///    created.
 pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
-    let (policy, today) = (inbox.policy(), Day::containing(conditions.now));
-    let server = conditions
-        .wraparound
-        .filter(|_| !inbox.parent.is_distributed());
-    let gets_too_old =
-        |days_early| server.is_some_and(|server| server.excess_age(policy, days_early).is_some());
-    let is_closed = inbox.filter().is_some_and(|filter| filter.until == today);
-    let step = |day: Day| {
-        let is_due = |table: &&Relation| {
-            table.range() == Some(day.into())
-                && table.is_marked()
-                && table.vacuumed_at < Some(today.start())
-        };
-        let target = Target {
-            partition: inbox.parent.attached().find(is_due)?.name.clone(),
-            range: day.into(),
-        };
-        let reason = "the server would vacuum it against wraparound later, at a higher cost";
-        Some(Step::new(
-            inbox,
-            Phase::Freeze,
-            Action::Freeze(target),
-            reason,
-        ))
+    let Some(server) = conditions.wraparound else {
+        return Vec::new();
     };
-    let yesterday = (is_closed && gets_too_old(1)).then(|| today.plus(-1));
-    let tomorrow = gets_too_old(policy.ahead).then(|| today.plus(1));
-    yesterday
-        .into_iter()
-        .chain(tomorrow)
-        .filter_map(step)
-        .collect()
+    if inbox.parent.is_distributed() {
+        return Vec::new();
+    }
+    let policy = inbox.policy();
+    let today = Day::containing(conditions.now);
+
+    let mut steps = Vec::new();
+    let is_yesterday_closed = inbox.filter().is_some_and(|filter| filter.until == today);
+    if is_yesterday_closed && server.excess_age(policy, 1).is_some() {
+        steps.extend(freeze_once_today(inbox, today.plus(-1), today));
+    }
+    if server.excess_age(policy, policy.ahead).is_some() {
+        steps.extend(freeze_once_today(inbox, today.plus(1), today));
+    }
+    steps
+}
+
+/// Plans to freeze inboxd's partition of `day`, unless it has already been vacuumed today.
+fn freeze_once_today(inbox: &Inbox, day: Day, today: Day) -> Option<Step> {
+    let range = day.into();
+    let table = inbox
+        .parent
+        .attached()
+        .find(|table| table.range() == Some(range) && table.is_marked())?;
+    if table.vacuumed_at.is_some_and(|at| at >= today.start()) {
+        return None;
+    }
+
+    let partition = table.name.clone();
+    let action = Action::Freeze(Target { partition, range });
+    let reason = "the server would vacuum it against wraparound later, at a higher cost";
+    Some(Step::new(inbox, Phase::Freeze, action, reason))
 }

@@ -5,6 +5,7 @@ mod expire;
 mod forecast;
 mod freeze;
 mod guard;
+mod repair;
 mod rules;
 mod step;
 #[cfg(test)]

@@ -1,10 +1,7 @@
 //! The rules by which a run is planned. They are listed on [`plan`].
 
-use super::{Action, Conditions, Phase, Step, create, expire, freeze, guard};
-use crate::service::{
-    inbox::{Stage, StoredPolicy},
-    inspect::{self, Adjustment, Defect, Inbox},
-};
+use super::{Action, Conditions, Phase, Step, create, expire, freeze, guard, repair};
+use crate::service::inbox::{Inbox, Stage};
 
 /// Decides what a run does with one inbox, by these rules.
 ///
@@ -26,29 +23,18 @@ use crate::service::{
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
-    let mut steps = Vec::new();
-    // A pause may protect a replication that DDL would break. So bookkeeping waits for its end.
-    let is_changed = |old: StoredPolicy| old.policy != inbox.stored.policy;
-    if !conditions.is_paused || inbox.parent.stored_policy().is_none_or(is_changed) {
-        steps.extend(store_policy(inbox));
-    }
-    steps.extend(reattach(inbox, conditions));
     if conditions.is_paused {
-        if inbox
-            .guard
-            .as_ref()
-            .is_some_and(|guard| guard.is_filter_requested && !guard.is_pinned)
-        {
-            steps.extend(guard::reset(inbox, conditions.now));
-            steps.extend(guard::close(inbox, conditions.now));
-        }
-        return steps;
+        return plan_during_pause(inbox, conditions);
     }
-    steps.extend(follow_privileges(inbox));
-    let (repair, is_pinned) = (repair_guard(inbox), inbox.is_pinned());
-    if !is_pinned {
+
+    let mut steps = Vec::new();
+    steps.extend(store_policy(inbox));
+    steps.extend(reattach(inbox, conditions));
+    steps.extend(repair::privileges(inbox));
+
+    if !inbox.is_pinned() {
         steps.extend(create::create(inbox, conditions));
-        if repair.is_none() {
+        if inbox.guard_defects().next().is_none() {
             steps.extend(guard::reset(inbox, conditions.now));
             steps.extend(guard::open(inbox, &steps, conditions.now));
             steps.extend(guard::close(inbox, conditions.now));
@@ -56,16 +42,43 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         steps.extend(expire::remove(inbox, conditions));
         steps.extend(freeze::freeze(inbox, conditions));
     }
-    steps.extend(repair);
-    steps.extend(repair_days(inbox));
-    steps.extend(adjust_days(inbox));
+
+    steps.extend(repair::guard(inbox));
+    steps.extend(repair::triggers_and_keys(inbox));
+    steps.extend(repair::properties(inbox));
+
     steps.sort_by_key(|step| step.phase);
     steps
 }
 
+/// A pause may protect a replication that any DDL would break, even a new comment. So this plans
+/// only what an operator has asked for, and the undoing of unfinished removals.
+fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+    let mut steps = Vec::new();
+
+    let stored = inbox.parent.stored_policy();
+    if stored.is_none_or(|stored| stored.policy != *inbox.policy()) {
+        steps.extend(store_policy(inbox));
+    }
+    steps.extend(reattach(inbox, conditions));
+
+    if let Some(state) = &inbox.guard
+        && state.is_filter_requested
+        && !state.is_pinned
+    {
+        steps.extend(guard::reset(inbox, conditions.now));
+        steps.extend(guard::close(inbox, conditions.now));
+    }
+    steps
+}
+
+/// Plans to write the column comment, if it differs from what the inbox should have stored.
 pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
+    if inbox.is_policy_stored() || inbox.parent.has_unreadable_policy() {
+        return None;
+    }
+
     let reason = match inbox.parent.stored_policy() {
-        _ if inbox.is_policy_stored() || inbox.parent.has_unreadable_policy() => return None,
         Some(old) if old.table != inbox.stored.table => {
             format!("the inbox was renamed from {}", old.table)
         }
@@ -88,68 +101,6 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
     ))
 }
 
-fn repair_guard(inbox: &Inbox) -> Option<Step> {
-    let reason = inbox.guard_defects().next()?.to_string();
-    Some(Step::new(
-        inbox,
-        Phase::RepairGuard,
-        Action::RepairGuard,
-        reason,
-    ))
-}
-
-/// Plans to restore missing truncate triggers, `ctid` triggers and unique indexes of partitions.
-fn repair_days(inbox: &Inbox) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for defect in &inbox.defects {
-        let step = |phase, action| Step::new(inbox, phase, action, defect.to_string());
-        match defect {
-            Defect::MissingChangeTrigger(_) => {
-                steps.push(step(Phase::Configure, Action::RepairChangeTrigger))
-            }
-            Defect::MissingCtidCheck => steps.push(step(Phase::Adjust, Action::RepairCtidCheck)),
-            Defect::MissingKey { tables, .. } => {
-                let ours = inbox
-                    .attached()
-                    .filter(|day| day.marker.is_some() && tables.contains(&day.name));
-                steps.extend(
-                    ours.map(|day| step(Phase::RestoreKey, Action::RestoreKey(day.into()))),
-                );
-            }
-            _ => {}
-        }
-    }
-    steps
-}
-
-/// Plans row-level security and replica identity changes, as one independent step per table.
-fn adjust_days(inbox: &Inbox) -> Vec<Step> {
-    let step = |Adjustment {
-                    table,
-                    row_security,
-                    ..
-                }| {
-        let reason = match row_security {
-            Some(_) => "it needs the same row-level security as the inbox",
-            None if table == *inbox.name() => "its subscribers need replica identity full",
-            None => "it needs the same replica identity as the inbox",
-        };
-        Step::new(inbox, Phase::Adjust, Action::Adjust { table }, reason)
-    };
-    inspect::adjustments(&inbox.parent)
-        .into_iter()
-        .map(step)
-        .collect()
-}
-
-fn follow_privileges(inbox: &Inbox) -> Option<Step> {
-    let table = &inbox.parent;
-    let is_wrong = !inspect::relations_with_wrong_privileges(table).is_empty()
-        || !inspect::functions_with_wrong_privileges(table).is_empty();
-    let reason = "copy the inbox's read privileges to its partitions, and revoke all others";
-    is_wrong.then(|| Step::new(inbox, Phase::Configure, Action::SetPrivileges, reason))
-}
-
 /// Plans to re-attach the partitions that were detached but are still needed.
 fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
@@ -157,6 +108,7 @@ fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         let Some(reason) = expire::reason_to_attach(partition, inbox, conditions) else {
             continue;
         };
+
         let step = |action| Step::new(inbox, Phase::Provide, action, reason);
         if matches!(partition.stage, Stage::Detaching(_)) {
             steps.push(step(Action::Finalize(partition.into())));

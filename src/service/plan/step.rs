@@ -4,16 +4,10 @@
 
 use std::fmt;
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use crate::service::{
-    inbox::{
-        Bound, Day, DetachedBy, Filter, OpenDays, Partition, QualifiedName, Range, Stage,
-        Wraparound,
-    },
-    inspect::Inbox,
-};
+use crate::service::inbox::{Day, Inbox, OpenDays, Partition, QualifiedName, Range, Wraparound};
 
 /// The planner's inputs besides the inbox: the time, the state of the clocks, and any pause.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +30,7 @@ impl Conditions {
     }
 }
 
+/// One change to an inbox, with the reason why it is due.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Step {
     pub(crate) inbox: QualifiedName,
@@ -45,6 +40,73 @@ pub(crate) struct Step {
     pub(crate) reason: String,
 }
 
+impl Step {
+    pub(crate) fn new(
+        inbox: &Inbox,
+        phase: Phase,
+        action: Action,
+        reason: impl Into<String>,
+    ) -> Self {
+        Self {
+            inbox: inbox.name().clone(),
+            action,
+            phase,
+            reason: reason.into(),
+        }
+    }
+
+    /// The partition that the step changes. `None` if the step concerns the whole inbox.
+    pub(crate) fn target(&self) -> Option<&Target> {
+        match &self.action {
+            Action::Create(target)
+            | Action::Attach(target)
+            | Action::Detach(target)
+            | Action::Finalize(target)
+            | Action::Drop(target)
+            | Action::Keep(target)
+            | Action::Freeze(target)
+            | Action::RestoreKey(target) => Some(target),
+
+            Action::StorePolicy
+            | Action::Open(_)
+            | Action::Close { .. }
+            | Action::SetPrivileges
+            | Action::Adjust { .. }
+            | Action::RepairGuard
+            | Action::ResetGuard { .. }
+            | Action::RepairChangeTrigger
+            | Action::RepairCtidCheck => None,
+        }
+    }
+
+    /// The table to name in logs and output: the one that the step changes, or else the inbox.
+    pub(crate) fn table(&self) -> &QualifiedName {
+        if let Action::Adjust { table } = &self.action {
+            return table;
+        }
+        self.target().map_or(&self.inbox, |day| &day.partition)
+    }
+
+    /// Whether both steps are part of one change, such as the detach and the drop of a partition.
+    pub(crate) fn belongs_with(&self, other: &Self) -> bool {
+        if self.inbox != other.inbox || self.phase != other.phase {
+            return false;
+        }
+        // In these two phases, each action is a change of its own.
+        if matches!(self.phase, Phase::Configure | Phase::Adjust) {
+            return self.action == other.action;
+        }
+        self.target() == other.target()
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.action.verb(), self.table())
+    }
+}
+
+/// What a step does. The names appear in the API and in the history.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
 pub(crate) enum Action {
@@ -86,11 +148,45 @@ pub(crate) enum Action {
     RestoreKey(Target),
 }
 
+impl Action {
+    /// The words that precede the table's name when a step is shown.
+    fn verb(&self) -> &'static str {
+        match self {
+            Self::StorePolicy => "store the policy of",
+            Self::Create(_) => "create",
+            Self::Attach(_) => "attach",
+            Self::Open(_) => "open the next days of",
+            Self::Close { .. } => "build the filter of",
+            Self::Detach(_) => "detach",
+            Self::Finalize(_) => "finalize the detach of",
+            Self::Drop(_) => "drop",
+            Self::Keep(_) => "keep",
+            Self::Freeze(_) => "freeze",
+            Self::SetPrivileges => "set privileges for",
+            Self::Adjust { .. } => "adjust",
+            Self::RepairGuard => "repair the guard of",
+            Self::ResetGuard { .. } => "reset the guard of",
+            Self::RepairChangeTrigger => "repair the change trigger of",
+            Self::RepairCtidCheck => "repair the ctid check of",
+            Self::RestoreKey(_) => "restore the key of",
+        }
+    }
+}
+
 /// The partition that an action changes.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Target {
     pub(crate) partition: QualifiedName,
     pub(crate) range: Range,
+}
+
+impl From<&Partition> for Target {
+    fn from(partition: &Partition) -> Self {
+        Self {
+            partition: partition.name.clone(),
+            range: partition.range,
+        }
+    }
 }
 
 /// The phases of a run, the most urgent first. Each is completed for all inboxes before the next.
@@ -117,140 +213,5 @@ impl Phase {
     /// Whether the service starts these steps only at the times of its schedule.
     pub(crate) fn waits_for_schedule(self) -> bool {
         matches!(self, Self::Remove | Self::Freeze)
-    }
-}
-
-impl Action {
-    fn verb_and_target(&self) -> (&'static str, Option<&Target>) {
-        match self {
-            Self::StorePolicy => ("store the policy of", None),
-            Self::Create(day) => ("create", Some(day)),
-            Self::Attach(day) => ("attach", Some(day)),
-            Self::Open(_) => ("open the next days of", None),
-            Self::Close { .. } => ("build the filter of", None),
-            Self::Detach(day) => ("detach", Some(day)),
-            Self::Finalize(day) => ("finalize the detach of", Some(day)),
-            Self::Drop(day) => ("drop", Some(day)),
-            Self::Keep(day) => ("keep", Some(day)),
-            Self::Freeze(day) => ("freeze", Some(day)),
-            Self::SetPrivileges => ("set privileges for", None),
-            Self::Adjust { .. } => ("adjust", None),
-            Self::RepairGuard => ("repair the guard of", None),
-            Self::ResetGuard { .. } => ("reset the guard of", None),
-            Self::RepairChangeTrigger => ("repair the change trigger of", None),
-            Self::RepairCtidCheck => ("repair the ctid check of", None),
-            Self::RestoreKey(day) => ("restore the key of", Some(day)),
-        }
-    }
-
-    /// Applies the action to an inbox in memory only, so that `inboxd plan` can predict later runs.
-    pub(super) fn simulate(&self, inbox: &mut Inbox, now: DateTime<Utc>) {
-        let mut set_stage = |target: &Target, stage| {
-            let same = inbox
-                .partitions
-                .iter_mut()
-                .filter(|day| day.name == target.partition);
-            same.for_each(|day| day.stage = stage);
-        };
-        match self {
-            Self::Create(day) => {
-                inbox
-                    .partitions
-                    .push(Partition::new(day.partition.clone(), day.range));
-                inbox.partitions.sort_by_key(|day| day.range);
-            }
-            Self::Attach(day) => set_stage(day, Stage::Attached),
-            // `Person` is harmless here: if a run began the detach, this plan also removes the day.
-            Self::Detach(day) | Self::Finalize(day) => {
-                set_stage(day, Stage::Detached(DetachedBy::Person))
-            }
-            Self::Drop(gone) | Self::Keep(gone) => {
-                inbox.partitions.retain(|day| day.name != gone.partition)
-            }
-            Self::Open(days) => {
-                let attached = inbox.attached().flat_map(|day| day.range.days()).collect();
-                if let Some(guard) = &mut inbox.guard {
-                    guard.accept_days(&attached);
-                    guard.open = *days;
-                }
-            }
-            Self::Close { until } => {
-                // The service closes a day just after midnight, but simulated runs are hourly. So
-                // date the closing back to midnight.
-                let is_on_time = now - until.start() < TimeDelta::hours(2);
-                let at = if is_on_time { until.start() } else { now };
-                if let Some(guard) = &mut inbox.guard {
-                    let filter = Filter {
-                        until: *until,
-                        ..Filter::default()
-                    };
-                    guard.move_default_to(*until);
-                    guard.refuse_past_days();
-                    guard.use_filter(filter, at, Bound::Min);
-                }
-                inbox.apply_closings();
-            }
-            // After the first run, the forecast assumes that all repairs have succeeded.
-            Self::StorePolicy
-            | Self::Freeze(_)
-            | Self::SetPrivileges
-            | Self::Adjust { .. }
-            | Self::RepairGuard
-            | Self::ResetGuard { .. }
-            | Self::RepairChangeTrigger
-            | Self::RepairCtidCheck
-            | Self::RestoreKey(_) => {}
-        }
-    }
-}
-
-impl Step {
-    pub(crate) fn new(
-        inbox: &Inbox,
-        phase: Phase,
-        action: Action,
-        reason: impl Into<String>,
-    ) -> Self {
-        Self {
-            inbox: inbox.name().clone(),
-            action,
-            phase,
-            reason: reason.into(),
-        }
-    }
-
-    /// The partition that the step changes. `None` if the step concerns the whole inbox.
-    pub(crate) fn target(&self) -> Option<&Target> {
-        self.action.verb_and_target().1
-    }
-
-    /// The table to name in logs and output: the one that the step changes, or else the inbox.
-    pub(crate) fn table(&self) -> &QualifiedName {
-        if let Action::Adjust { table } = &self.action {
-            return table;
-        }
-        self.target().map_or(&self.inbox, |day| &day.partition)
-    }
-
-    /// Whether both steps are part of one change, such as the detach and the drop of a partition.
-    pub(crate) fn belongs_with(&self, other: &Self) -> bool {
-        (&self.inbox, self.phase, self.target()) == (&other.inbox, other.phase, other.target())
-            && (!matches!(self.phase, Phase::Configure | Phase::Adjust)
-                || self.action == other.action)
-    }
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.action.verb_and_target().0, self.table())
-    }
-}
-
-impl From<&Partition> for Target {
-    fn from(partition: &Partition) -> Self {
-        Self {
-            partition: partition.name.clone(),
-            range: partition.range,
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! The facts about a table, as `sql/catalog/tables.sql` reads them. `defects.rs` checks them.
+//! The facts about a table, as `sql/catalog/tables.sql` reads them. `inspect/` checks them.
 
 use std::collections::BTreeSet;
 
@@ -67,106 +67,34 @@ pub(crate) struct Parent {
     pub(crate) descendants: Vec<Descendant>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Owner {
-    pub(crate) name: Identifier,
-    /// Whether this session may `set role` to the owner.
-    pub(crate) is_available: bool,
-}
-
-/// Whether Citus is in use for a table. `postgres/citus.rs` lists the consequences.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Citus {
-    #[default]
-    Absent,
-    Installed,
-    /// The table is distributed: its rows are stored on Citus worker nodes.
-    Distributed,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct Column {
-    pub(crate) name: Identifier,
-    /// The column's type, or the underlying type if that is a domain.
-    pub(crate) base_type: QualifiedName,
-    pub(crate) is_not_null: bool,
-    pub(crate) is_generated: bool,
-    /// The column's type as `format_type` prints it, such as `character varying(40)`.
-    pub(crate) declared_type: String,
-    pub(crate) default: Option<String>,
-    pub(crate) is_enum: bool,
-    pub(crate) is_identity: bool,
-    pub(crate) comment: Option<String>,
-}
-
-/// The objects that inboxd has created for an inbox, apart from its partitions.
-#[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct OwnObjects {
-    pub(crate) names: ObjectNames,
-    /// The latest day with inserts, from the guard's sequence. `None` if it is unset or unreadable.
-    pub(crate) latest_day: Option<i64>,
-    pub(crate) functions: Vec<Function>,
-    /// The guard's sequence and its filter tables.
-    pub(crate) relations: Vec<Relation>,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Function {
-    pub(crate) name: QualifiedName,
-    pub(crate) owner: Identifier,
-    pub(crate) comment: Option<String>,
-    /// The SHA-256 of the function's body.
-    pub(crate) checksum: String,
-    /// Volatility, `security definer` and settings in one string, such as `volatile definer`.
-    pub(crate) attributes: String,
-    pub(crate) owner_may_execute: bool,
-    pub(crate) all_may_execute: bool,
-    pub(crate) others_may_execute: bool,
-}
-
-impl OwnObjects {
-    pub(crate) fn function(&self, name: &QualifiedName) -> Option<&Function> {
-        self.functions.iter().find(|found| found.name == *name)
-    }
-
-    pub(crate) fn relation(&self, name: &QualifiedName) -> Option<&Relation> {
-        self.relations.iter().find(|found| found.name == *name)
-    }
-}
-
-impl Column {
-    pub(crate) fn is_uuid(&self) -> bool {
-        self.base_type.schema == "pg_catalog" && self.base_type.name == "uuid"
-    }
-}
-
 impl Parent {
+    /// The partitions, without one whose detach has begun.
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Relation> {
         self.partitions.iter().filter(|day| !day.is_detach_pending)
     }
 
     /// The relations whose names match those of the guard's sequence and filter tables.
     pub(crate) fn guard_relations(&self) -> impl Iterator<Item = &Relation> {
-        self.objects.iter().flat_map(|ours| &ours.relations)
+        self.objects.iter().flat_map(|objects| &objects.relations)
     }
 
     pub(crate) fn guard_relation(&self, name: &QualifiedName) -> Option<&Relation> {
-        self.guard_relations().find(|found| found.name == *name)
+        self.guard_relations()
+            .find(|relation| relation.name == *name)
     }
 
     /// The guard's filter tables, including old ones that are no longer in use.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
-        self.guard_relations().filter(|found| {
-            found.is_marked()
-                && found.owner == self.owner.name
-                && found.limits.is_none()
-                && !found.is_partitioned
+        self.guard_relations().filter(|relation| {
+            relation.is_marked()
+                && relation.owner == self.owner.name
+                && relation.limits.is_none()
+                && !relation.is_partitioned
         })
     }
 
     pub(crate) fn functions(&self) -> impl Iterator<Item = &Function> {
-        self.objects.iter().flat_map(|ours| &ours.functions)
+        self.objects.iter().flat_map(|objects| &objects.functions)
     }
 
     pub(crate) fn guard_function(&self) -> Option<&Function> {
@@ -189,9 +117,13 @@ impl Parent {
 
     /// `None` unless the table is partitioned by range on `inbox_day` or on a UUID column.
     pub(crate) fn partition_by(&self) -> Option<PartitionBy> {
-        match self.column(self.range_column.as_ref()?)? {
-            column if column.name.0 == DAY_COLUMN => Some(PartitionBy::InboxDay),
-            column => column.is_uuid().then_some(PartitionBy::MessageId),
+        let column = self.column(self.range_column.as_ref()?)?;
+        if column.name.0 == DAY_COLUMN {
+            Some(PartitionBy::InboxDay)
+        } else if column.is_uuid() {
+            Some(PartitionBy::MessageId)
+        } else {
+            None
         }
     }
 
@@ -233,7 +165,8 @@ impl Parent {
     /// The consumer roles of the stored policy. They have already been granted their privileges.
     pub(crate) fn stored_consumer_roles(&self) -> Vec<Identifier> {
         self.stored_policy()
-            .map_or(Vec::new(), |stored| stored.policy.consumer_roles)
+            .map(|stored| stored.policy.consumer_roles)
+            .unwrap_or_default()
     }
 
     /// Whether `init` or `adopt` has made this table an inbox, even if it was renamed since.
@@ -263,14 +196,19 @@ impl Parent {
     }
 
     pub(crate) fn has_change_trigger(&self, day: &Relation) -> bool {
-        let objects = self.objects.as_ref();
-        objects.is_some_and(|ours| day.triggers.contains(&Trigger::change_on_day(&ours.names)))
+        self.objects.as_ref().is_some_and(|objects| {
+            day.triggers
+                .contains(&Trigger::change_on_day(&objects.names))
+        })
     }
 
     /// The triggers that call one of inboxd's functions, but that somebody has renamed.
     pub(crate) fn stray_triggers(&self) -> impl Iterator<Item = &Trigger> {
         self.triggers.iter().filter(|trigger| {
-            !trigger.has_our_name() && self.functions().any(|ours| ours.name == trigger.function)
+            !trigger.has_our_name()
+                && self
+                    .functions()
+                    .any(|function| function.name == trigger.function)
         })
     }
 
@@ -343,4 +281,82 @@ impl Parent {
         self.server_version >= POSTGRESQL_18
             && self.columns.iter().any(|column| column.is_generated)
     }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) name: Identifier,
+    /// Whether this session may `set role` to the owner.
+    pub(crate) is_available: bool,
+}
+
+/// Whether Citus is in use for a table. `postgres/citus.rs` lists the consequences.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Citus {
+    #[default]
+    Absent,
+    Installed,
+    /// The table is distributed: its rows are stored on Citus worker nodes.
+    Distributed,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub(crate) struct Column {
+    pub(crate) name: Identifier,
+    /// The column's type, or the underlying type if that is a domain.
+    pub(crate) base_type: QualifiedName,
+    pub(crate) is_not_null: bool,
+    pub(crate) is_generated: bool,
+    /// The column's type as `format_type` prints it, such as `character varying(40)`.
+    pub(crate) declared_type: String,
+    pub(crate) default: Option<String>,
+    pub(crate) is_enum: bool,
+    pub(crate) is_identity: bool,
+    pub(crate) comment: Option<String>,
+}
+
+impl Column {
+    pub(crate) fn is_uuid(&self) -> bool {
+        self.base_type.schema == "pg_catalog" && self.base_type.name == "uuid"
+    }
+}
+
+/// The objects that inboxd has created for an inbox, apart from its partitions.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct OwnObjects {
+    pub(crate) names: ObjectNames,
+    /// The latest day with inserts, from the guard's sequence. `None` if it is unset or unreadable.
+    pub(crate) latest_day: Option<i64>,
+    pub(crate) functions: Vec<Function>,
+    /// The guard's sequence and its filter tables.
+    pub(crate) relations: Vec<Relation>,
+}
+
+impl OwnObjects {
+    pub(crate) fn function(&self, name: &QualifiedName) -> Option<&Function> {
+        self.functions
+            .iter()
+            .find(|function| function.name == *name)
+    }
+
+    pub(crate) fn relation(&self, name: &QualifiedName) -> Option<&Relation> {
+        self.relations
+            .iter()
+            .find(|relation| relation.name == *name)
+    }
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Function {
+    pub(crate) name: QualifiedName,
+    pub(crate) owner: Identifier,
+    pub(crate) comment: Option<String>,
+    /// The SHA-256 of the function's body.
+    pub(crate) checksum: String,
+    /// Volatility, `security definer` and settings in one string, such as `volatile definer`.
+    pub(crate) attributes: String,
+    pub(crate) owner_may_execute: bool,
+    pub(crate) all_may_execute: bool,
+    pub(crate) others_may_execute: bool,
 }

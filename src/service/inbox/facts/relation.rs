@@ -45,6 +45,43 @@ pub(crate) struct Relation {
     pub(crate) has_check_with_foreign_code: bool,
 }
 
+impl Relation {
+    /// `None` for a default partition, and for a relation that is no partition.
+    pub(crate) fn range(&self) -> Option<Range> {
+        Range::parse(self.bound.as_ref()?)
+    }
+
+    /// Whether this is the user's original table, which `inboxd adopt` attached from `MINVALUE`.
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.range().is_some_and(|range| range.from == Bound::Min)
+    }
+
+    /// inboxd's comment on the partition, parsed. `None` if it is missing or was edited.
+    pub(crate) fn marker(&self) -> Option<PartitionMarker> {
+        PartitionMarker::parse(self.comment.as_ref()?)
+    }
+
+    /// A version string that changes when the partition is re-attached or its guard trigger is
+    /// disabled. In both cases, rows may have been added without the check for duplicates.
+    pub(crate) fn attachment(&self) -> String {
+        let guard_version = self.guard_version.as_deref().unwrap_or_default();
+        format!("{}/{guard_version}", self.attach_version)
+    }
+
+    pub(crate) fn typed_columns(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.columns
+            .iter()
+            .map(|(name, kind)| (name.0.as_str(), kind.as_str()))
+    }
+
+    /// Whether the comment starts with inboxd's marker, whatever follows it.
+    pub(crate) fn is_marked(&self) -> bool {
+        self.comment
+            .as_ref()
+            .is_some_and(|comment| comment.starts_with(marker::MARKER))
+    }
+}
+
 /// A table's index. For an inbox, only unique indexes and exclusion constraints are read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
@@ -70,7 +107,9 @@ impl Index {
     /// Whether the index can enforce the key: valid, immediate, not partial, no expressions.
     pub(crate) fn is_plain(&self) -> bool {
         self.is_valid
-            && !(self.is_partial || self.has_expressions || self.is_deferrable_or_exclusion)
+            && !self.is_partial
+            && !self.has_expressions
+            && !self.is_deferrable_or_exclusion
     }
 }
 
@@ -79,6 +118,15 @@ impl Index {
 pub(crate) struct TableObject {
     pub(crate) table: QualifiedName,
     pub(crate) name: Identifier,
+}
+
+impl TableObject {
+    pub(crate) fn new(table: &QualifiedName, name: &Identifier) -> Self {
+        Self {
+            table: table.clone(),
+            name: name.clone(),
+        }
+    }
 }
 
 /// A privilege on a table, granted to a role other than the table's owner.
@@ -116,46 +164,4 @@ pub(crate) struct Descendant {
     pub(crate) replica_identity: ReplicaIdentity,
     /// Whether the table has the index that its replica identity needs, by default a primary key.
     pub(crate) has_identity_index: bool,
-}
-
-impl Relation {
-    pub(crate) fn range(&self) -> Option<Range> {
-        Range::parse(self.bound.as_ref()?)
-    }
-
-    /// Whether this is the user's original table, which `inboxd adopt` attached from `MINVALUE`.
-    pub(crate) fn is_adopted(&self) -> bool {
-        self.range().is_some_and(|range| range.from == Bound::Min)
-    }
-
-    /// inboxd's comment on the partition, parsed. `None` if it is missing or was edited.
-    pub(crate) fn marker(&self) -> Option<PartitionMarker> {
-        PartitionMarker::parse(self.comment.as_ref()?)
-    }
-
-    /// A version string that changes when the partition is re-attached or its guard trigger is
-    /// disabled. In both cases, rows may have been added without the check for duplicates.
-    pub(crate) fn attachment(&self) -> String {
-        let guard_version = self.guard_version.as_deref().unwrap_or_default();
-        format!("{}/{guard_version}", self.attach_version)
-    }
-
-    pub(crate) fn typed_columns(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.columns.iter().map(|(name, kind)| (&*name.0, &**kind))
-    }
-
-    pub(crate) fn is_marked(&self) -> bool {
-        self.comment
-            .as_ref()
-            .is_some_and(|comment| comment.starts_with(marker::MARKER))
-    }
-}
-
-impl TableObject {
-    pub(crate) fn new(table: &QualifiedName, name: &Identifier) -> Self {
-        Self {
-            table: table.clone(),
-            name: name.clone(),
-        }
-    }
 }

@@ -21,6 +21,22 @@ pub(crate) struct RoleFacts {
     pub(crate) settings: Vec<SessionSetting>,
 }
 
+impl RoleFacts {
+    /// Whether row-level security lets the role insert at least some rows.
+    pub(crate) fn may_pass_row_security(&self) -> bool {
+        !self.is_under_row_security
+            || self
+                .insert_policies
+                .iter()
+                .any(|policy| policy.is_permissive && policy.may_pass)
+    }
+
+    /// Whether the role is this group, or inherits its privileges.
+    pub(crate) fn is_in(&self, group: &Identifier) -> bool {
+        self.name == *group || self.groups.contains(group)
+    }
+}
+
 /// A policy of row-level security that applies to a role's inserts.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct InsertPolicy {
@@ -38,4 +54,10 @@ pub(crate) struct SessionSetting {
     pub(crate) role: Option<Identifier>,
     pub(crate) database: Option<Identifier>,
     pub(crate) is_server_wide: bool,
+}
+
+impl SessionSetting {
+    pub(crate) fn disables_triggers(&self) -> bool {
+        self.name.0 == "session_replication_role" && self.value.eq_ignore_ascii_case("replica")
+    }
 }

@@ -32,13 +32,12 @@ pub(crate) struct Trigger {
 
 impl Trigger {
     pub(crate) fn of_guard(names: &ObjectNames) -> [Self; 3] {
-        let keep_key = Self::new("inboxd_key", names.keep_key(), ROW | UPDATE);
         [
             Self::new("inboxd_guard", names.guard(), ROW | BEFORE | INSERT),
             Self {
                 has_condition: true,
                 is_for_other_columns: true,
-                ..keep_key
+                ..Self::new("inboxd_key", names.keep_key(), ROW | UPDATE)
             },
             Self::new("inboxd_day", names.keep_key(), ROW | BEFORE | UPDATE),
         ]
@@ -93,7 +92,7 @@ impl Trigger {
     pub(crate) fn fires_for_moves(&self) -> bool {
         let is_on_update = self.kind & UPDATE != 0 && !self.is_for_other_columns;
         if self.is_for_each_row() {
-            self.kind & (INSERT | DELETE) != 0 || is_on_update && self.is_before()
+            self.is_on_insert() || self.kind & DELETE != 0 || (is_on_update && self.is_before())
         } else {
             is_on_update
         }

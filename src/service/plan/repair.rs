@@ -1,0 +1,77 @@
+//! Plans the repairs: the steps that remove an inbox's defects, and make its days match the parent.
+
+use super::{Action, Phase, Step};
+use crate::service::{
+    inbox::{Defect, Inbox},
+    inspect,
+};
+
+/// Plans to install the guard again. That one step removes all of its defects.
+pub(super) fn guard(inbox: &Inbox) -> Option<Step> {
+    let reason = inbox.guard_defects().next()?.to_string();
+    Some(Step::new(
+        inbox,
+        Phase::RepairGuard,
+        Action::RepairGuard,
+        reason,
+    ))
+}
+
+/// Plans to restore missing truncate triggers, `ctid` triggers and unique indexes of partitions.
+pub(super) fn triggers_and_keys(inbox: &Inbox) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for defect in &inbox.defects {
+        let step = |phase, action| Step::new(inbox, phase, action, defect.to_string());
+        match defect {
+            Defect::MissingChangeTrigger(_) => {
+                steps.push(step(Phase::Configure, Action::RepairChangeTrigger));
+            }
+            Defect::MissingCtidCheck => steps.push(step(Phase::Adjust, Action::RepairCtidCheck)),
+            Defect::MissingKey { tables, .. } => {
+                for day in inbox.attached() {
+                    if day.marker.is_some() && tables.contains(&day.name) {
+                        steps.push(step(Phase::RestoreKey, Action::RestoreKey(day.into())));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    steps
+}
+
+/// Plans row-level security and replica identity changes, as one independent step per table.
+pub(super) fn properties(inbox: &Inbox) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for adjustment in inspect::adjustments(&inbox.parent) {
+        let reason = if adjustment.row_security.is_some() {
+            "it needs the same row-level security as the inbox"
+        } else if adjustment.table == *inbox.name() {
+            "its subscribers need replica identity full"
+        } else {
+            "it needs the same replica identity as the inbox"
+        };
+        let action = Action::Adjust {
+            table: adjustment.table,
+        };
+        steps.push(Step::new(inbox, Phase::Adjust, action, reason));
+    }
+    steps
+}
+
+/// Plans to give inboxd's objects the read privileges of the inbox, and no others.
+pub(super) fn privileges(inbox: &Inbox) -> Option<Step> {
+    let relations = inspect::relations_with_wrong_privileges(&inbox.parent);
+    let functions = inspect::functions_with_wrong_privileges(&inbox.parent);
+    if relations.is_empty() && functions.is_empty() {
+        return None;
+    }
+
+    let reason = "copy the inbox's read privileges to its partitions, and revoke all others";
+    Some(Step::new(
+        inbox,
+        Phase::Configure,
+        Action::SetPrivileges,
+        reason,
+    ))
+}
