@@ -52,6 +52,7 @@ pub(crate) async fn show(context: &Context) -> Result<Vec<InboxPolicy>> {
 
 /// Changes the policy of the inbox that the scope names, or else of the database's only inbox.
 pub(crate) async fn change_one(context: &Context, settings: &Settings) -> Result<InboxPolicy> {
+    require_valid(settings)?;
     let mut session = context.database.connect().await?;
     let inboxes = readable_inboxes(&mut session, context).await?;
     let [inbox] = &inboxes[..] else {
@@ -61,16 +62,17 @@ pub(crate) async fn change_one(context: &Context, settings: &Settings) -> Result
             format::list(&names)
         )));
     };
-    check(inbox, settings)?;
+    change_policy::check_fixed_settings(inbox, settings)?;
     change(&mut session, context, inbox, settings).await
 }
 
 /// Changes the policy of each inbox. After an error, repeating the command changes the rest.
 pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result<Vec<InboxPolicy>> {
+    require_valid(settings)?;
     let mut session = context.database.connect().await?;
     let inboxes = readable_inboxes(&mut session, context).await?;
     for inbox in &inboxes {
-        check(inbox, settings)?;
+        change_policy::check_fixed_settings(inbox, settings)?;
     }
 
     let mut policies = Vec::new();
@@ -98,11 +100,11 @@ async fn readable_inboxes(session: &mut Session, context: &Context) -> Result<Ve
     Ok(observation.inboxes)
 }
 
-fn check(inbox: &Inbox, settings: &Settings) -> Result<()> {
-    if let Some((key, error)) = settings.errors().first() {
-        return Err(Error::invalid(format!("{key}: {error}")));
+fn require_valid(settings: &Settings) -> Result<()> {
+    match settings.errors().first() {
+        Some((key, error)) => Err(Error::invalid(format!("{key}: {error}"))),
+        None => Ok(()),
     }
-    change_policy::check_fixed_settings(inbox, settings)
 }
 
 async fn change(
