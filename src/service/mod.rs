@@ -9,6 +9,8 @@ mod commands;
 mod config;
 mod duration;
 mod error;
+#[cfg(test)]
+mod example;
 mod format;
 mod health;
 mod history;

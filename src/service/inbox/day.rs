@@ -110,4 +110,11 @@ mod tests {
             assert!(text.parse::<Day>().is_err(), "{text}");
         }
     }
+
+    #[test]
+    fn days_are_numbered_from_1970() {
+        let day: Day = "1970-02-01".parse().unwrap();
+        assert_eq!(day.number(), 31);
+        assert_eq!(day.plus(-32).number(), -1);
+    }
 }

@@ -215,6 +215,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::service::example::*;
 
     proptest! {
         #[test]
@@ -245,6 +246,63 @@ mod tests {
                     prop_assert_eq!(state.closed_before, today);
                 }
             }
+        }
+    }
+
+    fn healthy() -> GuardState {
+        Facts::guarded().table.guard_state().unwrap()
+    }
+
+    #[test]
+    fn a_new_guard_has_one_open_day() {
+        let state = GuardState::new(7, day(22));
+        assert_eq!(state.version, marker::VERSION);
+        assert_eq!(state.seed, 7);
+        assert_eq!(state.open, OpenDays::only(day(22)));
+        assert_eq!(state.closed_before, day(22));
+        assert_eq!(state.known_days, [day(22)].into());
+    }
+
+    #[test]
+    fn closed_days_are_forgotten_only_when_a_new_day_is_accepted() {
+        cases! {
+            given state = healthy();
+            check state.known_days;
+
+            state.accept_days(&[day(24)].into()) => (21..=24).map(day).collect();
+            state.accept_days(&[day(25)].into()) => (22..=25).map(day).collect();
+        }
+    }
+
+    #[test]
+    fn a_day_keeps_the_time_at_which_it_was_first_closed() {
+        let filter = |until| Filter {
+            until: day(until),
+            ..Filter::default()
+        };
+        cases! {
+            given state = healthy();
+            check [19, 21, 22].map(|number| state.closed_at(day(number).into()));
+
+            unchanged() => [Some(at(20, 0)), Some(at(22, 0)), None];
+            state.use_filter(filter(22), at(22, 9), Bound::Min)
+                => [Some(at(20, 0)), Some(at(22, 0)), None];
+            state.use_filter(filter(23), at(23, 9), Bound::At(at(20, 0)))
+                => [Some(at(21, 0)), Some(at(22, 0)), Some(at(23, 9))];
+            state.accept_from(day(21)) => [Some(at(20, 0)), None, None];
+        }
+    }
+
+    #[test]
+    fn a_pin_leaves_one_open_day_and_no_filter_that_covers_it() {
+        for (number, keeps_filter) in [(21, false), (22, true), (23, true)] {
+            let mut state = healthy();
+            state.pin(day(number), &[day(number)].into());
+
+            assert!(state.is_pinned);
+            assert_eq!(state.open, OpenDays::only(day(number)));
+            assert_eq!(state.closed_before, day(number));
+            assert_eq!(state.filter.is_some(), keeps_filter, "{number}");
         }
     }
 }

@@ -263,3 +263,137 @@ impl Inbox {
         inbox
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    #[test]
+    fn a_day_is_lost_if_it_had_messages_that_have_not_expired() {
+        let begin_removal = |facts: &mut Facts| {
+            facts.detach(20);
+            facts.row(20).is_removing = true;
+        };
+        cases! {
+            given facts = Facts::guarded();
+            check brief(facts.inbox().lost(facts.conditions.now).map(|day| &day.name));
+
+            unchanged() => "";
+            facts.drop_day(19) => "19";
+            facts.detach(22) => "22";
+            facts.truncate(20) => "20";
+            facts.hold(20) => "";
+            facts.truncate(18) => "";
+            facts.detach(23) => "";
+            begin_removal(&mut facts) => "20";
+            { begin_removal(&mut facts); facts.change_guard(|state| state.is_pinned = true) } => "";
+            { facts.detach(20); facts.change_guard(|state| state.is_pinned = true) } => "20";
+        }
+    }
+
+    #[test]
+    fn an_inbox_is_exposed_by_a_lost_day_or_by_a_defect_that_lets_duplicates_in() {
+        cases! {
+            given facts = Facts::guarded();
+            check brief(facts.inbox().exposure(facts.conditions.now));
+
+            unchanged() => "";
+            facts.day(20).is_unlogged = true => "";
+            facts.function("day").all_may_execute = false => "";
+            facts.trigger("inboxd_guard").is_enabled = false => "the guard is missing or disabled";
+            facts.table.rules.push(id("skip")) => "a rule rewrites inserts or updates";
+            facts.detach(20) => "20 was detached";
+            facts.drop_day(20)
+                => "20 was dropped or truncated. Unless it is restored, its messages count as new";
+        }
+    }
+
+    #[test]
+    fn the_retention_of_a_day_starts_when_it_can_get_no_more_rows() {
+        let close_at = |facts: &mut Facts, time| {
+            facts.change_guard(|state| state.closings = [(day(22), time)].into());
+        };
+        cases! {
+            given facts = Facts::guarded();
+            check facts.inbox().partitions[2].retained_from;
+
+            unchanged() => Some(at(21, 0));
+            close_at(&mut facts, at(22, 9)) => Some(at(22, 9));
+            close_at(&mut facts, at(19, 0)) => Some(at(21, 0));
+            facts.change_guard(|state| state.closings.clear()) => None;
+            facts.function("guard").comment = None => None;
+        }
+    }
+
+    #[test]
+    fn the_runway_ends_at_the_first_day_that_is_missing_or_not_open() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.inbox().runway_end(facts.conditions.now);
+
+            unchanged() => Some(at(25, 0));
+            facts.drop_day(23) => Some(at(23, 0));
+            facts.detach(22) => Some(at(22, 12));
+            facts.table.partitions.push(partition(25)) => Some(at(25, 0));
+            facts.conditions.now = at(28, 6) => Some(at(28, 6));
+            facts.change_guard(|state| state.is_pinned = true) => None;
+        }
+    }
+
+    #[test]
+    fn a_guarded_inbox_accepts_messages_beyond_its_last_day_and_a_uuid_inbox_does_not() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.inbox().accepts_messages(facts.conditions.now);
+
+            facts.conditions.now = at(28, 0) => true;
+            facts.detach(22) => false;
+        }
+        cases! {
+            given facts = Facts::by_message_id();
+            check facts.inbox().accepts_messages(facts.conditions.now);
+
+            unchanged() => true;
+            facts.conditions.now = at(25, 0) => false;
+            { facts.conditions.now = at(25, 0); facts.day(18).bound = Some("DEFAULT".into()) }
+                => true;
+        }
+    }
+
+    #[test]
+    fn the_days_without_a_change_trigger_are_those_of_the_defect() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.inbox().days_without_change_trigger().map(brief).as_deref();
+
+            unchanged() => None;
+            facts.day(20).triggers.clear() => Some("20");
+            facts.function("note_change").checksum.clear() => Some("");
+        }
+    }
+
+    #[test]
+    fn the_default_table_is_described_before_it_exists() {
+        for (partition_by, range_column, identity) in [
+            (PartitionBy::InboxDay, "inbox_day", ReplicaIdentity::Full),
+            (
+                PartitionBy::MessageId,
+                "message_id",
+                ReplicaIdentity::Default,
+            ),
+        ] {
+            let settings = Settings {
+                partition_by: Some(partition_by),
+                ..Settings::default()
+            };
+            let inbox = Inbox::with_default_table(stored_policy(), &settings, id("owner"));
+
+            assert_eq!(inbox.key.columns, [column("message_id", "uuid")]);
+            assert_eq!(inbox.parent.range_column, Some(id(range_column)));
+            assert_eq!(inbox.parent.replica_identity, identity);
+            assert_eq!(inbox.parent.owner.name, id("owner"));
+            assert_eq!(inbox.object_names().guard(), ours("guard"));
+        }
+    }
+}

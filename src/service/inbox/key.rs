@@ -164,3 +164,115 @@ impl fmt::Display for Key {
         f.write_str(&format::tuple(&self.names()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    fn index_on(columns: &[&str]) -> Index {
+        unique(&name("inbox"), columns)
+    }
+
+    fn store_key(facts: &mut Facts, columns: &[&str]) {
+        facts.change_policy(|stored| stored.key = index_on(columns).columns);
+    }
+
+    fn remove_indexes(facts: &mut Facts) {
+        facts.table.unique_indexes.clear();
+        for day in &mut facts.table.partitions {
+            day.unique_indexes.clear();
+        }
+    }
+
+    #[test]
+    fn the_key_of_a_guarded_inbox_comes_from_its_trigger_if_an_index_confirms_it() {
+        cases! {
+            given facts = Facts::guarded();
+            check brief(Key::of(&facts.table));
+
+            unchanged() => "(message_id)";
+            store_key(&mut facts, &["consumer"]) => "(message_id)";
+            facts.table.key_trigger_columns = vec![id("consumer")] => "(message_id)";
+            facts.table.key_trigger_columns.clear() => "(message_id)";
+            { store_key(&mut facts, &["gone"]); remove_indexes(&mut facts) } => "(message_id)";
+            { store_key(&mut facts, &[]); facts.table.key_trigger_columns.clear() } => "";
+        }
+    }
+
+    #[test]
+    fn the_key_of_a_uuid_inbox_is_not_narrowed_to_the_id() {
+        let wide = ["consumer", "message_id"];
+        cases! {
+            given facts = Facts::by_message_id();
+            check brief(Key::of(&facts.table));
+
+            facts.table.unique_indexes.push(index_on(&wide)) => "(message_id)";
+            facts.table.unique_indexes = vec![index_on(&wide)] => "(consumer, message_id)";
+            facts.table.unique_indexes = vec![index_on(&["consumer"])] => "(message_id)";
+            {
+                store_key(&mut facts, &["message_id", "consumer"]);
+                facts.table.unique_indexes.push(index_on(&wide));
+            } => "(consumer, message_id)";
+            { remove_indexes(&mut facts); facts.day(20).unique_indexes.push(index_on(&wide)) }
+                => "(consumer, message_id)";
+            { remove_indexes(&mut facts); store_key(&mut facts, &wide) }
+                => "(consumer, message_id)";
+            { remove_indexes(&mut facts); store_key(&mut facts, &[]) } => "(message_id)";
+        }
+    }
+
+    #[test]
+    fn the_shortest_key_with_the_id_comes_first_and_then_the_primary_key() {
+        let mut table = Facts::by_message_id().table;
+        table.unique_indexes = vec![
+            index_on(&["message_id", "consumer"]),
+            Index {
+                is_primary: true,
+                ..index_on(&["consumer", "message_id"])
+            },
+            index_on(&["message_id"]),
+        ];
+        assert_eq!(
+            brief(Key::all_with_id(&table)),
+            "(message_id), (consumer, message_id), (message_id, consumer)"
+        );
+    }
+
+    #[test]
+    fn the_id_is_the_uuid_named_message_id_or_else_the_last_uuid() {
+        for (first, second, expected) in [
+            (
+                column("message_id", "uuid"),
+                column("b", "uuid"),
+                "message_id",
+            ),
+            (column("message_id", "text"), column("b", "uuid"), "b"),
+            (column("a", "uuid"), column("b", "uuid"), "b"),
+            (column("a", "uuid"), column("b", "text"), "a"),
+            (column("a", "text"), column("b", "text"), ""),
+        ] {
+            let columns = vec![first, second];
+            assert_eq!(brief(Key { columns }.id_column()), expected);
+        }
+    }
+
+    #[test]
+    fn other_keys_are_counted_when_the_key_is_first_stored() {
+        let with_serial = Facts::guarded().with(|facts| {
+            store_key(facts, &[]);
+            for day in &mut facts.table.partitions {
+                day.unique_indexes.push(index_on(&["serial"]));
+            }
+        });
+        cases! {
+            given facts = with_serial.clone();
+            check facts.inbox().stored.other_keys;
+
+            unchanged() => 1;
+            facts.day(20).unique_indexes.pop() => 0;
+            { facts.day(18).unique_indexes.clear(); facts.adopt().is_partitioned = true } => 1;
+            store_key(&mut facts, &["message_id"]) => 0;
+        }
+    }
+}

@@ -98,3 +98,51 @@ impl PartitionMarker {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::day;
+
+    #[test]
+    fn a_partitions_comment_is_a_marker_only_if_it_is_understood_completely() {
+        let held = PartitionMarker {
+            holds: [(day(20), "audit".into())].into(),
+            is_damaged: false,
+        };
+        for (comment, marker) in [
+            ("Managed by inboxd", PartitionMarker::default()),
+            (
+                r#"Managed by inboxd: {"is_damaged":true}"#,
+                PartitionMarker::damaged(),
+            ),
+            (
+                r#"Managed by inboxd: {"holds":{"2026-12-20":"audit"}}"#,
+                held,
+            ),
+        ] {
+            assert_eq!(marker.to_comment(), comment);
+            assert_eq!(PartitionMarker::parse(comment), Some(marker));
+        }
+
+        for comment in [
+            "",
+            "Managed by inboxd, but keep it",
+            "Managed by inboxd: keep it",
+            r#"Managed by inboxd: {"keep":true}"#,
+        ] {
+            assert_eq!(PartitionMarker::parse(comment), None, "{comment}");
+        }
+    }
+
+    #[test]
+    fn state_is_read_beside_the_users_lines_unless_its_version_is_newer() {
+        let comment = |version| format!("Mine\nManaged by inboxd: {{\"version\":{version}}}\nToo");
+
+        assert_eq!(users_lines(Some(&comment(VERSION))), ["Mine", "Too"]);
+        assert!(decode::<Value>(&comment(VERSION)).is_some());
+        assert!(decode::<Value>(&comment(VERSION + 1)).is_none());
+        assert!(has_state(&comment(VERSION + 1)));
+        assert!(!has_state("Mine"));
+    }
+}

@@ -59,3 +59,30 @@ impl ObjectNames {
         self.prefix.with_suffix("check_ctid")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::{day, name};
+
+    #[test]
+    fn each_object_is_named_after_the_inbox() {
+        let names = ObjectNames {
+            prefix: name("days.inbox"),
+        };
+        for (object, expected) in [
+            (names.partition(day(22)), "days.inbox_2026_12_22"),
+            (names.adopted(), "days.inbox_adopted"),
+            (names.sequence(), "days.inbox_latest"),
+            (names.filter_parent(), "days.inbox_filter"),
+            (names.filter(3), "days.inbox_filter_3"),
+            (names.guard(), "days.inbox_guard"),
+            (names.day_function(), "days.inbox_day"),
+            (names.keep_key(), "days.inbox_keep_key"),
+            (names.note_change(), "days.inbox_note_change"),
+            (names.check_ctid(), "days.inbox_check_ctid"),
+        ] {
+            assert_eq!(object, name(expected));
+        }
+    }
+}

@@ -134,3 +134,65 @@ impl Policy {
         problems
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Partition, Policy};
+    use crate::service::example::*;
+
+    #[test]
+    fn each_setting_has_a_range() {
+        cases! {
+            given policy = Policy::default();
+            check brief(policy.out_of_range().iter().map(|(setting, _)| setting));
+
+            policy.retention = None => "";
+            policy.retention = Some(DAY) => "";
+            policy.retention = Some(23 * HOUR) => "retention";
+            policy.retention = Some(3660 * DAY) => "";
+            policy.retention = Some(3661 * DAY) => "retention";
+            policy.ahead = 0 => "ahead";
+            policy.ahead = 366 => "";
+            policy.ahead = 367 => "ahead";
+            policy.removal_delay = Duration::ZERO => "";
+            policy.removal_delay = 366 * DAY => "";
+            policy.removal_delay = 367 * DAY => "removal_delay";
+            policy.partition_schema = id("") => "partition_schema";
+            policy.partition_schema = id(&"x".repeat(64)) => "partition_schema";
+            policy.partition_schema = id("pg_days") => "partition_schema";
+            policy.partition_schema = id("inboxd") => "partition_schema";
+            policy.partition_schema = id("password=secret") => "partition_schema";
+        }
+    }
+
+    #[test]
+    fn an_inbox_has_its_retained_days_and_today_and_the_days_ahead() {
+        cases! {
+            given policy = Policy::default();
+            check policy.partition_count();
+
+            unchanged() => Some(7 + 1 + 1 + 7);
+            policy.removal_delay = 12 * HOUR => Some(7 + 1 + 7);
+            policy.retention = None => None;
+        }
+    }
+
+    #[test]
+    fn a_day_is_retained_until_the_retention_has_passed_since_its_end() {
+        let partition = Partition::new(day_name(10), day(10).into());
+        assert!(Policy::default().retains(&partition, at(17, 23)));
+        assert!(!Policy::default().retains(&partition, at(18, 0)));
+        assert!(Policy::unknown().retains(&partition, at(31, 0)));
+    }
+
+    #[test]
+    fn a_change_is_described_by_the_settings_that_differ() {
+        cases! {
+            given policy = Policy::default();
+            check policy.differences_from(&Policy::default()).as_deref();
+
+            unchanged() => None;
+            policy.ahead = 3 => Some("ahead changes from 7 to 3");
+        }
+    }
+}

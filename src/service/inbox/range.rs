@@ -141,7 +141,8 @@ fn time_of_uuid(id: Uuid) -> Option<DateTime<Utc>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Bound::*, *};
+    use crate::service::example::{at, day};
 
     #[test]
     fn bounds_are_read_as_the_catalog_prints_them() {
@@ -166,5 +167,48 @@ mod tests {
             );
         }
         assert_eq!(Range::parse("DEFAULT"), None);
+    }
+
+    #[test]
+    fn a_range_covers_the_days_that_begin_before_its_end() {
+        for (from, to, expected) in [
+            (At(at(20, 0)), At(at(21, 0)), vec![day(20)]),
+            (
+                At(at(20, 15)),
+                At(at(22, 1)),
+                vec![day(20), day(21), day(22)],
+            ),
+            (Min, At(at(21, 0)), vec![day(20)]),
+            (At(at(20, 0)), Max, vec![day(20)]),
+            (Min, Max, vec![]),
+        ] {
+            let days: Vec<_> = Range { from, to }.days().take(9).collect();
+            assert_eq!(days, expected, "{from:?} to {to:?}");
+        }
+    }
+
+    #[test]
+    fn ranges_that_only_touch_do_not_overlap() {
+        let today = Range::from(day(22));
+        for (from, to, overlaps) in [
+            (at(21, 0), at(22, 0), false),
+            (at(21, 0), at(22, 1), true),
+            (at(22, 23), at(24, 0), true),
+            (at(23, 0), at(24, 0), false),
+        ] {
+            assert_eq!(today.overlaps(Range::new(from, to)), overlaps, "{from}");
+        }
+    }
+
+    #[test]
+    fn a_stored_bound_is_read_back() {
+        for (bound, text) in [
+            (Min, "-infinity"),
+            (At(at(22, 0)), "2026-12-22T00:00:00+00:00"),
+            (Max, "infinity"),
+        ] {
+            assert_eq!(String::from(bound), text);
+            assert_eq!(Bound::try_from(text.to_owned()), Ok(bound));
+        }
     }
 }

@@ -186,3 +186,88 @@ impl Scope {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    fn for_table(table: Option<&str>, ahead: u16) -> Settings {
+        Settings {
+            table: table.map(name),
+            ahead: Some(ahead),
+            ..Settings::default()
+        }
+    }
+
+    #[test]
+    fn a_setting_replaces_its_value_in_the_policy_and_leaves_the_others() {
+        let mut old = stored_policy().policy;
+        old.keep_while = Some("open".into());
+        cases! {
+            given settings = Settings::default();
+            check brief(settings.apply_to(&old).differences_from(&old));
+
+            unchanged() => "";
+            settings.retention = Some(2 * DAY) => r#"retention changes from "3days" to "2days""#;
+            settings.ahead = Some(5) => "ahead changes from 2 to 5";
+            settings.removal_delay = Some(HOUR) => r#"removal_delay changes from "1day" to "1h""#;
+            settings.on_expiry = Some(OnExpiry::Keep)
+                => r#"on_expiry changes from "drop" to "keep""#;
+            settings.consumer_roles = Some(vec![" mail ".into(), String::new()])
+                => r#"consumer_roles changes from ["consumers"] to ["mail"]"#;
+            settings.keep_while = Some("new".into())
+                => r#"keep_while changes from "open" to "new""#;
+            settings.keep_while = Some(String::new())
+                => r#"keep_while changes from "open" to null"#;
+            settings.partition_schema = Some("other".into()) => "";
+        }
+    }
+
+    #[test]
+    fn each_invalid_setting_is_named() {
+        cases! {
+            given settings = Settings::default();
+            check brief(settings.errors().iter().map(|(setting, _)| setting));
+
+            unchanged() => "";
+            settings.ahead = Some(0) => "ahead";
+            settings.table = Some(name("inboxd.inbox")) => "table";
+            settings.partition_schema = Some("inboxd".into()) => "partition_schema";
+            settings.consumer_roles = Some(vec!["postgres://a:b@c".into()]) => "consumer_roles";
+        }
+    }
+
+    #[test]
+    fn settings_that_only_name_a_table_are_empty() {
+        let mut settings = for_table(Some("inbox"), 1);
+        assert!(!settings.is_empty());
+        settings.ahead = None;
+        assert!(settings.is_empty());
+    }
+
+    #[test]
+    fn the_last_entry_that_applies_to_an_inbox_wins() {
+        let mut scope = Scope {
+            settings: vec![
+                for_table(Some("b"), 1),
+                for_table(None, 2),
+                for_table(Some("a"), 3),
+            ],
+            only: None,
+        };
+        scope.add_table(name("c"));
+
+        for (table, ahead) in [("a", 3), ("b", 2), ("c", 2), ("d", 2)] {
+            assert_eq!(
+                scope.settings_for(&name(table)).ahead,
+                Some(ahead),
+                "{table}"
+            );
+        }
+        assert_eq!(scope.named_tables(), ["a", "b", "c"].map(name));
+
+        scope.only = Some(name("b"));
+        assert_eq!(scope.named_tables(), [name("b")]);
+    }
+}

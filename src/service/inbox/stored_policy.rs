@@ -99,3 +99,61 @@ impl StoredPolicy {
         lines.join("\n")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    fn retain_for(stored: &mut StoredPolicy, days: u32, now: DateTime<Utc>) {
+        let settings = Settings {
+            retention: Some(days * DAY),
+            ..Settings::default()
+        };
+        stored.change(&settings, now);
+    }
+
+    fn shortened(days: u32, at: DateTime<Utc>) -> Option<Shortened> {
+        let from = days * DAY;
+        Some(Shortened { from, at })
+    }
+
+    #[test]
+    fn a_shorter_retention_is_recorded_until_it_is_corrected() {
+        let mut from_3_to_2 = stored_policy();
+        retain_for(&mut from_3_to_2, 2, at(22, 0));
+        cases! {
+            given stored = from_3_to_2.clone();
+            check stored.shortened;
+
+            unchanged() => shortened(3, at(22, 0));
+            retain_for(&mut stored, 2, at(22, 1)) => shortened(3, at(22, 0));
+            retain_for(&mut stored, 1, at(22, 1)) => shortened(3, at(22, 1));
+            retain_for(&mut stored, 1, at(23, 0)) => shortened(2, at(23, 0));
+            retain_for(&mut stored, 3, at(22, 1)) => None;
+            retain_for(&mut stored, 4, at(22, 1)) => None;
+        }
+    }
+
+    #[test]
+    fn a_stored_policy_with_a_value_out_of_range_is_not_valid() {
+        cases! {
+            given stored = stored_policy();
+            check stored.is_valid();
+
+            unchanged() => true;
+            stored.version += 1 => false;
+            stored.policy.ahead = 0 => false;
+            stored.shortened = shortened(9999, at(22, 0)) => false;
+        }
+    }
+
+    #[test]
+    fn the_users_lines_of_the_comment_are_kept() {
+        let stored = stored_policy();
+        let comment = stored.to_comment(Some("Managed by inboxd: {}\nThe day of the insert"));
+
+        assert!(comment.starts_with("The day of the insert\nManaged by inboxd: {"));
+        assert_eq!(marker::decode(&comment), Some(stored));
+    }
+}

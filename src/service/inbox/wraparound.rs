@@ -116,6 +116,7 @@ fn with_headroom(age: i64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::example::{DAY, name};
 
     #[test]
     fn the_advice_follows_from_the_rate_and_the_limit() {
@@ -135,5 +136,43 @@ mod tests {
             let advice = server.advise([(&name, &policy)].into_iter()).pop();
             assert_eq!(advice.map(|advice| advice.value), expected, "{server:?}");
         }
+    }
+
+    #[test]
+    fn a_day_ages_from_its_freeze_until_its_removal() {
+        for (days_early, max_age, expected) in
+            [(1, 999, Some(1_000)), (1, 1_000, None), (7, 0, Some(1_600))]
+        {
+            let server = Wraparound {
+                max_age,
+                transactions_per_day: 100,
+                measured_seconds: DAY_SECONDS,
+            };
+            assert_eq!(server.excess_age(&Policy::default(), days_early), expected);
+        }
+    }
+
+    #[test]
+    fn an_inbox_that_no_limit_can_help_does_not_spoil_the_advice_for_the_others() {
+        let server = Wraparound {
+            max_age: 200_000_000,
+            transactions_per_day: 50_000_000,
+            measured_seconds: DAY_SECONDS,
+        };
+        let long = Policy {
+            retention: Some(90 * DAY),
+            ..Policy::default()
+        };
+        let inboxes = [(&name("long"), &long), (&name("short"), &Policy::default())];
+
+        let advice = server.advise(inboxes.into_iter());
+        assert_eq!(advice[0].inboxes, [name("short")]);
+        assert!(
+            advice[0]
+                .text
+                .contains("autovacuum_freeze_max_age = 630000000")
+        );
+        assert_eq!(advice[1].inboxes, [name("long")]);
+        assert!(advice[1].text.contains("No safe value"));
     }
 }

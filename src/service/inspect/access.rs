@@ -188,3 +188,178 @@ fn members<'a>(table: &'a Parent, group: &Identifier) -> impl Iterator<Item = &'
 fn find_role<'a>(table: &'a Parent, name: &Identifier) -> Option<&'a RoleFacts> {
     table.roles.iter().find(|role| role.name == *name)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{MissingAccess::*, *};
+    use crate::service::example::*;
+
+    fn lacks(facts: &Facts) -> Vec<(Identifier, MissingAccess)> {
+        missing(&facts.table, &facts.inbox().stored)
+    }
+
+    fn add_policy(role: &mut RoleFacts, kind: &str, check: &str) {
+        let policy = json!({
+            "name": "tenants",
+            "is_permissive": kind == "permissive",
+            "may_pass": check != "false",
+        });
+        let policy = serde_json::from_value(policy).unwrap();
+        role.insert_policies.push(policy);
+    }
+
+    fn add_member(facts: &mut Facts, name: &str) {
+        let member = RoleFacts {
+            name: id(name),
+            ..facts.role("billing").clone()
+        };
+        facts.table.roles.insert(0, member);
+    }
+
+    fn set(facts: &mut Facts, role: &str, name: &str, value: &str) {
+        facts.role(role).settings.push(SessionSetting {
+            name: id(name),
+            value: value.into(),
+            role: Some(id(role)),
+            database: None,
+            is_server_wide: false,
+        });
+    }
+
+    fn has_harmful_setting(facts: &Facts) -> bool {
+        !harmful_settings(&facts.table, &facts.inbox().stored).is_empty()
+    }
+
+    #[test]
+    fn each_missing_privilege_is_reported_for_the_role_that_needs_it() {
+        cases! {
+            given facts = Facts::guarded();
+            check lacks(&facts);
+
+            facts.table.owner_lacks_rights = true => [(id("owner"), OwnersPrivileges)];
+            facts.table.schemas_closed_to_owner.push(id("days"))
+                => [(id("owner"), Usage(id("days")))];
+
+            facts.role("consumers").name = id("renamed") => [(id("consumers"), Existence)];
+            facts.role("consumers").may_use_schema = false
+                => [(id("consumers"), Usage(id("public")))];
+            facts.role("consumers").may_insert = false => [(id("consumers"), InsertAndSelect)];
+            facts.role("consumers").may_select = false => [(id("consumers"), InsertAndSelect)];
+            facts.role("consumers").closed_sequences.push(name("ids")) => [];
+            {
+                facts.role("consumers").closed_sequences.push(name("ids"));
+                facts.role("billing").closed_sequences.push(name("ids"));
+            } => [(id("consumers"), Sequence(name("ids")))];
+
+            facts.table.roles.retain(|role| role.name != id("billing"))
+                => [(id("billing"), Existence)];
+            facts.role("billing").can_log_in = false => [(id("billing"), Login)];
+            facts.role("billing").may_connect = false => [(id("billing"), Connect(id("shop")))];
+            facts.role("billing").groups.clear() => [(id("billing"), Membership(id("consumers")))];
+        }
+    }
+
+    #[test]
+    fn row_security_must_let_some_member_insert() {
+        let under_row_security = Facts::guarded().with(|facts| {
+            facts.role("consumers").is_under_row_security = true;
+            facts.role("billing").is_under_row_security = true;
+        });
+        cases! {
+            given facts = under_row_security.clone();
+            check lacks(&facts);
+
+            unchanged() => [(id("consumers"), InsertPolicy)];
+            facts.role("billing").is_under_row_security = false => [];
+            facts.role("owner").groups.push(id("consumers")) => [(id("consumers"), InsertPolicy)];
+            add_policy(facts.role("consumers"), "permissive", "true") => [];
+            add_policy(facts.role("consumers"), "permissive", "false")
+                => [(id("consumers"), InsertPolicy)];
+            add_policy(facts.role("consumers"), "restrictive", "true")
+                => [(id("consumers"), InsertPolicy)];
+            {
+                add_policy(facts.role("consumers"), "permissive", "true");
+                add_policy(facts.role("consumers"), "restrictive", "false");
+            } => [(id("consumers"), ExemptionFrom(id("tenants")))];
+            {
+                facts.role("consumers").is_under_row_security = false;
+                add_policy(facts.role("consumers"), "restrictive", "false");
+            } => [];
+        }
+    }
+
+    #[test]
+    fn a_group_keeps_its_login_until_another_member_takes_over() {
+        cases! {
+            given facts = Facts::guarded();
+            check brief(facts.inbox().stored.logins.values());
+
+            add_member(&mut facts, "mail") => "billing";
+            facts.role("billing").can_log_in = false => "billing";
+            { add_member(&mut facts, "mail"); facts.role("billing").can_log_in = false } => "mail";
+            { add_member(&mut facts, "mail"); facts.role("billing").may_connect = false } => "mail";
+            facts.change_policy(|stored| stored.logins.clear()) => "billing";
+            {
+                facts.change_policy(|stored| stored.logins.clear());
+                facts.role("billing").can_log_in = false;
+            } => "";
+        }
+    }
+
+    #[test]
+    fn a_setting_is_harmful_if_its_value_makes_inserts_fail() {
+        for (setting, value, is_harmful) in [
+            ("default_transaction_read_only", "on", true),
+            ("default_transaction_read_only", "True", true),
+            ("default_transaction_read_only", "off", false),
+            ("statement_timeout", "19", true),
+            ("statement_timeout", "20", false),
+            ("statement_timeout", "0", false),
+            ("transaction_timeout", "5ms", true),
+            ("idle_in_transaction_session_timeout", "5s", false),
+            ("role", "none", false),
+            ("role", "consumers", false),
+            ("role", "analyst", true),
+            ("row_security", "off", false),
+            ("work_mem", "1", false),
+        ] {
+            let facts = Facts::guarded().with(|facts| set(facts, "billing", setting, value));
+            assert_eq!(
+                has_harmful_setting(&facts),
+                is_harmful,
+                "{setting} = {value}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_the_settings_of_consumers_count() {
+        let read_only = |facts: &mut Facts, role| {
+            set(facts, role, "default_transaction_read_only", "on");
+        };
+        let name_no_roles = |facts: &mut Facts| {
+            facts.change_policy(|stored| stored.policy.consumer_roles.clear());
+        };
+        cases! {
+            given facts = Facts::guarded();
+            check has_harmful_setting(&facts);
+
+            read_only(&mut facts, "owner") => false;
+            read_only(&mut facts, "consumers") => false;
+            { read_only(&mut facts, "billing"); facts.role("billing").may_insert = false } => false;
+            { read_only(&mut facts, "billing"); facts.role("billing").groups.clear() } => false;
+            { read_only(&mut facts, "billing"); name_no_roles(&mut facts) } => true;
+            { read_only(&mut facts, "owner"); name_no_roles(&mut facts) } => false;
+            {
+                set(&mut facts, "billing", "row_security", "off");
+                facts.role("billing").is_under_row_security = true;
+            } => true;
+            {
+                set(&mut facts, "billing", "row_security", "on");
+                facts.role("billing").is_under_row_security = true;
+            } => false;
+        }
+    }
+}

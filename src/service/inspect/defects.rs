@@ -336,3 +336,248 @@ fn non_empty<T>(items: impl IntoIterator<Item = T>) -> Option<Vec<T>> {
     let items: Vec<T> = items.into_iter().collect();
     if items.is_empty() { None } else { Some(items) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Defect::*, *};
+    use crate::service::{
+        example::*,
+        inbox::{Citus, GuardDefect, Index, MissingAccess, ReplicaIdentity},
+    };
+
+    fn days(numbers: &[u32]) -> Vec<QualifiedName> {
+        numbers.iter().copied().map(day_name).collect()
+    }
+
+    fn on_day(number: u32, object: &str) -> Vec<TableObject> {
+        vec![TableObject::new(&day_name(number), &id(object))]
+    }
+
+    fn on_parent(object: &str) -> Vec<TableObject> {
+        vec![TableObject::new(&name("inbox"), &id(object))]
+    }
+
+    fn no_key_in(tables: Vec<QualifiedName>) -> Defect {
+        let columns = vec![column("message_id", "uuid")];
+        MissingKey {
+            key: Key { columns },
+            tables,
+        }
+    }
+
+    fn add_unique(facts: &mut Facts, number: u32, columns: &[&str]) {
+        let index = unique(&day_name(number), columns);
+        facts.day(number).unique_indexes.push(index);
+    }
+
+    fn key_index(facts: &mut Facts, number: u32) -> &mut Index {
+        &mut facts.day(number).unique_indexes[0]
+    }
+
+    #[test]
+    fn a_healthy_inbox_has_no_defect() {
+        assert_eq!(Facts::guarded().defects(), []);
+        assert_eq!(Facts::by_message_id().defects(), []);
+    }
+
+    #[test]
+    fn a_table_that_is_not_partitioned_and_keyed_as_an_inbox_is_unfit() {
+        let newer = r#"Managed by inboxd: {"version": 2}"#;
+        cases! {
+            given facts = Facts::guarded();
+            check fit(&facts.table, None).err();
+
+            unchanged() => None;
+            facts.function("guard").comment = Some(newer.into()) => Some(NewerVersion);
+            facts.table.range_column = None => Some(OtherPartitionKey(PartitionBy::InboxDay));
+            facts.table.range_column = Some(id("consumer"))
+                => Some(RenamedDayColumn(id("consumer")));
+            { facts.table.range_column = Some(id("consumer")); facts.table.objects = None }
+                => Some(OtherPartitionKey(PartitionBy::InboxDay));
+            facts.column("message_id").name = id("gone") => Some(UnknownKey);
+        }
+    }
+
+    #[test]
+    fn a_table_must_be_partitioned_in_the_way_that_is_wanted() {
+        let table = Facts::guarded().table;
+        assert!(fit(&table, Some(PartitionBy::InboxDay)).is_ok());
+        assert_eq!(
+            fit(&table, Some(PartitionBy::MessageId)),
+            Err(OtherPartitionKey(PartitionBy::MessageId))
+        );
+    }
+
+    #[test]
+    fn each_day_needs_a_plain_unique_index_on_exactly_the_key() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.defects();
+
+            facts.day(23).unique_indexes.clear() => [no_key_in(days(&[23]))];
+            key_index(&mut facts, 23).is_valid = false => [no_key_in(days(&[23]))];
+            key_index(&mut facts, 23).is_partial = true => [no_key_in(days(&[23]))];
+            key_index(&mut facts, 23).has_expressions = true => [no_key_in(days(&[23]))];
+            key_index(&mut facts, 23).columns.push(id("consumer")) => [no_key_in(days(&[23]))];
+            key_index(&mut facts, 19).columns = vec![id("consumer")] => [no_key_in(days(&[19]))];
+            key_index(&mut facts, 23).is_deferrable_or_exclusion = true
+                => [no_key_in(days(&[23])), OtherUniqueIndexes(on_day(23, "message_id"))];
+            facts.adopt().unique_indexes.clear() => [no_key_in(days(&[18]))];
+            { facts.day(18).is_partitioned = true; facts.day(18).unique_indexes.clear() }
+                => [no_key_in(days(&[18]))];
+            { facts.adopt().is_partitioned = true; facts.day(18).unique_indexes.clear() } => [];
+            { facts.day(18).is_detach_pending = true; facts.day(18).unique_indexes.clear() } => [];
+        }
+    }
+
+    #[test]
+    fn a_further_unique_index_matters_only_if_it_is_new_and_its_day_is_open() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.defects();
+
+            add_unique(&mut facts, 22, &["consumer"])
+                => [OtherUniqueIndexes(on_day(22, "consumer"))];
+            add_unique(&mut facts, 21, &["consumer"]) => [];
+            add_unique(&mut facts, 22, &["consumer", "message_id"]) => [];
+            {
+                add_unique(&mut facts, 22, &["consumer"]);
+                facts.change_policy(|stored| stored.other_keys = 1);
+            } => [];
+        }
+    }
+
+    #[test]
+    fn a_users_trigger_is_a_defect_if_it_can_change_a_message_or_sees_a_move() {
+        let before = || [BeforeTriggers(on_parent("audit"))];
+        let after = || [AfterTriggers(on_parent("audit"))];
+        cases! {
+            given facts = Facts::guarded();
+            check facts.defects();
+
+            facts.table.triggers.push(trigger("before insert row")) => before();
+            facts.table.triggers.push(trigger("before update row")) => before();
+            facts.table.triggers.push(trigger("before delete row")) => before();
+            facts.table.triggers.push(trigger("before update of consumer row")) => [];
+            facts.table.triggers.push(trigger("before insert row, disabled")) => [];
+            facts.table.triggers.push(trigger("after insert row")) => after();
+            facts.table.triggers.push(trigger("after delete row")) => after();
+            facts.table.triggers.push(trigger("after update row")) => [];
+            facts.table.triggers.push(trigger("before update statement")) => after();
+            facts.table.triggers.push(trigger("after update statement")) => after();
+            facts.table.triggers.push(trigger("before insert statement")) => [];
+            facts.table.triggers.push(trigger("after delete statement")) => [];
+            facts.day(22).triggers.push(trigger("before insert row"))
+                => [BeforeTriggers(on_day(22, "audit"))];
+            facts.day(22).triggers.push(trigger("after update statement")) => [];
+        }
+    }
+
+    #[test]
+    fn a_day_that_differs_from_a_new_one_is_reported() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.defects();
+
+            facts.day(20).triggers.clear() => [MissingChangeTrigger(days(&[20]))];
+            facts.day(20).comment = Some("mine".into()) => [UnmarkedDays(days(&[20]))];
+            { facts.day(20).comment = None; facts.day(20).triggers.clear() } => [];
+            facts.day(20).is_unlogged = true => [UnloggedDays(days(&[20]))];
+            facts.adopt().is_unlogged = true => [];
+            facts.day(20).rules.push(id("skip")) => [Rules(on_day(20, "skip"))];
+            facts.day(22).constraints = on_day(22, "check")
+                => [DayConstraints(on_day(22, "check"))];
+            facts.day(21).constraints = on_day(21, "check") => [];
+            // A foreign key that refers to a day belongs to another table.
+            facts.day(21).constraints = on_parent("fkey") => [DayConstraints(on_parent("fkey"))];
+            facts.adopt().constraints = on_parent("fkey") => [];
+            facts.day(24).bound = Some("DEFAULT".into()) => [DefaultPartition(day_name(24))];
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_parent_or_its_database_is_reported() {
+        let all_days = days(&[18, 19, 20, 21, 22, 23, 24]);
+        cases! {
+            given facts = Facts::guarded();
+            check facts.defects();
+
+            facts.table.rules.push(id("skip")) => [Rules(on_parent("skip"))];
+            facts.table.exhausted_sequences.push(name("ids"))
+                => [ExhaustedSequences(vec![name("ids")])];
+            facts.table.is_database_closed = true => [ClosedDatabase(id("shop"))];
+            facts.table.policy_comment = Some("Managed by inboxd: {".into()) => [UnreadablePolicy];
+            facts.trigger("inboxd_delete").is_enabled = false => [MissingCtidCheck];
+            facts.function("check_ctid").checksum.clear() => [MissingCtidCheck];
+            facts.function("note_change").attributes = "volatile".into()
+                => [MissingChangeTrigger(Vec::new())];
+            facts.trigger("inboxd_guard").name = id("mine") => [Guard(GuardDefect::Triggers)];
+
+            facts.table.has_row_security = true => [UnprotectedDays(all_days.clone())];
+            facts.descendant(20).has_row_security = true => [];
+            facts.table.forces_row_security = true => [];
+            { facts.table.has_row_security = true; facts.table.forces_row_security = true }
+                => [UnprotectedDays(all_days.clone()), ForcedRowSecurity];
+
+            facts.descendant(20).replica_identity = ReplicaIdentity::Nothing => [];
+            {
+                facts.descendant(20).replica_identity = ReplicaIdentity::Nothing;
+                facts.publish().is_via_root = false;
+            } => [WrongIdentity(days(&[20]))];
+        }
+    }
+
+    #[test]
+    fn another_owner_is_reported_in_place_of_the_privileges_that_went_with_it() {
+        let owned_by_another = |relations, functions| OtherOwner {
+            owner: id("owner"),
+            relations,
+            functions,
+        };
+        cases! {
+            given facts = Facts::guarded().with(|facts| facts.role("consumers").may_insert = false);
+            check facts.defects();
+
+            unchanged() => [NoAccess(vec![(id("consumers"), MissingAccess::InsertAndSelect)])];
+            facts.day(20).owner = id("admin") => [owned_by_another(days(&[20]), Vec::new())];
+            facts.function("guard").owner = id("admin")
+                => [owned_by_another(Vec::new(), vec![ours("guard")])];
+            {
+                facts.role("consumers").may_insert = true;
+                facts.sequence().owner = id("admin");
+                facts.table.owner_lacks_rights = true;
+            } => [
+                owned_by_another(vec![ours("latest")], Vec::new()),
+                NoAccess(vec![(id("owner"), MissingAccess::OwnersPrivileges)]),
+            ];
+        }
+    }
+
+    #[test]
+    fn a_uuid_inbox_moves_no_rows_and_closes_no_days() {
+        cases! {
+            given facts = Facts::by_message_id();
+            check facts.defects();
+
+            facts.table.triggers.push(trigger("before insert row"))
+                => [BeforeTriggers(on_parent("audit"))];
+            facts.table.triggers.push(trigger("before update row")) => [];
+            facts.table.triggers.push(trigger("after insert row")) => [];
+            facts.day(19).constraints = on_parent("fkey") => [];
+            facts.day(19).constraints = on_day(19, "check")
+                => [DayConstraints(on_day(19, "check"))];
+            facts.day(19).unique_indexes.clear() => [no_key_in(vec![name("inbox")])];
+            {
+                facts.table.descendants.clear();
+                facts.table.has_row_security = true;
+                facts.table.forces_row_security = true;
+            } => [];
+
+            facts.table.objects = None => [
+                MissingChangeTrigger(days(&[18, 19, 20, 21, 22, 23, 24])),
+                MissingCtidCheck,
+            ];
+            { facts.table.objects = None; facts.table.citus = Citus::Installed } => [];
+        }
+    }
+}

@@ -64,11 +64,11 @@ pub(crate) struct UnusableTable {
 /// Decides which tables are inboxes, by these rules. `named` has the tables that the operator has
 /// named.
 ///
-/// 1. A table is an inbox if `init` or `adopt` has marked it, even if the operator has not named it.
+/// 1. A table is an inbox if `init` or `adopt` has marked it, even if nobody has named it.
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
 ///    must be allowed to write to the schema `inboxd`.
-/// 3. A table that the operator or the schema `inboxd` names, and that is not an inbox, is unusable.
-///    So is an ordinary table that has taken over the name of a renamed inbox.
+/// 3. A table that the operator or the schema `inboxd` names, and that is not an inbox, is
+///    unusable. So is an ordinary table that has taken over the name of a renamed inbox.
 pub(crate) fn discover(
     candidates: Candidates,
     mut remembered: Remembered,
@@ -220,4 +220,136 @@ fn forget_taken_days(inbox: &mut Inbox, now: DateTime<Utc>) {
         !is_taken || inbox.is_lost(day, now)
     });
     inbox.partitions = partitions;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    /// The inboxes, and then the unusable tables with their defects.
+    fn summary(found: &Discovered) -> String {
+        let inboxes = found.inboxes.iter().map(|inbox| inbox.name().name.clone());
+        let unusable = found
+            .unusable_tables
+            .iter()
+            .map(|table| format!("{} {:?}", table.name.name, table.defect));
+        brief(inboxes.chain(unusable))
+    }
+
+    fn unmark(facts: &mut Facts) {
+        facts.table.policy_comment = None;
+        for day in &mut facts.table.partitions {
+            day.comment = None;
+        }
+    }
+
+    fn edit_policy(facts: &mut Facts, from: &str, to: &str) {
+        let comment = facts.table.policy_comment.as_mut().unwrap();
+        assert!(comment.contains(from), "{comment}");
+        *comment = comment.replace(from, to);
+    }
+
+    #[test]
+    fn a_table_is_an_inbox_if_it_is_marked_and_either_known_or_trusted() {
+        cases! {
+            given facts = Facts::guarded();
+            check summary(&facts.discover());
+
+            unchanged() => "inbox";
+            facts.copy = None => "inbox";
+            facts.table.owner_may_use_control_schema = false => "inbox";
+            { facts.copy = None; facts.table.owner_may_use_control_schema = false } => "";
+            facts.table.policy_comment = None => "inbox";
+            facts.table.partitions.clear() => "inbox";
+            unmark(&mut facts) => "inbox NotManaged";
+            { unmark(&mut facts); facts.copy = None } => "";
+            facts.table.range_column = None => "inbox OtherPartitionKey(InboxDay)";
+            facts.table.name = name("renamed") => "renamed";
+            // A table that is like the inbox has its comment, but none of its days.
+            { facts.table.name = name("alike"); facts.table.partitions.clear() } => "inbox NoTable";
+        }
+    }
+
+    #[test]
+    fn a_table_that_the_operator_names_must_exist() {
+        let found = Facts::guarded().discover_beside(Vec::new(), &[name("inbox"), name("typo")]);
+        assert_eq!(summary(&found), "inbox, typo NoTable");
+    }
+
+    #[test]
+    fn a_copy_of_an_inbox_does_not_take_the_id_of_the_original() {
+        let facts = Facts::guarded();
+        let copy = Parent {
+            name: name("a_copy"),
+            ..facts.table.clone()
+        };
+
+        let found = facts.discover_beside(vec![copy], &[]);
+        assert_eq!(summary(&found), "a_copy, inbox");
+        assert_ne!(found.inboxes[0].stored.id, stored_policy().id);
+        assert_eq!(found.inboxes[1].stored.id, stored_policy().id);
+    }
+
+    #[test]
+    fn an_ordinary_table_that_takes_the_name_of_a_renamed_inbox_is_reported() {
+        let facts = Facts::guarded().with(|facts| facts.table.name = name("renamed"));
+        assert_eq!(facts.inbox().stored.id, stored_policy().id);
+
+        let ordinary = Parent {
+            name: name("inbox"),
+            ..Parent::default()
+        };
+        let found = facts.discover_beside(vec![ordinary], &[]);
+        assert_eq!(
+            summary(&found),
+            "renamed, inbox OtherPartitionKey(InboxDay)"
+        );
+    }
+
+    #[test]
+    fn a_lost_policy_comes_from_its_copy_but_one_that_cannot_be_read_keeps_every_day() {
+        let with_other_copy = Facts::guarded().with(|facts| {
+            facts.copy.as_mut().unwrap().policy.retention = Some(DAY);
+        });
+        cases! {
+            given facts = with_other_copy.clone();
+            check facts.inbox().policy().retention;
+
+            unchanged() => Some(3 * DAY);
+            facts.table.policy_comment = None => Some(DAY);
+            facts.table.policy_comment = Some("The day of the insert".into()) => Some(DAY);
+            { facts.table.policy_comment = None; facts.copy = None } => None;
+            edit_policy(&mut facts, r#""version":1"#, r#""version":2"#) => None;
+            edit_policy(&mut facts, r#","version":1"#, "") => None;
+            edit_policy(&mut facts, r#""ahead""#, r#""unknown":1,"ahead""#) => None;
+            edit_policy(&mut facts, "3days", "3s") => None;
+            edit_policy(&mut facts, "{", "") => None;
+        }
+    }
+
+    #[test]
+    fn the_copy_of_a_policy_cannot_grant_access() {
+        let mut facts = Facts::guarded();
+        facts.table.policy_comment = None;
+        facts.table.grants.push(grant("backup", "SELECT"));
+        let roles = &mut facts.copy.as_mut().unwrap().policy.consumer_roles;
+        roles.extend([id("backup"), id("intruder")]);
+
+        assert_eq!(facts.inbox().policy().consumer_roles, [id("consumers")]);
+    }
+
+    #[test]
+    fn a_day_that_somebody_has_taken_is_forgotten_unless_its_messages_count() {
+        cases! {
+            given facts = Facts::guarded();
+            check brief(facts.inbox().partitions.iter().map(|day| &day.name));
+
+            facts.drop_day(19) => "18, 19, 20, 21, 22, 23, 24";
+            facts.drop_day(18) => "19, 20, 21, 22, 23, 24";
+            facts.drop_day(23) => "18, 19, 20, 21, 22, 24";
+            facts.detach(18) => "18, 19, 20, 21, 22, 23, 24";
+            { facts.detach(18); facts.day(18).comment = None } => "19, 20, 21, 22, 23, 24";
+        }
+    }
 }

@@ -232,3 +232,136 @@ fn day_checksum(open: OpenDays) -> String {
     );
     hex::encode(Sha256::digest(body))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{GuardDefect::*, *};
+    use crate::service::example::*;
+
+    fn defects(facts: &Facts) -> Vec<GuardDefect> {
+        facts.inbox().guard_defects().cloned().collect()
+    }
+
+    /// Lists a clone of the parent's trigger on a day, as the catalog does once it is disabled.
+    fn disable_on_day(facts: &mut Facts, trigger: &str, under_name: &str) {
+        let mut clone = facts.trigger(trigger).clone();
+        clone.name = id(under_name);
+        clone.is_enabled = false;
+        facts.day(22).triggers.push(clone);
+    }
+
+    #[test]
+    fn a_guard_whose_state_cannot_be_read_is_installed_again() {
+        let comment = Facts::guarded().function("guard").comment.clone().unwrap();
+        let without_version = comment.replace(r#","version":1"#, "");
+        cases! {
+            given facts = Facts::guarded();
+            check defects(&facts);
+
+            facts.table.objects = None => [Triggers, Default, Sequence];
+            facts.function("guard").comment = None => [Triggers, Default, Sequence];
+            facts.function("guard").comment = Some(without_version)
+                => [Triggers, Default, Sequence];
+        }
+    }
+
+    #[test]
+    fn any_change_of_a_trigger_or_a_function_is_a_defect() {
+        cases! {
+            given facts = Facts::guarded();
+            check defects(&facts);
+
+            facts.trigger("inboxd_guard").is_enabled = false => [Triggers];
+            facts.trigger("inboxd_key").function = name("mine") => [Triggers];
+            facts.trigger("inboxd_day").is_enabled = false => [Triggers];
+            facts.trigger("inboxd_update").name = id("mine") => [Triggers];
+            facts.table.key_trigger_columns.push(id("consumer")) => [Triggers];
+            disable_on_day(&mut facts, "inboxd_key", "inboxd_key") => [Triggers];
+            disable_on_day(&mut facts, "inboxd_guard", "renamed") => [Triggers];
+            facts.day(22).triggers.push(trigger("after insert row, disabled")) => [];
+
+            facts.column("inbox_day").default = None => [Default];
+            facts.column("inbox_day").default = Some("now()".into()) => [Default];
+            facts.function("guard").checksum.clear() => [Function(ours("guard"))];
+            facts.function("guard").attributes = "volatile".into() => [Function(ours("guard"))];
+            facts.function("day").checksum.clear() => [Function(ours("day"))];
+            facts.function("keep_key").name = name("mine") => [Function(ours("keep_key"))];
+
+            facts.table.name = name("renamed") => [Renamed];
+            facts.column("message_id").base_type = name("pg_catalog.text") => [Renamed];
+
+            facts.function("day").all_may_execute = false => [Privileges];
+            facts.function("guard").owner_may_execute = false => [Privileges];
+            facts.sequence().owner_lacks_rights = true => [Privileges];
+        }
+    }
+
+    #[test]
+    fn any_change_of_the_sequence_or_the_filter_is_a_defect() {
+        let damaged = || Some(PartitionMarker::damaged().to_comment());
+        let has_seen = |facts: &mut Facts, number| {
+            facts.change_guard(|state| {
+                state.filter.as_mut().unwrap().latest_day = day(number).number();
+            });
+        };
+        cases! {
+            given facts = Facts::guarded();
+            check defects(&facts);
+
+            facts.sequence().name = name("mine") => [Sequence];
+            facts.sequence().limits = Some([1, 100]) => [Sequence];
+            facts.sequence().is_unlogged = true => [Sequence];
+            has_seen(&mut facts, 22) => [];
+            has_seen(&mut facts, 23) => [Sequence];
+            { has_seen(&mut facts, 23); facts.objects().latest_day = None } => [];
+
+            facts.filter_table().name = name("mine") => [Filter];
+            facts.filter_table().columns[1].1 = "text".into() => [Filter];
+            facts.filter_table().columns.push((id("note"), "text".into())) => [];
+            facts.filter_table().comment = None => [Filter];
+            facts.filter_table().comment = damaged() => [Filter];
+            facts.filter_table().triggers.clear() => [Filter];
+            facts.filter_table().may_hide_or_add_rows = true => [Filter];
+
+            facts.sequence().comment = damaged() => [Bypassed];
+            facts.objects().latest_day = Some(BYPASSED.into()) => [Bypassed];
+            {
+                facts.objects().latest_day = Some(BYPASSED.into());
+                facts.change_guard(|state| state.filter = None);
+            } => [];
+        }
+    }
+
+    #[test]
+    fn a_closed_day_may_have_unknown_rows_after_it_was_out_of_the_guards_reach() {
+        cases! {
+            given facts = Facts::guarded();
+            check defects(&facts);
+
+            facts.day(21).attach_version = "121:2".into() => [UnknownRows];
+            facts.day(21).guard_version = Some("2".into()) => [UnknownRows];
+            facts.table.partitions.push(partition(17)) => [UnknownRows];
+            facts.day(22).attach_version = "122:2".into() => [];
+            { facts.day(21).attach_version.clear(); facts.day(21).is_detach_pending = true } => [];
+            facts.restore() => [];
+        }
+    }
+
+    #[test]
+    fn a_default_that_does_not_match_the_state_is_noticed() {
+        cases! {
+            given facts = Facts::guarded();
+            check has_other_day_function(&facts.table);
+
+            unchanged() => false;
+            facts.function("day").checksum.clear() => true;
+            facts.table.objects = None => false;
+        }
+    }
+
+    #[test]
+    fn the_checksum_covers_only_the_last_body_of_a_script() {
+        let script = "create function a() as $f$ one $f$;\ncreate function b() as $f$ two\n$f$";
+        assert_eq!(body_checksum(script), hex::encode(Sha256::digest(" two\n")));
+    }
+}

@@ -94,3 +94,91 @@ fn describe(
         ..Partition::new(relation.name.clone(), range)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{DetachedBy::*, Stage::*, *};
+    use crate::service::{example::*, inbox::Expiry};
+
+    /// The partitions that are listed for day 20.
+    fn listed(facts: &Facts) -> Vec<Partition> {
+        let mut partitions = list(&facts.table, &facts.detached, facts.rows.clone());
+        assert!(partitions.is_sorted_by_key(|partition| partition.range));
+        partitions.retain(|partition| partition.range == day(20).into());
+        partitions
+    }
+
+    fn stages(facts: &Facts) -> Vec<Stage> {
+        listed(facts).iter().map(|day| day.stage).collect()
+    }
+
+    #[test]
+    fn a_day_is_recognized_after_a_rename_or_a_restore_but_not_after_a_replacement() {
+        cases! {
+            given facts = Facts::guarded();
+            check stages(&facts);
+
+            unchanged() => [Attached];
+            facts.rows.clear() => [Attached];
+            facts.day(20).comment = None => [Attached];
+            facts.day(20).name = name("renamed") => [Attached];
+            facts.day(20).oid = 999 => [Attached];
+            { facts.restore(); facts.day(20).name = name("renamed") } => [Attached];
+            { facts.restore(); facts.day(20).comment = None } => [Attached];
+            { facts.day(20).oid = 999; facts.day(20).comment = None } => [Attached, Gone];
+            facts.drop_day(20) => [Gone];
+            { facts.drop_day(20); facts.restore(); facts.day(19).oid = 120 } => [Gone];
+        }
+    }
+
+    #[test]
+    fn only_a_recorded_removal_counts_as_the_work_of_a_run() {
+        cases! {
+            given facts = Facts::guarded();
+            check stages(&facts);
+
+            facts.day(20).is_detach_pending = true => [Detaching(Person)];
+            { facts.day(20).is_detach_pending = true; facts.rows.clear() } => [Detaching(Person)];
+            facts.detach(20) => [Detached(Person)];
+            { facts.detach(20); facts.day(20).name = name("renamed") } => [Detached(Person)];
+            { facts.detach(20); facts.restore() } => [Detached(Person)];
+            { facts.detach(20); facts.day(20).owner = id("intruder") } => [Gone];
+            {
+                facts.detach(20);
+                facts.restore();
+                facts.day(20).oid = 120;
+                facts.day(20).name = name("another");
+            } => [Gone];
+        }
+        cases! {
+            given facts = Facts::guarded().with(|facts| facts.row(20).is_removing = true);
+            check stages(&facts);
+
+            unchanged() => [Attached];
+            facts.day(20).is_detach_pending = true => [Detaching(Run)];
+            facts.detach(20) => [Detached(Run)];
+            { facts.detach(20); facts.day(20).name = name("renamed") } => [];
+            facts.drop_day(20) => [];
+        }
+    }
+
+    #[test]
+    fn a_partition_combines_its_table_with_its_row() {
+        let expiry = Some(Expiry {
+            lasted: HOUR,
+            last_seen: at(22, 11),
+        });
+        let mut facts = Facts::guarded();
+        facts.row(20).expiry = expiry;
+        facts.hold(20);
+        facts.detach(20);
+        facts.day(20).columns = vec![(id("message_id"), "uuid".into())];
+
+        let partition = listed(&facts).remove(0);
+        assert_eq!(partition.expiry, expiry);
+        assert_eq!(partition.oid, 120);
+        assert_eq!(partition.comment, facts.day(20).comment);
+        assert_eq!(partition.columns, [id("message_id")]);
+        assert!(partition.is_held());
+    }
+}

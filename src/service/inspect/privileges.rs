@@ -34,3 +34,48 @@ fn grants_only_select(relation: &Relation, readers: &BTreeSet<&Identifier>) -> b
     let grantees: BTreeSet<_> = grants.iter().map(|grant| &grant.role).collect();
     grantees == *readers && grants.iter().all(|grant| grant.privilege == "SELECT")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    #[test]
+    fn the_readers_of_the_inbox_and_nobody_else_may_read_its_tables() {
+        let all = "18, 19, 20, 21, 22, 23, 24, days.inbox_latest, days.inbox_filter_1";
+        cases! {
+            given facts = Facts::guarded();
+            check brief(relations_with_wrong_privileges(&facts.table).iter().map(|day| &day.name));
+
+            unchanged() => "";
+            facts.day(20).grants.clear() => "20";
+            facts.day(20).grants.push(grant("analyst", "SELECT")) => "20";
+            facts.day(20).grants.push(grant("consumers", "INSERT")) => "20";
+            facts.day(20).owner_lacks_rights = true => "20";
+            { facts.day(20).grants.clear(); facts.day(20).owner = id("admin") } => "";
+            { facts.day(20).grants.clear(); facts.day(20).comment = None } => "";
+            facts.table.grants.push(grant("analyst", "SELECT")) => all;
+            facts.table.grants.push(grant("cleaner", "DELETE")) => "";
+            facts.table.has_row_security = true => all;
+            {
+                facts.table.has_row_security = true;
+                facts.table.grants[0].bypasses_row_security = true;
+            } => "";
+        }
+    }
+
+    #[test]
+    fn other_roles_may_call_only_the_default_of_inbox_day() {
+        cases! {
+            given facts = Facts::guarded();
+            check brief(functions_with_wrong_privileges(&facts.table).iter().map(|f| &f.name));
+
+            unchanged() => "";
+            facts.function("guard").others_may_execute = true => "days.inbox_guard";
+            {
+                facts.function("guard").others_may_execute = true;
+                facts.function("guard").owner = id("admin");
+            } => "";
+        }
+    }
+}

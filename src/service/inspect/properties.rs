@@ -56,3 +56,85 @@ fn identity_to_set(table: &Parent, descendant: &Descendant) -> Option<ReplicaIde
         (needed, _) => Some(needed),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{ReplicaIdentity::*, *};
+    use crate::service::example::*;
+
+    /// An inbox whose only descendant is day 22.
+    fn with_one_day(mut facts: Facts) -> Facts {
+        facts.table.descendants = vec![facts.descendant(22).clone()];
+        facts
+    }
+
+    fn identities(facts: &Facts) -> String {
+        brief(adjustments(&facts.table).iter().map(|adjustment| {
+            let identity = adjustment.replica_identity.unwrap();
+            format!("{} {identity:?}", adjustment.table)
+        }))
+    }
+
+    #[test]
+    fn a_day_has_row_security_if_the_inbox_has_it_or_the_day_has_policies() {
+        cases! {
+            given facts = with_one_day(Facts::guarded());
+            check adjustments(&facts.table).pop().and_then(|adjustment| adjustment.row_security);
+
+            unchanged() => None;
+            facts.table.has_row_security = true => Some(true);
+            facts.descendant(22).has_policies = true => Some(true);
+            facts.descendant(22).has_row_security = true => Some(false);
+            { facts.table.has_row_security = true; facts.descendant(22).has_row_security = true }
+                => None;
+        }
+    }
+
+    #[test]
+    fn a_day_gets_a_replica_identity_that_matches_the_inbox() {
+        let generate_on = |facts: &mut Facts, server_version| {
+            facts.table.replica_identity = Full;
+            facts.column("consumer").is_generated = true;
+            facts.table.server_version = server_version;
+        };
+        cases! {
+            given facts = with_one_day(Facts::guarded());
+            check identities(&facts);
+
+            facts.table.replica_identity = Full => "22 Full";
+            facts.table.replica_identity = Nothing => "22 Nothing";
+            facts.descendant(22).has_identity_index = false => "22 Full";
+            facts.descendant(22).replica_identity = Full => "22 Default";
+            facts.descendant(22).replica_identity = Index => "";
+            { facts.table.replica_identity = Full; facts.descendant(22).has_messages = false }
+                => "";
+
+            generate_on(&mut facts, 170_000) => "22 Full";
+            generate_on(&mut facts, 180_000) => "";
+            { generate_on(&mut facts, 180_000); facts.descendant(22).has_identity_index = false }
+                => "22 Full";
+        }
+    }
+
+    #[test]
+    fn an_inbox_that_is_published_as_one_table_needs_an_identity_of_its_own() {
+        cases! {
+            given facts = with_one_day(Facts::guarded());
+            check identities(&facts);
+
+            facts.publish() => "public.inbox Full, 22 Full";
+            facts.publish().is_via_root = false => "";
+            facts.publish().tables_with_column_list = vec![1] => "";
+            { facts.publish(); facts.table.replica_identity = Nothing }
+                => "public.inbox Full, 22 Full";
+            { facts.publish(); facts.table.replica_identity = Index } => "22 Full";
+        }
+        cases! {
+            given facts = with_one_day(Facts::by_message_id());
+            check identities(&facts);
+
+            facts.publish() => "";
+            { facts.publish(); facts.table.replica_identity = Nothing } => "22 Nothing";
+        }
+    }
+}

@@ -97,3 +97,90 @@ fn includes_our_schema(publication: &Publication, table: &Parent) -> bool {
         .as_ref()
         .is_some_and(|objects| publication.schemas.contains(&objects.names.prefix.schema))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{SubscriberRisk::*, *};
+    use crate::service::example::*;
+
+    fn first_risk(facts: &Facts) -> Option<SubscriberRisk> {
+        risky_publications(&facts.inbox())
+            .pop()
+            .map(|(_, risk)| risk)
+    }
+
+    /// Adds a publication that lists no table.
+    fn publish_nothing(facts: &mut Facts) -> &mut Publication {
+        let publication = facts.publish();
+        publication.tables.clear();
+        publication
+    }
+
+    #[test]
+    fn a_publication_concerns_an_inbox_if_it_includes_any_part_of_it() {
+        cases! {
+            given facts = Facts::guarded();
+            check publications_of(&facts.table, &facts.table.publications).len();
+
+            facts.publish() => 1;
+            publish_nothing(&mut facts).tables.push(122) => 1;
+            publish_nothing(&mut facts).tables.push(999) => 0;
+            publish_nothing(&mut facts).is_for_all_tables = true => 1;
+            publish_nothing(&mut facts).schemas.push("public".into()) => 1;
+            publish_nothing(&mut facts).schemas.push("days".into()) => 1;
+            publish_nothing(&mut facts).schemas.push("sales".into()) => 0;
+        }
+    }
+
+    #[test]
+    fn only_a_publication_of_the_whole_inbox_as_one_table_is_safe() {
+        cases! {
+            given facts = Facts::guarded();
+            check first_risk(&facts);
+
+            facts.publish() => None;
+            publish_nothing(&mut facts) => None;
+            publish_nothing(&mut facts).schemas.push("public".into()) => None;
+            facts.publish().is_via_root = false => Some(NewTables);
+            facts.publish().is_for_all_tables = true => Some(NewTables);
+            facts.publish().schemas.push("days".into()) => Some(NewTables);
+            facts.publish().tables = vec![122] => Some(SingleDays);
+            facts.publish().omits_deletes = true => Some(NoDeletes);
+            facts.publish().tables_with_column_list = vec![1] => Some(NoFullIdentity);
+            {
+                facts.publish().is_via_root = false;
+                facts.change_policy(|stored| {
+                    stored.acknowledged_publications.insert(id("feed"));
+                });
+            } => None;
+        }
+        cases! {
+            given facts = Facts::by_message_id();
+            check first_risk(&facts);
+
+            facts.publish().omits_deletes = true => None;
+            facts.publish().is_via_root = false => Some(NewTables);
+        }
+    }
+
+    #[test]
+    fn a_generated_column_is_a_risk_only_if_the_key_cannot_identify_a_row() {
+        let on_postgresql_18 = Facts::guarded().with(|facts| {
+            facts.publish();
+            facts.table.server_version = 180_000;
+            facts.column("consumer").is_generated = true;
+        });
+        cases! {
+            given facts = on_postgresql_18.clone();
+            check first_risk(&facts);
+
+            unchanged() => None;
+            facts.column("message_id").is_not_null = false => Some(NoFullIdentity);
+            facts.change_policy(|stored| stored.other_keys = 1) => Some(NoFullIdentity);
+            {
+                facts.column("message_id").is_not_null = false;
+                facts.column("consumer").is_generated = false;
+            } => None;
+        }
+    }
+}

@@ -105,3 +105,76 @@ fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
         name.with_suffix(&from.format("%H%M").to_string())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    fn created(facts: &Facts) -> Vec<Step> {
+        create(&facts.inbox(), facts.conditions)
+    }
+
+    #[test]
+    fn the_days_that_inserts_need_are_created_and_a_lost_day_is_not() {
+        cases! {
+            given facts = Facts::guarded();
+            check brief(created(&facts));
+
+            facts.conditions.now = at(23, 0) => "create 25";
+            facts.conditions.now = at(27, 0) => "create 27, create 28, create 29";
+            facts.conditions.now = at(10, 0) => "";
+            facts.change_policy(|stored| stored.policy.ahead = 4) => "create 25, create 26";
+            facts.drop_day(21) => "";
+            facts.drop_day(22) => "create 22";
+            facts.drop_day(23) => "create 23";
+            facts.detach(23) => "";
+            { facts.detach(22); facts.day(22).comment = None } => "";
+            { facts.detach(23); facts.day(23).comment = None } => "create 23_0000";
+            facts.function("guard").comment = None => "";
+        }
+    }
+
+    #[test]
+    fn a_uuid_inbox_gets_past_days_unless_it_has_had_them_before() {
+        let longer = Facts::by_message_id().with(|facts| {
+            facts.change_policy(|stored| stored.policy.retention = Some(6 * DAY));
+        });
+        cases! {
+            given facts = longer.clone();
+            check brief(created(&facts));
+
+            unchanged() => "create 16, create 17";
+            facts.drop_day(20) => "create 16, create 17";
+            facts.change_policy(|stored| stored.removed_until = Bound::At(at(17, 0)))
+                => "create 17";
+        }
+    }
+
+    #[test]
+    fn a_new_day_fills_exactly_the_gap_that_other_partitions_leave() {
+        let taken = [
+            Range::new(at(22, 0), at(22, 3)),
+            Range::new(at(22, 15), at(22, 18)),
+        ];
+        assert_eq!(
+            free_range(at(22, 3), &taken),
+            Range::new(at(22, 3), at(22, 15))
+        );
+        assert_eq!(
+            free_range(at(22, 18), &taken),
+            Range::new(at(22, 18), at(23, 0))
+        );
+    }
+
+    #[test]
+    fn the_reason_shows_whether_inserts_already_need_the_day() {
+        cases! {
+            given facts = Facts::guarded();
+            check created(&facts)[0].reason;
+
+            facts.drop_day(22) => "inserts need it now";
+            facts.drop_day(23) => "inserts need it soon";
+        }
+    }
+}

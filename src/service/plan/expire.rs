@@ -138,3 +138,91 @@ pub(super) fn reason_to_attach(
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    fn record(facts: &mut Facts, lasted: Duration, last_seen: DateTime<Utc>) {
+        facts.row(18).expiry = Some(Expiry { lasted, last_seen });
+    }
+
+    /// An inbox whose day 18 is due for removal.
+    fn due(facts: Facts) -> Facts {
+        facts.with(|facts| {
+            facts.conditions.now = at(23, 0);
+            record(facts, 23 * HOUR, at(22, 23));
+        })
+    }
+
+    #[test]
+    fn the_delay_counts_only_the_time_in_which_runs_found_the_day_expired() {
+        let removal_of_18 = |facts: &Facts| {
+            let inbox = facts.inbox();
+            removal_at(&inbox.partitions[0], &inbox, facts.conditions.now)
+        };
+        cases! {
+            given facts = Facts::guarded();
+            check removal_of_18(&facts);
+
+            facts.conditions.now = at(20, 0) => Some(at(23, 0));
+            unchanged() => Some(at(23, 12));
+            record(&mut facts, 3 * HOUR, at(22, 10)) => Some(at(23, 7));
+            record(&mut facts, 3 * HOUR, at(22, 20)) => Some(at(23, 9));
+            record(&mut facts, 99 * HOUR, at(22, 10)) => Some(at(23, 0));
+            { record(&mut facts, HOUR, at(22, 1)); facts.conditions.now = at(28, 0) }
+                => Some(at(28, 11));
+            facts.hold(18) => None;
+            facts.day(18).comment = None => None;
+            facts.function("guard").comment = None => None;
+        }
+    }
+
+    #[test]
+    fn a_hold_starts_the_delay_again() {
+        let facts = due(Facts::guarded()).with(|facts| facts.hold(18));
+        let inbox = facts.inbox();
+        assert_eq!(
+            expiry(&inbox.partitions[0], inbox.policy(), at(23, 0)),
+            None
+        );
+    }
+
+    #[test]
+    fn a_removal_goes_on_where_it_was_interrupted() {
+        cases! {
+            given facts = due(Facts::guarded()).with(|facts| facts.row(18).is_removing = true);
+            check brief(remove(&facts.inbox(), facts.conditions));
+
+            unchanged() => "detach 18, drop 18";
+            facts.day(18).is_detach_pending = true => "finalize the detach of 18, drop 18";
+            facts.detach(18) => "drop 18";
+            facts.drop_day(18) => "";
+        }
+    }
+
+    #[test]
+    fn the_reason_names_the_retention_and_keep_while() {
+        cases! {
+            given policy = Policy::default();
+            check reason_to_remove(&policy);
+
+            unchanged() => "expired; messages are remembered for 7 days";
+            policy.keep_while = Some("open".into())
+                => "expired; messages are remembered for 7 days, or longer if a row matches \
+                    keep_while";
+        }
+    }
+
+    #[test]
+    fn only_a_uuid_inbox_records_how_far_it_was_removed() {
+        for (facts, expected) in [
+            (Facts::by_message_id(), Bound::Min),
+            (due(Facts::by_message_id()), Bound::At(at(19, 0))),
+            (due(Facts::guarded()), Bound::Min),
+        ] {
+            assert_eq!(removed_until(&facts.inbox(), facts.conditions), expected);
+        }
+    }
+}

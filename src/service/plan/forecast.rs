@@ -121,3 +121,54 @@ fn assume_repaired(inbox: &mut Inbox) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    fn predict(facts: &Facts, days: u16) -> String {
+        let steps = forecast(facts.inbox(), facts.conditions, days);
+        brief(
+            steps
+                .iter()
+                .map(|(at, step)| format!("{}: {step}", at.format("%d %Hh"))),
+        )
+    }
+
+    #[test]
+    fn a_forecast_has_each_step_at_the_hour_at_which_it_is_due() {
+        assert_eq!(
+            predict(&Facts::guarded(), 2),
+            "23 00h: create 25, 23 00h: open the next days, 23 01h: build the filter, \
+             23 12h: detach 18, 23 12h: drop 18, \
+             24 00h: create 26, 24 00h: open the next days, 24 00h: detach 19, 24 00h: drop 19, \
+             24 01h: build the filter"
+        );
+    }
+
+    #[test]
+    fn a_forecast_has_each_repair_once() {
+        let ordinary = "23 00h: create 25, 23 12h: detach 18, 23 12h: drop 18";
+        cases! {
+            given facts = Facts::by_message_id();
+            check predict(&facts, 1).replace(ordinary, "…");
+
+            unchanged() => "…";
+            facts.detach(20) => "22 12h: attach 20, …";
+            facts.day(20).grants.clear() => "22 12h: set privileges, …";
+            facts.day(20).triggers.clear() => "22 12h: repair the change trigger, …";
+            facts.table.policy_comment = None => "22 12h: store the policy, …";
+            facts.change_policy(|stored| stored.policy.partition_schema = id("other")) => "…";
+        }
+    }
+
+    #[test]
+    fn a_closing_is_dated_back_to_midnight_unless_it_is_late() {
+        for (now, closed_at) in [(at(23, 1), at(23, 0)), (at(23, 2), at(23, 2))] {
+            let mut inbox = Facts::guarded().inbox();
+            simulate_closing(&mut inbox, day(23), now);
+            assert_eq!(inbox.partitions[4].retained_from, Some(closed_at));
+        }
+    }
+}

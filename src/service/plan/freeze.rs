@@ -47,3 +47,37 @@ fn freeze_once_today(inbox: &Inbox, day: Day, today: Day) -> Option<Step> {
     let reason = "the server would vacuum it against wraparound later, at a higher cost";
     Some(Step::new(inbox, Phase::Freeze, action, reason))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::service::{
+        example::*,
+        inbox::{Citus, Wraparound},
+    };
+
+    fn use_per_day(facts: &mut Facts, millions: i64) {
+        facts.conditions.wraparound = Some(Wraparound {
+            max_age: 200_000_000,
+            transactions_per_day: millions * 1_000_000,
+            measured_seconds: 86_400,
+        });
+    }
+
+    #[test]
+    fn a_day_is_frozen_once_and_only_if_it_would_get_too_old() {
+        cases! {
+            given facts = Facts::guarded().with(|facts| use_per_day(facts, 50));
+            check facts.plan();
+
+            unchanged() => "freeze 21, freeze 23";
+            // A day lives for 7 days, and for 6 after it was frozen as tomorrow's.
+            use_per_day(&mut facts, 30) => "freeze 23";
+            use_per_day(&mut facts, 28) => "";
+            facts.day(21).vacuumed_at = Some(at(22, 0)) => "freeze 23";
+            facts.day(21).vacuumed_at = Some(at(21, 23)) => "freeze 21, freeze 23";
+            facts.day(23).comment = None => "freeze 21";
+            facts.change_guard(|state| state.filter = None) => "build the filter, freeze 23";
+            facts.table.citus = Citus::Distributed => "";
+        }
+    }
+}

@@ -95,3 +95,85 @@ pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
         reason,
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    fn opened(facts: &Facts) -> Option<[Day; 2]> {
+        match open(&facts.inbox(), &[], facts.conditions.now)?.action {
+            Action::Open(days) => Some([days.first_open, days.last_day]),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn reset_at(facts: &Facts) -> Option<Action> {
+        reset(&facts.inbox(), facts.conditions.now).map(|step| step.action)
+    }
+
+    #[test]
+    fn the_unbroken_series_of_days_around_today_is_opened() {
+        cases! {
+            given facts = Facts::guarded();
+            check opened(&facts);
+
+            unchanged() => None;
+            facts.conditions.now = at(24, 0) => None;
+            facts.table.partitions.push(partition(25)) => Some([day(22), day(25)]);
+            facts.table.partitions.push(partition(26)) => Some([day(22), day(24)]);
+            facts.drop_day(24) => Some([day(22), day(23)]);
+            { facts.drop_day(23); facts.conditions.now = at(24, 0) } => Some([day(24), day(24)]);
+            // Inserts must fail rather than go to a day that knows nothing of today's messages.
+            facts.detach(22) => None;
+        }
+    }
+
+    #[test]
+    fn an_open_day_that_is_created_again_is_opened_again() {
+        let facts = Facts::guarded().with(|facts| facts.drop_day(23));
+        assert_eq!(facts.plan(), "create 23, open the next days");
+    }
+
+    #[test]
+    fn the_guard_is_reset_if_its_filter_or_its_sequence_has_gone_out_of_use() {
+        let plain = Some(Action::ResetGuard { reopen: None });
+        let insert_into = |facts: &mut Facts, number| {
+            facts.objects().latest_day = Some(day(number).number());
+        };
+        cases! {
+            given facts = Facts::guarded();
+            check reset_at(&facts);
+
+            unchanged() => None;
+            facts.restore() => plain;
+            facts.objects().latest_day = Some(BYPASSED.into()) => plain;
+            insert_into(&mut facts, 23) => None;
+            insert_into(&mut facts, 24) => plain;
+            {
+                insert_into(&mut facts, 24);
+                facts.change_guard(|state| {
+                    state.filter.as_mut().unwrap().latest_day = day(24).number();
+                });
+            } => None;
+
+            facts.conditions.now = at(21, 0) => None;
+            facts.conditions.now = at(20, 0) => Some(Action::ResetGuard { reopen: Some(day(20)) });
+            facts.conditions.now = at(10, 0) => None;
+        }
+    }
+
+    #[test]
+    fn past_days_are_closed_but_never_the_last_open_day() {
+        let until = |number| Some(Action::Close { until: day(number) });
+        cases! {
+            given facts = Facts::guarded();
+            check close(&facts.inbox(), facts.conditions.now).map(|step| step.action);
+
+            facts.conditions.now = at(23, 0) => None;
+            facts.conditions.now = at(23, 1) => until(23);
+            facts.conditions.now = at(28, 1) => until(24);
+            facts.change_guard(|state| state.filter = None) => until(22);
+        }
+    }
+}

@@ -75,3 +75,40 @@ pub(super) fn privileges(inbox: &Inbox) -> Option<Step> {
         reason,
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::service::{example::*, inbox::ReplicaIdentity};
+
+    #[test]
+    fn each_defect_that_a_run_can_remove_has_its_step() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.plan();
+
+            facts.function("guard").checksum.clear() => "repair the guard";
+            facts.day(20).triggers.clear() => "repair the change trigger";
+            facts.function("check_ctid").checksum.clear() => "repair the ctid check";
+            facts.day(20).unique_indexes.clear() => "restore the key of 20";
+            { facts.day(20).unique_indexes.clear(); facts.day(20).comment = None } => "";
+            facts.day(20).grants.clear() => "set privileges";
+            facts.function("guard").others_may_execute = true => "set privileges";
+            facts.descendant(20).has_policies = true => "adjust 20";
+            facts.day(20).is_unlogged = true => "";
+        }
+    }
+
+    #[test]
+    fn an_adjustment_names_the_property() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.steps()[0].reason;
+
+            facts.descendant(20).has_policies = true
+                => "it needs the same row-level security as the inbox";
+            facts.descendant(20).replica_identity = ReplicaIdentity::Full
+                => "it needs the same replica identity as the inbox";
+            facts.publish() => "its subscribers need replica identity full";
+        }
+    }
+}

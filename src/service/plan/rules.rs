@@ -117,3 +117,115 @@ fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     }
     steps
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::service::{
+        example::*,
+        inbox::{BYPASSED, Bound},
+    };
+
+    #[test]
+    fn a_healthy_inbox_needs_no_step() {
+        assert_eq!(Facts::guarded().plan(), "");
+        assert_eq!(Facts::by_message_id().plan(), "");
+    }
+
+    #[test]
+    fn the_policy_is_stored_again_if_its_comment_is_out_of_date() {
+        let reformatted = stored_policy().to_comment(None).replace(",\"", ", \"");
+        cases! {
+            given facts = Facts::by_message_id();
+            check facts.reasons();
+
+            facts.table.policy_comment = None => "the table had no stored policy";
+            facts.table.name = name("renamed") => "the inbox was renamed from public.inbox";
+            facts.change_policy(|stored| stored.key = vec![id("old")])
+                => "a column of its key was renamed";
+            facts.role("billing").name = id("invoices") => "a login role has changed";
+            facts.table.policy_comment = Some(reformatted)
+                => "the stored policy was edited by hand";
+        }
+
+        let mut inbox = Facts::by_message_id().inbox();
+        inbox.stored.removed_until = Bound::At(at(18, 0));
+        let step = super::store_policy(&inbox).unwrap();
+        assert!(step.reason.starts_with("record the removed days"));
+    }
+
+    #[test]
+    fn a_policy_that_cannot_be_read_is_left_alone_and_removes_nothing() {
+        let mut facts = Facts::guarded();
+        facts.change_policy(|stored| stored.policy.removal_delay = Duration::ZERO);
+        assert_eq!(facts.plan(), "detach 18, drop 18");
+
+        facts.change_policy(|stored| stored.version += 1);
+        assert_eq!(
+            facts.plan(),
+            "create 25, create 26, create 27, create 28, create 29, open the next days"
+        );
+    }
+
+    #[test]
+    fn a_day_that_was_detached_by_hand_comes_back_while_it_is_needed() {
+        cases! {
+            given facts = Facts::by_message_id();
+            check facts.plan();
+
+            facts.detach(20) => "attach 20";
+            facts.day(20).is_detach_pending = true => "finalize the detach of 20, attach 20";
+            facts.detach(18) => "";
+            facts.day(18).is_detach_pending = true => "finalize the detach of 18";
+            { facts.detach(18); facts.hold(18) } => "attach 18";
+            { facts.detach(20); facts.day(20).comment = None } => "";
+        }
+    }
+
+    #[test]
+    fn a_pause_leaves_only_what_an_operator_has_asked_for_and_unfinished_removals() {
+        let paused = Facts::guarded().with(|facts| {
+            facts.conditions.now = at(23, 12);
+            facts.conditions.is_paused = true;
+        });
+        cases! {
+            given facts = paused.clone();
+            check facts.plan();
+
+            unchanged() => "";
+            facts.detach(20) => "";
+            facts.trigger("inboxd_guard").is_enabled = false => "";
+            facts.role("billing").name = id("invoices") => "";
+            facts.table.policy_comment = None => "store the policy";
+            { facts.detach(18); facts.row(18).is_removing = true } => "attach 18";
+            facts.change_guard(|state| state.is_filter_requested = true) => "build the filter";
+            {
+                facts.change_guard(|state| state.is_filter_requested = true);
+                facts.objects().latest_day = Some(BYPASSED.into());
+            } => "reset the guard, build the filter";
+            {
+                facts.change_guard(|state| state.is_filter_requested = true);
+                facts.change_guard(|state| state.is_pinned = true);
+            } => "";
+        }
+    }
+
+    #[test]
+    fn the_most_urgent_steps_come_first_and_a_pinned_inbox_is_only_repaired() {
+        let next_day = Facts::guarded().with(|facts| {
+            facts.change_policy(|stored| stored.policy.removal_delay = Duration::ZERO);
+            facts.drop_day(18);
+            facts.conditions.now = at(23, 12);
+            facts.day(22).unique_indexes.clear();
+        });
+        cases! {
+            given facts = next_day.clone();
+            check facts.plan();
+
+            unchanged() => "create 25, restore the key of 22, open the next days, detach 19, \
+                drop 19, build the filter";
+            facts.change_guard(|state| state.is_pinned = true) => "restore the key of 22";
+        }
+    }
+}

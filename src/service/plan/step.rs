@@ -215,3 +215,61 @@ impl Phase {
         matches!(self, Self::Remove | Self::Freeze)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Action::*, *};
+    use crate::service::example::*;
+
+    fn step(phase: Phase, action: Action) -> Step {
+        Step {
+            inbox: name("inbox"),
+            action,
+            phase,
+            reason: String::new(),
+        }
+    }
+
+    fn target(number: u32) -> Target {
+        Target {
+            partition: day_name(number),
+            range: day(number).into(),
+        }
+    }
+
+    #[test]
+    fn steps_belong_together_if_they_are_parts_of_one_change() {
+        cases! {
+            given other = step(Phase::Remove, Drop(target(18)));
+            check step(Phase::Remove, Detach(target(18))).belongs_with(&other);
+
+            unchanged() => true;
+            other.action = Drop(target(19)) => false;
+            other.phase = Phase::Provide => false;
+            other.inbox = name("another") => false;
+        }
+        cases! {
+            given other = step(Phase::Configure, StorePolicy);
+            check step(Phase::Configure, StorePolicy).belongs_with(&other);
+
+            unchanged() => true;
+            other.action = SetPrivileges => false;
+        }
+    }
+
+    #[test]
+    fn a_removal_waits_for_the_schedule_and_a_new_day_does_not() {
+        assert!(Phase::Remove.waits_for_schedule());
+        assert!(!Phase::Provide.waits_for_schedule());
+    }
+
+    #[test]
+    fn the_api_has_its_own_names_for_two_actions() {
+        for (action, expected) in [
+            (Close { until: day(22) }, "filter"),
+            (ResetGuard { reopen: None }, "reset"),
+        ] {
+            assert_eq!(serde_json::json!(action)["action"], expected);
+        }
+    }
+}

@@ -360,3 +360,54 @@ pub(crate) struct Function {
     pub(crate) all_may_execute: bool,
     pub(crate) others_may_execute: bool,
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::service::example::*;
+
+    #[test]
+    fn only_inboxds_own_plain_tables_count_as_filters() {
+        cases! {
+            given facts = Facts::guarded();
+            check brief(facts.table.filters().map(|filter| &filter.name));
+
+            unchanged() => "days.inbox_filter_1";
+            facts.filter_table().comment = None => "";
+            facts.filter_table().owner = id("intruder") => "";
+            facts.filter_table().is_partitioned = true => "";
+        }
+    }
+
+    #[test]
+    fn a_relation_of_the_guard_is_found_by_its_name() {
+        let table = Facts::guarded().table;
+        let found = table.guard_relation(&ours("filter_1")).unwrap();
+        assert_eq!(found.name, ours("filter_1"));
+        assert!(table.guard_relation(&ours("filter_2")).is_none());
+    }
+
+    #[test]
+    fn only_an_attached_plain_partition_can_take_the_rows_of_its_day() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.table.attached_days().first();
+
+            unchanged() => Some(&day(18));
+            facts.adopt() => Some(&day(18));
+            facts.adopt().is_partitioned = true => Some(&day(19));
+            facts.day(18).is_detach_pending = true => Some(&day(19));
+        }
+    }
+
+    #[test]
+    fn the_grants_show_which_roles_are_consumers_and_which_make_backups() {
+        let mut table = Facts::guarded().table;
+        table
+            .grants
+            .extend([grant("backup", "SELECT"), grant("importer", "INSERT")]);
+
+        assert_eq!(brief(table.readers()), "backup, consumers");
+        assert_eq!(brief(table.backup_roles()), "backup");
+        assert_eq!(brief(table.granted_consumer_roles()), "consumers");
+    }
+}
