@@ -6,7 +6,8 @@ select
       when current_setting('server_version_num')::int < 160000 then 'member' else 'set'
     end)
   ) as owner,
-  substring(obj_description(oid, 'pg_namespace') from 'version ([0-9]+)')::bigint as version,
+  coalesce(starts_with(comment, 'Managed by inboxd'), false) as is_marked,
+  substring(comment from '"version": ?([0-9]+)')::bigint as version,
   array(
     select relname from pg_depend join pg_class on pg_class.oid = objid and relkind = 'r'
     where refclassid = 'pg_namespace'::regclass and refobjid = pg_namespace.oid
@@ -15,5 +16,5 @@ select
   -- Missing primary keys indicate a restore in progress, which creates them after loading the rows.
   exists (select from pg_constraint where connamespace = pg_namespace.oid and contype = 'p')
     as has_keys
-from pg_namespace
+from pg_namespace, obj_description(pg_namespace.oid, 'pg_namespace') as comment
 where nspname = 'inboxd'

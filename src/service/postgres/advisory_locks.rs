@@ -17,7 +17,7 @@ pub(super) const PAUSE_LOCK: i64 = RUN_LOCK + 1;
 /// Lets only one `inboxd adopt` work on a database at a time. It does not block maintenance runs.
 const ADOPTION_LOCK: i64 = RUN_LOCK + 2;
 
-// The key RUN_LOCK + 3 is taken: `migrations/0005_control_schema.sql` uses it.
+// The key RUN_LOCK + 3 is taken: `migrations/0001_control_schema.sql` uses it.
 
 /// The first key of the two-key advisory lock that is held while a guard's sequence is raised.
 pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;

@@ -101,6 +101,33 @@ async fn the_guard_of_a_newer_version_is_left_alone() {
 }
 
 #[tokio::test]
+async fn a_control_schema_of_another_version_is_refused_with_the_way_on() {
+    let scenario = Scenario::inbox().await;
+    for (state, remedy) in [
+        (r#"{"version":1000}"#, "Use the newest version"),
+        (
+            "another format",
+            "`drop schema inboxd cascade` and `inboxd run`",
+        ),
+    ] {
+        let comment = format!("comment on schema inboxd is 'Managed by inboxd: {state}'");
+        scenario.app.execute(&comment).await;
+        let before = scenario.admin.schema(&[]).await;
+        for command in ["init", "run", "history"] {
+            let output = scenario.inboxd(&[command]).run().await;
+            assert_eq!(output.code, Some(1), "{output:?}");
+            assert!(output.stderr.contains(remedy), "{output:?}");
+        }
+        assert_eq!(scenario.admin.schema(&[]).await, before);
+    }
+
+    scenario.app.execute("drop schema inboxd cascade").await;
+    scenario.run().await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
 async fn a_filter_that_cannot_be_built_is_tried_again_after_growing_pauses() {
     let scenario = Scenario::inbox().await;
     let full_disk = "create sequence public.attempts; grant all on public.attempts to app;

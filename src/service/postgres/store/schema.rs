@@ -1,15 +1,16 @@
-//! Creates and upgrades the control schema, and grants the rights on it.
+//! Creates the control schema, checks its version, and grants the rights on it.
 //!
 //! The schema's version is in its comment, not in a table, so that a schema-only dump keeps it.
 
 use std::collections::BTreeSet;
 
 use serde::Deserialize;
+use serde_json::json;
 use sqlx::migrate::Migrator;
 
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Identifier, MARKER},
+    inbox::{Identifier, marker},
     inspect::{Owner, Parent},
     postgres::{
         Role, Session, Sql, Store,
@@ -34,6 +35,9 @@ const TABLES: [&str; 8] = [
 #[derive(Deserialize)]
 struct ControlSchema {
     owner: Owner,
+    /// Whether inboxd has written the schema's comment.
+    is_marked: bool,
+    /// The last migration, or `None` if the comment does not name it.
     version: Option<i64>,
     tables: Vec<String>,
     has_keys: bool,
@@ -46,6 +50,11 @@ impl ControlSchema {
             Some(schema) if schema.version > Some(latest_version()) => Err(Error::refused(
                 "a newer inboxd has upgraded this database",
                 "Use the newest version",
+            )),
+            Some(schema) if schema.is_marked && schema.version.is_none() => Err(Error::refused(
+                "an earlier version of inboxd has created the schema inboxd, which cannot be upgraded",
+                "Stop that version. Then run `drop schema inboxd cascade` and `inboxd run`. This \
+                 deletes the history, but no message, policy or hold",
             )),
             // A restore is in progress. Adding a row or object now would make the rest of it fail.
             Some(schema) if !schema.has_keys && TABLES.iter().any(|table| schema.has(table)) => {
@@ -80,7 +89,7 @@ impl<'a> Store<'a> {
                     role: Role::owner_or_login(&schema.owner),
                 });
             }
-            Some(_) => "the schema inboxd is incomplete, or that of an older version",
+            Some(_) => "the schema inboxd is incomplete",
             None => "the schema inboxd does not exist",
         };
         Err(Error::new(ErrorKind::NotInitialized, message).with_hint(
@@ -89,7 +98,7 @@ impl<'a> Store<'a> {
         ))
     }
 
-    /// Creates or upgrades the control schema. A new schema belongs to the first inbox's owner.
+    /// Creates or completes the control schema. A new schema belongs to the first inbox's owner.
     pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<()> {
         match (ControlSchema::read(session).await?, inboxes.first()) {
             (Some(schema), _) if !schema.is_complete() => migrate(session, &schema.owner).await?,
@@ -150,7 +159,7 @@ async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> {
     }
     let mut statements =
         Vec::from_iter(MIGRATIONS.iter().map(|file| Sql::fixed(file.sql.as_str())));
-    let comment = format!("{MARKER}: version {}", latest_version());
+    let comment = marker::encode(&json!({ "version": latest_version() }));
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
     statements.push(grants::revoke_all_on_new_control_tables());
     let result = session.execute_as(owner, statements).await;

@@ -2,7 +2,7 @@
 -- Losing it loses no message, because policies and holds are stored in comments on the tables.
 --
 -- Every migration must be safe to run again, because a restore may have brought back only part of
--- the schema. This migration replaces migrations 1 to 4, and upgrades a schema that they created.
+-- the schema.
 
 -- The inboxes that maintenance runs have seen, so that inboxd notices when one is dropped.
 create table if not exists inboxd.inboxes (
@@ -87,17 +87,5 @@ end
 $body$;
 grant execute on function inboxd.next_id(regclass) to public;
 
-alter table inboxd.runs alter id drop identity if exists;
 alter table inboxd.runs alter id set default inboxd.next_id('inboxd.runs');
-alter table inboxd.events alter id drop identity if exists;
-alter table inboxd.events alter id set default inboxd.next_id('inboxd.events');
-
--- Upgrade from 0.3: drop its table of leases, and move open exposures from the column
--- inboxes.exposed_by to inboxd.problems.
-drop table if exists inboxd.leases;
-insert into inboxd.problems (key, inbox, title, since)
-select 'exposure/' || id, policy ->> 'table', cause, coalesce(exact_at, 'epoch')
-from inboxd.inboxes, jsonb_extract_path_text(to_jsonb(inboxes), 'exposed_by') as cause
-where cause is not null
-on conflict do nothing;
-alter table inboxd.inboxes drop if exists exposed_by
+alter table inboxd.events alter id set default inboxd.next_id('inboxd.events')
