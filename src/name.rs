@@ -43,33 +43,30 @@ impl QualifiedName {
 
     pub(crate) fn parse_inbox(text: &str) -> Result<Self, InvalidTable> {
         let parsed: Self = text.parse()?;
-        parsed
-            .unfit_for_inbox()
-            .map_or(Ok(parsed), |reason| Err(InvalidTable(reason)))
+        match parsed.unfit_for_inbox() {
+            Some(reason) => Err(InvalidTable(reason)),
+            None => Ok(parsed),
+        }
     }
 
     /// The reason why an inbox cannot have this name, or `None` if it can.
     pub(crate) fn unfit_for_inbox(&self) -> Option<&'static str> {
-        let Self { schema, name } = self;
-        let reason = if name.len() > MAX_TABLE_BYTES {
-            "it is longer than 47 bytes, which leaves no room for the names of its partitions"
-        } else if schema.len() > MAX_NAME_BYTES {
-            "the schema's name is longer than 63 bytes"
-        } else if schema.starts_with("pg_") || schema == "information_schema" || schema == "inboxd"
-        {
-            "this schema is reserved"
+        if self.name.len() > MAX_TABLE_BYTES {
+            Some("it is longer than 47 bytes, which leaves no room for the names of its partitions")
+        } else if self.schema.len() > MAX_NAME_BYTES {
+            Some("the schema's name is longer than 63 bytes")
+        } else if is_reserved(&self.schema) {
+            Some("this schema is reserved")
         } else {
-            return None;
-        };
-        Some(reason)
+            None
+        }
     }
 
     /// Appends a suffix, as in `public.inbox_guard`. A long name is truncated to fit in 63 bytes.
     pub(crate) fn with_suffix(&self, suffix: &str) -> Self {
-        let end = self
-            .name
-            .floor_char_boundary(MAX_NAME_BYTES - 1 - suffix.len());
-        self.sibling(format!("{}_{suffix}", &self.name[..end]))
+        let room = MAX_NAME_BYTES - "_".len() - suffix.len();
+        let start = &self.name[..self.name.floor_char_boundary(room)];
+        self.sibling(format!("{start}_{suffix}"))
     }
 
     /// Returns another object's name, qualified with the same schema as this one.
@@ -93,6 +90,10 @@ impl QualifiedName {
             self.to_string()
         }
     }
+}
+
+fn is_reserved(schema: &str) -> bool {
+    schema.starts_with("pg_") || schema == "information_schema" || schema == "inboxd"
 }
 
 /// Quotes an SQL identifier, even a plain one, because keywords differ between PostgreSQL versions.
@@ -127,39 +128,61 @@ impl FromStr for QualifiedName {
     type Err = InvalidTable;
 
     fn from_str(text: &str) -> Result<Self, InvalidTable> {
-        let (first, rest) = read_name(text)?;
-        let (schema, (name, rest)) = match rest.strip_prefix('.') {
-            Some(rest) => (first, read_name(rest)?),
-            None => ("public".to_owned(), (first, rest)),
+        let (first, after_first) = read_name(text)?;
+        let (parsed, rest) = match after_first.strip_prefix('.') {
+            Some(after_dot) => {
+                let (name, rest) = read_name(after_dot)?;
+                (
+                    Self {
+                        schema: first,
+                        name,
+                    },
+                    rest,
+                )
+            }
+            None => (Self::default_inbox().sibling(first), after_first),
         };
-        let reason = if rest.starts_with('.') {
-            "it has more than one dot; write schema.table"
+
+        if rest.starts_with('.') {
+            Err(InvalidTable("it has more than one dot; write schema.table"))
         } else if !rest.is_empty() {
-            "there is text behind a closing quote"
-        } else if schema.is_empty() || name.is_empty() {
-            "a name is empty"
+            Err(InvalidTable("there is text behind a closing quote"))
+        } else if parsed.schema.is_empty() || parsed.name.is_empty() {
+            Err(InvalidTable("a name is empty"))
         } else if text.contains('\0') {
-            "it contains a NUL byte"
+            Err(InvalidTable("it contains a NUL byte"))
         } else {
-            return Ok(Self { schema, name });
-        };
-        Err(InvalidTable(reason))
+            Ok(parsed)
+        }
     }
 }
 
 /// Parses the identifier at the start of `text`, and returns it with the rest of the text.
 fn read_name(text: &str) -> Result<(String, &str), InvalidTable> {
-    let Some(mut rest) = text.strip_prefix('"') else {
-        let (name, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
-        let is_plain = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-        if !name.chars().all(is_plain) || name.starts_with(|c: char| c.is_ascii_digit() || c == '$')
-        {
-            return Err(InvalidTable(
-                r#"special characters need double quotes, as in "my-schema"."Inbox""#,
-            ));
-        }
-        return Ok((name.to_ascii_lowercase(), rest));
-    };
+    match text.strip_prefix('"') {
+        Some(after_quote) => read_quoted_name(after_quote),
+        None => read_plain_name(text),
+    }
+}
+
+fn read_plain_name(text: &str) -> Result<(String, &str), InvalidTable> {
+    let end = text.find('.').unwrap_or(text.len());
+    let (name, rest) = text.split_at(end);
+
+    let is_plain = name
+        .chars()
+        .all(|c| c.is_alphanumeric() || c == '_' || c == '$');
+    let has_bad_start = name.starts_with(|c: char| c.is_ascii_digit() || c == '$');
+    if !is_plain || has_bad_start {
+        return Err(InvalidTable(
+            r#"special characters need double quotes, as in "my-schema"."Inbox""#,
+        ));
+    }
+    Ok((name.to_ascii_lowercase(), rest))
+}
+
+/// Reads up to the closing quote. Two quotes in a row stand for one.
+fn read_quoted_name(mut rest: &str) -> Result<(String, &str), InvalidTable> {
     let mut name = String::new();
     while let Some((before, after)) = rest.split_once('"') {
         name.push_str(before);

@@ -1,4 +1,5 @@
-//! Durations as text, such as `7d` or `1h 30m`. Fields use `#[serde(with = "crate::service::duration")]`.
+//! Durations as text, such as `7d` or `1h 30m`. Fields use
+//! `#[serde(with = "crate::service::duration")]`.
 //!
 //! `humantime` 2.4 panics on a total just above `u64::MAX` seconds, so long input is refused first.
 
@@ -17,11 +18,18 @@ const MAX_TEXT_BYTES: usize = 100;
 const MAX_DIGITS: usize = 10;
 
 pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
-    let mut numbers = text.split(char::is_alphabetic);
-    let is_short = |number: &str| number.bytes().filter(u8::is_ascii_digit).count() <= MAX_DIGITS;
-    let is_safe = text.len() <= MAX_TEXT_BYTES && numbers.all(is_short);
-    let duration = is_safe.then(|| parse_duration(text).ok()).flatten();
-    duration.ok_or("expected a duration such as 50ms, 36h or 7d")
+    const EXPECTED: &str = "expected a duration such as 50ms, 36h or 7d";
+    if is_too_long(text) {
+        return Err(EXPECTED);
+    }
+    parse_duration(text).map_err(|_| EXPECTED)
+}
+
+fn is_too_long(text: &str) -> bool {
+    let has_long_number = text
+        .split(char::is_alphabetic)
+        .any(|number| number.bytes().filter(u8::is_ascii_digit).count() > MAX_DIGITS);
+    text.len() > MAX_TEXT_BYTES || has_long_number
 }
 
 /// Deserializes a `Duration` or an `Option<Duration>` from text such as `36h`.

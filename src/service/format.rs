@@ -20,25 +20,36 @@ pub(crate) fn timestamp(instant: DateTime<Utc>) -> String {
 
 /// Rounds a duration to one unit, such as `3 days`, `5 hours` or `20 minutes`.
 pub(crate) fn rounded(duration: TimeDelta) -> String {
-    match (duration.num_seconds() + 30) / 60 {
-        minutes if minutes >= 2 * 24 * 60 => count(minutes / 24 / 60, "day"),
-        minutes if minutes >= 2 * 60 => count(minutes / 60, "hour"),
-        minutes => count(minutes.max(1), "minute"),
+    let minutes = (duration.num_seconds() + 30) / 60;
+    let hours = minutes / 60;
+    let days = hours / 24;
+    if days >= 2 {
+        count(days, "day")
+    } else if hours >= 2 {
+        count(hours, "hour")
+    } else {
+        count(minutes.max(1), "minute")
     }
 }
 
 /// Like [`rounded`], but shows a duration under two minutes in seconds: `40 seconds`.
 pub(crate) fn elapsed(duration: TimeDelta) -> String {
-    match duration.num_seconds() {
-        seconds @ ..120 => count(seconds.max(1), "second"),
-        _ => rounded(duration),
+    let seconds = duration.num_seconds();
+    if seconds < 120 {
+        count(seconds.max(1), "second")
+    } else {
+        rounded(duration)
     }
 }
 
 /// Formats a number with a singular or plural noun: `1 day`, `2 days`.
 pub(crate) fn count(number: impl ToString, noun: &str) -> String {
     let number = number.to_string();
-    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+    if number == "1" {
+        format!("1 {noun}")
+    } else {
+        format!("{number} {noun}s")
+    }
 }
 
 /// Rounds a count: `950`, `12,000`, `1.5 million` or `2 billion`.
@@ -46,8 +57,8 @@ pub(crate) fn round_number(number: i64) -> String {
     match number {
         ..10_000 => number.to_string(),
         10_000..999_500 => format!("{},000", (number + 500) / 1_000),
+        999_500..999_950_000 => format!("{} million", (number as f64 / 1e5).round() / 10.0),
         999_950_000.. => format!("{} billion", (number as f64 / 1e8).round() / 10.0),
-        _ => format!("{} million", (number as f64 / 1e5).round() / 10.0),
     }
 }
 
@@ -57,9 +68,11 @@ pub(crate) fn bytes(bytes: i64) -> String {
 
 /// Formats a setting such as the retention in whole days, or else in hours: `7 days`, `36 hours`.
 pub(crate) fn duration(duration: Duration) -> String {
-    match duration.as_secs().div_ceil(3_600) {
-        hours if hours.is_multiple_of(24) => count(hours / 24, "day"),
-        hours => count(hours, "hour"),
+    let hours = duration.as_secs().div_ceil(3_600);
+    if hours.is_multiple_of(24) {
+        count(hours / 24, "day")
+    } else {
+        count(hours, "hour")
     }
 }
 
@@ -73,8 +86,9 @@ pub(crate) fn list(items: &[impl Display]) -> String {
     }
 }
 
+/// Lists all items in parentheses: `(a, b)`.
 pub(crate) fn tuple(items: &[impl Display]) -> String {
-    let items = Vec::from_iter(items.iter().map(ToString::to_string));
+    let items: Vec<String> = items.iter().map(ToString::to_string).collect();
     format!("({})", items.join(", "))
 }
 
@@ -85,10 +99,10 @@ pub(crate) fn inbox_flag(inbox: impl Display) -> String {
 
 /// Quotes text, if necessary, so that a shell reads it as one argument.
 pub(crate) fn shell_word(text: &str) -> String {
-    if text
+    let is_plain = text
         .chars()
-        .all(|one| one.is_alphanumeric() || "_.".contains(one))
-    {
+        .all(|c| c.is_alphanumeric() || c == '_' || c == '.');
+    if is_plain {
         text.into()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

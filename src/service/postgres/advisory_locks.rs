@@ -29,9 +29,9 @@ const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<()> {
-    acquire_run_lock_unless(session, &CancellationToken::new())
-        .await
-        .map(drop)
+    let never = CancellationToken::new();
+    acquire_run_lock_unless(session, &never).await?;
+    Ok(())
 }
 
 /// Waits for the run lock. Returns `false` without the lock if `stop` is cancelled first.
@@ -53,17 +53,14 @@ pub(crate) async fn try_adoption_lock(session: &mut Session) -> Result<bool> {
 
 pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
     let unlock = sql!("select pg_advisory_unlock({RUN_LOCK})", RUN_LOCK);
-    session
-        .fetch_value::<bool>(&Role::Login, unlock)
-        .await
-        .map(drop)
+    session.fetch_value::<bool>(&Role::Login, unlock).await?;
+    Ok(())
 }
 
 pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
     let never = CancellationToken::new();
-    acquire(session, ADOPTION_LOCK, "adoption", &never)
-        .await
-        .map(drop)
+    acquire(session, ADOPTION_LOCK, "adoption", &never).await?;
+    Ok(())
 }
 
 /// Tries to take a webhook's lock. On success, the session keeps the lock until it disconnects.
@@ -90,6 +87,7 @@ async fn acquire(
          from set_config('idle_session_timeout', '1min', false)",
         lock
     );
+
     while !stop.is_cancelled() {
         if session.fetch_value(&Role::Login, try_lock.clone()).await? {
             return Ok(true);

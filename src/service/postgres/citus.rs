@@ -24,6 +24,7 @@ use crate::service::{
 /// Without this limit, Citus would wait half a minute for a worker that does not respond.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Keeps the schemas that this session creates on the coordinator.
 pub(super) async fn prepare(session: &mut Session) -> Result<()> {
     let keep_schemas_local = sql!(
         "select set_config(name, 'off', false) from pg_settings
@@ -36,9 +37,10 @@ pub(super) async fn prepare(session: &mut Session) -> Result<()> {
 /// Locks a distributed inbox on all nodes before a detach. The detach itself would wait without
 /// limit for a transaction on a worker, while inserts queue behind its lock on the coordinator.
 pub(super) fn lock_before_detach(table: &Parent) -> Vec<Sql> {
-    match table.is_distributed() {
-        true => lock_limits::lock_briefly(&table.name, "access exclusive"),
-        false => Vec::new(),
+    if table.is_distributed() {
+        lock_limits::lock_briefly(&table.name, "access exclusive")
+    } else {
+        Vec::new()
     }
 }
 
@@ -64,9 +66,10 @@ pub(crate) async fn of_new_table(session: &mut Session, table: &QualifiedName) -
                 "Citus distributes the schema {}, where inboxd cannot create days",
                 table.schema
             ),
-            "Create the inbox in another schema, and distribute it by a column: see docs/scaling.md",
+            "Create the inbox in another schema, and distribute it by a column: see \
+             docs/scaling.md",
         )),
-        _ => Ok(Citus::Installed),
+        Ok(false) | Err(_) => Ok(Citus::Installed),
     }
 }
 
@@ -95,12 +98,11 @@ pub(crate) async fn reach_all_shards(
         to = first_uuid(now + TimeDelta::milliseconds(1)),
     );
     let role = Role::owner_or_login(&table.owner);
-    let count = session
+    session
         .fetch_json::<u64>(&role, query, WORKER_TIMEOUT)
-        .await;
-    count
-        .map(drop)
-        .map_err(|error| error.context("read from every shard"))
+        .await
+        .map_err(|error| error.context("read from every shard"))?;
+    Ok(())
 }
 
 /// Returns the statistics of each partition, or an empty list if any worker does not respond.

@@ -10,8 +10,11 @@ use crate::service::{
 
 /// Returns the key's columns as fields of a row variable, such as `new.message_id`.
 pub(crate) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
-    let field = |column: &Column| sql!("{row}.{name}", row = Sql::fixed(row), name = column.name);
-    key.columns.iter().map(field).collect()
+    let row = Sql::fixed(row);
+    key.columns
+        .iter()
+        .map(|column| sql!("{row}.{name}", row, name = column.name))
+        .collect()
 }
 
 /// Returns the expression that hashes a key for the filter. The hash is null if any value is null.
@@ -20,7 +23,7 @@ pub(crate) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {
 /// Every name is schema-qualified, because the guard runs this with the caller's `search_path`.
 pub(crate) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
     let mut hash = seed.to_sql();
-    for (column, value) in key.columns.iter().zip(values) {
+    for (column, value) in zip(&key.columns, values) {
         hash = if column.is_enum {
             unless_null(value, &hash)
         } else {
@@ -32,47 +35,50 @@ pub(crate) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
 
 /// Returns the advisory lock id for a key: its [`hash`], extended by the enum columns.
 pub(crate) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
-    let columns = key.columns.iter().zip(values);
-    let enums = columns.filter(|(column, _)| column.is_enum);
-    enums.fold(hash, |seed, (_, value)| hash_row(value, &seed))
+    let mut lock = hash;
+    for (column, value) in zip(&key.columns, values) {
+        if column.is_enum {
+            lock = hash_row(value, &lock);
+        }
+    }
+    lock
 }
 
 /// Avoids PostgreSQL's own hashes where they collide: they XOR the halves of a 64-bit value, and
 /// ignore a numeric's sign. Keys such as `partition << 32 | offset` would then share locks.
 fn hash_column(column: &Column, value: &Sql, seed: &Sql) -> Sql {
-    let base = &column.base_type;
-    let built_in = (base.schema == "pg_catalog").then_some(base.name.as_str());
-    let fields = match built_in {
-        Some("uuid") => {
-            return sql!(
-                "pg_catalog.uuid_hash_extended({value}, {seed})",
-                value,
-                seed
-            );
-        }
-        Some("text" | "varchar") => {
-            return sql!("pg_catalog.hashtextextended({value}, {seed})", value, seed);
-        }
-        Some("int2" | "int4") => {
-            return sql!("pg_catalog.hashint8extended({value}, {seed})", value, seed);
-        }
-        Some("int8") => {
-            return sql!(
-                "pg_catalog.hashint8extended({value} operator(pg_catalog.&) 4294967295, \
-                 pg_catalog.hashint8extended({value} operator(pg_catalog.>>) 32, {seed}))",
-                value,
-                seed
-            );
-        }
-        Some("timestamp") => sql!("pg_catalog.timestamp_send({value})", value),
-        Some("timestamptz") => sql!("pg_catalog.timestamptz_send({value})", value),
-        Some("time") => sql!("pg_catalog.time_send({value})", value),
-        Some("pg_lsn") => sql!("pg_catalog.pg_lsn_send({value})", value),
-        Some("xid8") => sql!("pg_catalog.xid8send({value})", value),
-        Some("numeric") => sql!("{value}, {value} operator(pg_catalog.<) 0", value),
+    if column.base_type.schema != "pg_catalog" {
+        return unless_null(value, &hash_row(value, seed));
+    }
+    match column.base_type.name.as_str() {
+        "uuid" => sql!(
+            "pg_catalog.uuid_hash_extended({value}, {seed})",
+            value,
+            seed
+        ),
+        "text" | "varchar" => sql!("pg_catalog.hashtextextended({value}, {seed})", value, seed),
+        "int2" | "int4" => sql!("pg_catalog.hashint8extended({value}, {seed})", value, seed),
+        "int8" => sql!(
+            "pg_catalog.hashint8extended({value} operator(pg_catalog.&) 4294967295, \
+             pg_catalog.hashint8extended({value} operator(pg_catalog.>>) 32, {seed}))",
+            value,
+            seed
+        ),
+        other => unless_null(value, &hash_row(&hashed_fields(other, value), seed)),
+    }
+}
+
+/// Returns what is hashed in place of a value, so that all of its bits count.
+fn hashed_fields(built_in_type: &str, value: &Sql) -> Sql {
+    match built_in_type {
+        "timestamp" => sql!("pg_catalog.timestamp_send({value})", value),
+        "timestamptz" => sql!("pg_catalog.timestamptz_send({value})", value),
+        "time" => sql!("pg_catalog.time_send({value})", value),
+        "pg_lsn" => sql!("pg_catalog.pg_lsn_send({value})", value),
+        "xid8" => sql!("pg_catalog.xid8send({value})", value),
+        "numeric" => sql!("{value}, {value} operator(pg_catalog.<) 0", value),
         _ => value.clone(),
-    };
-    unless_null(value, &hash_row(&fields, seed))
+    }
 }
 
 fn hash_row(fields: &Sql, seed: &Sql) -> Sql {
@@ -113,12 +119,14 @@ fn equals(column: &Column, value: &Sql) -> Sql {
     }
 }
 
+/// Casts the values of a key, given as strings, to the types of its columns.
 pub(super) fn literals(key: &Key, texts: &[String]) -> Vec<Sql> {
-    let literal =
-        |(column, text): (&Column, _)| sql!("{text}::{base}", text, base = column.base_type);
-    key.columns.iter().zip(texts).map(literal).collect()
+    zip(&key.columns, texts)
+        .map(|(column, text)| sql!("{text}::{base}", text, base = column.base_type))
+        .collect()
 }
 
+/// Returns the clause of `alter table` that makes the key unique.
 pub(crate) fn constraint(key: &Key) -> Sql {
     if key.is_nullable() {
         sql!("add unique ({key})", key = key.names())

@@ -10,6 +10,9 @@ use crate::service::{error::Result, inbox::QualifiedName, inspect::Inbox};
 /// Longer values are hidden, because they may be payloads that a read-only token must not see.
 const MAX_VALUE_BYTES: u32 = 100;
 
+/// Columns of these types are hidden for the same reason.
+const PAYLOAD_TYPES: [&str; 4] = ["json", "jsonb", "bytea", "xml"];
+
 /// A message that is stored in an inbox.
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Message {
@@ -35,9 +38,15 @@ pub(crate) async fn find(
     inbox: &Inbox,
     texts: &[String],
 ) -> Result<Option<Message>> {
-    let columns = inbox.parent.columns.iter();
-    let shown = columns
-        .filter(|column| !["json", "jsonb", "bytea", "xml"].contains(&&*column.base_type.name));
+    let shown: Vec<&String> = inbox
+        .parent
+        .columns
+        .iter()
+        .filter(|column| !PAYLOAD_TYPES.contains(&column.base_type.name.as_str()))
+        .map(|column| &column.name.0)
+        .collect();
+    let values = key_sql::literals(&inbox.key, texts);
+
     let query = sql!(
         "select {name} as inbox, stored.tableoid::regclass as partition, (
            select coalesce(json_object_agg(field.key, field.value), '{}')
@@ -47,13 +56,12 @@ pub(crate) async fn find(
          from {inbox} as stored where {matches} limit 1",
         name = inbox.name().quoted(),
         inbox = inbox.name(),
-        shown = Vec::from_iter(shown.map(|column| &column.name.0)),
-        matches = key_sql::matches(&inbox.key, &key_sql::literals(&inbox.key, texts)),
+        shown,
+        matches = key_sql::matches(&inbox.key, &values),
         MAX_VALUE_BYTES,
     );
-    session
-        .fetch_one(&Role::owner_or_login(&inbox.parent.owner), query)
-        .await
+    let role = Role::owner_or_login(&inbox.parent.owner);
+    session.fetch_one(&role, query).await
 }
 
 /// Deletes a message while holding the guard's lock on its key, and records `event` if it existed.
@@ -64,11 +72,14 @@ pub(crate) async fn delete(
     event: Sql,
 ) -> Result<Deletion> {
     let values = key_sql::literals(&inbox.key, texts);
-    let seed = inbox.guard.as_ref().map(|guard| guard.seed);
-    let hash = seed.map(|seed| key_sql::hash(&inbox.key, &values, seed));
+    let lock_id = inbox.guard.as_ref().map(|guard| {
+        let hash = key_sql::hash(&inbox.key, &values, guard.seed);
+        key_sql::lock(&inbox.key, &values, hash)
+    });
+
     let statement = sql!(
         "with lock as materialized (
-           select pg_try_advisory_xact_lock({hash}) is not false as is_ours
+           select pg_try_advisory_xact_lock({lock_id}) is not false as is_ours
          ), deleted as (
            delete from {inbox} as stored where {matches} and (select is_ours from lock) returning 1
          ), event as ({event} where exists (table deleted))
@@ -78,7 +89,7 @@ pub(crate) async fn delete(
            else 'not_found'
          end) from lock",
         inbox = inbox.name(),
-        hash = hash.map(|hash| key_sql::lock(&inbox.key, &values, hash)),
+        lock_id,
         matches = key_sql::matches(&inbox.key, &values),
         event,
     );

@@ -18,26 +18,25 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
         )],
         Defect::MissingKey { key, tables } => tables.iter().map(|day| add_key(day, key)).collect(),
         Defect::UnmarkedDays(days) => days.iter().map(comments::mark).collect(),
-        Defect::UnloggedDays(days) => Vec::from_iter(
-            days.iter()
-                .map(|day| sql!("alter table {day} set logged", day)),
-        ),
+        Defect::UnloggedDays(days) => days
+            .iter()
+            .map(|day| sql!("alter table {day} set logged", day))
+            .collect(),
         Defect::OtherOwner {
             owner,
             relations,
             functions,
         } => hand_over(owner, relations, functions),
-        Defect::NoAccess(missing) => Vec::from_iter(
-            missing
-                .iter()
-                .filter_map(|(role, access)| grant(role, access, inbox)),
-        ),
+        Defect::NoAccess(missing) => missing
+            .iter()
+            .filter_map(|(role, access)| grant(role, access, inbox))
+            .collect(),
         Defect::ClosedDatabase(name) => vec![sql!(
             "alter database {name} allow_connections true connection limit -1",
             name
         )],
         Defect::TriggersOff(setting) | Defect::HarmfulSetting(setting) => {
-            Vec::from_iter(reset(setting))
+            reset(setting).into_iter().collect()
         }
         _ => Vec::new(),
     }
@@ -58,20 +57,28 @@ pub(crate) fn add_missing_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
     if is_renamed || !matches!(day.stage, Stage::Detached(_)) {
         return Vec::new();
     }
-    let add = |column: &Column| {
-        sql!(
-            "alter table {day} add {name} {declared} default {default}{not_null}",
-            day = day.name,
-            name = column.name,
-            declared = Sql::from_catalog(&column.declared_type),
-            default = column.default.as_deref().map(Sql::from_catalog),
-            not_null = Sql::fixed(if column.is_not_null { " not null" } else { "" }),
-        )
-    };
-    let is_missing = |column: &&Column| !column.is_generated && !day.columns.contains(&column.name);
-    Vec::from_iter(inbox.parent.columns.iter().filter(is_missing).map(add))
+    inbox
+        .parent
+        .columns
+        .iter()
+        .filter(|column| !column.is_generated && !day.columns.contains(&column.name))
+        .map(|column| add_column(&day.name, column))
+        .collect()
 }
 
+fn add_column(table: &QualifiedName, column: &Column) -> Sql {
+    let not_null = if column.is_not_null { " not null" } else { "" };
+    sql!(
+        "alter table {table} add {name} {declared} default {default}{not_null}",
+        table,
+        name = column.name,
+        declared = Sql::from_catalog(&column.declared_type),
+        default = column.default.as_deref().map(Sql::from_catalog),
+        not_null = Sql::fixed(not_null),
+    )
+}
+
+/// Deletes all but the first row of each key, and then adds the key.
 fn add_key(table: &QualifiedName, key: &Key) -> Sql {
     sql!(
         "delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\
@@ -90,21 +97,27 @@ fn hand_over(
     tables: &[QualifiedName],
     functions: &[QualifiedName],
 ) -> Vec<Sql> {
-    let names = tables.iter().chain(functions);
-    let schemas = BTreeSet::from_iter(names.map(|name| Identifier(name.schema.clone())));
-    let table = |name| sql!("alter table {name} owner to {owner}", name, owner);
-    let function = |name| sql!("alter function {name}() owner to {owner}", name, owner);
+    let schemas: BTreeSet<Identifier> = tables
+        .iter()
+        .chain(functions)
+        .map(|name| Identifier(name.schema.clone()))
+        .collect();
+
     let mut statements = vec![sql!(
         "grant usage, create on schema {schemas} to {owner}",
         schemas,
         owner
     )];
-    statements.extend(
-        tables
-            .iter()
-            .map(table)
-            .chain(functions.iter().map(function)),
-    );
+    for name in tables {
+        statements.push(sql!("alter table {name} owner to {owner}", name, owner));
+    }
+    for name in functions {
+        statements.push(sql!(
+            "alter function {name}() owner to {owner}",
+            name,
+            owner
+        ));
+    }
     statements
 }
 

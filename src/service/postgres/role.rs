@@ -50,21 +50,29 @@ impl ToSql for Role {
     }
 }
 
+/// Whether the caller reads the result of a statement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Returns {
+    Nothing,
+    Value,
+}
+
 impl Login {
     /// Wraps a statement in a `security definer` function of the role that should run it. With only
     /// `set role`, that role's triggers could regain the login role's rights with `reset role`.
-    pub(super) fn confine(&self, role: &Role, statement: &Sql, is_query: bool) -> Sql {
-        match role {
-            Role::Owner(owner) if *owner != self.name && self.may_create_temporary_functions => {
-                sql!(
-                    sql_file!("session/as_owner"),
-                    owner,
-                    owner_name = owner.0,
-                    statement = statement.to_string(),
-                    is_query,
-                )
-            }
-            _ => statement.clone(),
+    pub(super) fn confine(&self, role: &Role, statement: Sql, returns: Returns) -> Sql {
+        let Role::Owner(owner) = role else {
+            return statement;
+        };
+        if *owner == self.name || !self.may_create_temporary_functions {
+            return statement;
         }
+        sql!(
+            sql_file!("session/as_owner"),
+            owner,
+            owner_name = owner.0,
+            statement = statement.to_string(),
+            is_query = returns == Returns::Value,
+        )
     }
 }

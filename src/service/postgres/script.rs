@@ -29,6 +29,13 @@ pub(crate) enum Part {
     Standalone(Sql),
 }
 
+/// How long the settings of a script last.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    Transaction,
+    Session,
+}
+
 impl Script {
     pub(crate) fn new(role: Role, parts: Vec<Part>) -> Self {
         Self {
@@ -52,36 +59,48 @@ impl Script {
         }
     }
 
-    /// The statements that set the timeouts and the role. `scope` is `local` or `session`.
-    pub(super) fn settings(&self, scope: &'static str) -> Vec<Sql> {
-        vec![sql!(
-            "set {scope} lock_timeout = {lock};\nset {scope} statement_timeout = {statement};
-set {scope} role to {role}",
-            scope = Sql::fixed(scope),
+    /// The statements that set the timeouts and the role.
+    pub(super) fn settings(&self, scope: Scope) -> Sql {
+        let scope = match scope {
+            Scope::Transaction => sql!("local"),
+            Scope::Session => sql!("session"),
+        };
+        sql!(
+            "set {scope} lock_timeout = {lock};\n\
+             set {scope} statement_timeout = {statement};\n\
+             set {scope} role to {role}",
+            scope,
             lock = self.lock_timeout,
             statement = self.statement_timeout,
             role = self.role,
-        )]
+        )
     }
 
     /// The statements of [`Self::as_login`]. They hardly wait for a lock, because inserts may be
     /// waiting for this transaction by then.
     pub(super) fn ending(&self) -> Vec<Sql> {
-        let reset = self
-            .as_login
-            .first()
-            .map(|_| sql!("set local role to default; set local lock_timeout = '5ms'"));
-        reset.into_iter().chain(self.as_login.clone()).collect()
+        if self.as_login.is_empty() {
+            return Vec::new();
+        }
+        let mut statements = vec![sql!(
+            "set local role to default; set local lock_timeout = '5ms'"
+        )];
+        statements.extend_from_slice(&self.as_login);
+        statements
     }
 
     /// Returns the script in a form that an operator can run in `psql`.
     pub(crate) fn statements(&self) -> Vec<Sql> {
-        let mut statements = vec![sql!("set search_path = pg_catalog, pg_temp")];
-        statements.extend(self.settings("session"));
+        let mut statements = vec![
+            sql!("set search_path = pg_catalog, pg_temp"),
+            self.settings(Scope::Session),
+        ];
         for part in &self.parts {
             match part {
                 Part::Transaction(inner) => {
-                    statements.extend([&[sql!("begin")], &inner[..], &self.ending()].concat());
+                    statements.push(sql!("begin"));
+                    statements.extend_from_slice(inner);
+                    statements.extend(self.ending());
                     statements.push(sql!("commit"));
                 }
                 Part::Standalone(statement) => statements.push(statement.clone()),
@@ -94,9 +113,10 @@ set {scope} role to {role}",
 
 impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.statements()
-            .iter()
-            .try_for_each(|statement| writeln!(f, "{statement};"))
+        for statement in self.statements() {
+            writeln!(f, "{statement};")?;
+        }
+        Ok(())
     }
 }
 

@@ -38,6 +38,7 @@ macro_rules! sql {
     }};
 }
 
+/// The text of a file in `sql/`, named without its extension.
 macro_rules! sql_file {
     ($path:literal) => {
         include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/sql/", $path, ".sql"))
@@ -87,14 +88,11 @@ impl Sql {
 
     /// Statements that set `inboxd.<name>` for the rest of the transaction.
     pub(crate) fn settings(values: &[(&str, String)]) -> Self {
-        let set = |(name, value): &(&str, String)| {
-            sql!(
-                "set local inboxd.{name} = {value};",
-                name = Identifier((*name).into()),
-                value
-            )
-        };
-        Self::join(values.iter().map(set), "\n")
+        let statements = values.iter().map(|(name, value)| {
+            let name = Identifier((*name).into());
+            sql!("set local inboxd.{name} = {value};", name, value)
+        });
+        Self::join(statements, "\n")
     }
 
     /// Formats numbers as a PostgreSQL array, such as `{1, 2}`.
@@ -102,6 +100,7 @@ impl Sql {
         format!("{{{}}}", numbers.to_sql())
     }
 
+    /// Formats a value as a string literal that contains its JSON.
     pub(crate) fn json(value: &impl Serialize) -> Self {
         serde_json::json!(value).to_string().to_sql()
     }
@@ -118,6 +117,7 @@ impl fmt::Display for Sql {
     }
 }
 
+/// A value that can fill a placeholder. Its type decides how it is quoted.
 pub(crate) trait ToSql {
     fn to_sql(&self) -> Sql;
 }
@@ -134,27 +134,77 @@ impl ToSql for str {
     }
 }
 
-macro_rules! to_sql {
-    ($($($type:ty),+ => |$value:ident| $sql:expr;)+) => {$($(
-        impl ToSql for $type {
-            fn to_sql(&self) -> Sql {
-                let $value = self;
-                $sql
-            }
-        }
-    )+)+};
+impl ToSql for String {
+    fn to_sql(&self) -> Sql {
+        self.as_str().to_sql()
+    }
 }
 
-to_sql! {
-    Sql => |sql| sql.clone();
-    Identifier => |name| Sql(quote(&name.0));
-    QualifiedName => |name| Sql(name.quoted());
-    bool, i32, i64, u32 => |number| Sql(number.to_string());
-    // A duration is written in milliseconds, the unit of PostgreSQL's timeout settings.
-    Duration => |duration| Sql(duration.as_millis().to_string());
-    String, Uuid => |text| text.to_string().as_str().to_sql();
-    DateTime<Utc> => |instant| instant.to_rfc3339().to_sql();
-    Day => |day| Sql(format!("'{day}'::pg_catalog.date"));
+impl ToSql for Sql {
+    fn to_sql(&self) -> Sql {
+        self.clone()
+    }
+}
+
+impl ToSql for Identifier {
+    fn to_sql(&self) -> Sql {
+        Sql(quote(&self.0))
+    }
+}
+
+impl ToSql for QualifiedName {
+    fn to_sql(&self) -> Sql {
+        Sql(self.quoted())
+    }
+}
+
+impl ToSql for bool {
+    fn to_sql(&self) -> Sql {
+        Sql(self.to_string())
+    }
+}
+
+impl ToSql for i32 {
+    fn to_sql(&self) -> Sql {
+        Sql(self.to_string())
+    }
+}
+
+impl ToSql for i64 {
+    fn to_sql(&self) -> Sql {
+        Sql(self.to_string())
+    }
+}
+
+impl ToSql for u32 {
+    fn to_sql(&self) -> Sql {
+        Sql(self.to_string())
+    }
+}
+
+/// A duration is written in milliseconds, the unit of PostgreSQL's timeout settings.
+impl ToSql for Duration {
+    fn to_sql(&self) -> Sql {
+        Sql(self.as_millis().to_string())
+    }
+}
+
+impl ToSql for Uuid {
+    fn to_sql(&self) -> Sql {
+        self.to_string().to_sql()
+    }
+}
+
+impl ToSql for DateTime<Utc> {
+    fn to_sql(&self) -> Sql {
+        self.to_rfc3339().to_sql()
+    }
+}
+
+impl ToSql for Day {
+    fn to_sql(&self) -> Sql {
+        Sql(format!("'{self}'::pg_catalog.date"))
+    }
 }
 
 impl<T: ToSql + ?Sized> ToSql for &T {
@@ -165,7 +215,10 @@ impl<T: ToSql + ?Sized> ToSql for &T {
 
 impl<T: ToSql> ToSql for Option<T> {
     fn to_sql(&self) -> Sql {
-        self.as_ref().map_or_else(|| sql!("null"), T::to_sql)
+        match self {
+            Some(value) => value.to_sql(),
+            None => sql!("null"),
+        }
     }
 }
 
@@ -187,7 +240,8 @@ mod tests {
 
     #[test]
     fn a_value_ends_no_quote_and_is_no_placeholder() {
-        let (name, text) = (Identifier(r#"a"{text}$body$"#.into()), r"b'\{name}");
+        let name = Identifier(r#"a"{text}$body$"#.into());
+        let text = r"b'\{name}";
         assert_eq!(
             sql!("do $body$ {name} {text} '{}' $body$", name, text).to_string(),
             r#"do $_body$ "a""{text}$body$" E'b''\\{name}' '{}' $_body$"#

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::Partition,
-    inspect::{Column, DAY_COLUMN, Inbox},
+    inbox::{Identifier, Partition},
+    inspect::{DAY_COLUMN, Inbox},
 };
 
 /// The timeouts are short, because a consumer that inserts the same message waits for the test.
@@ -43,11 +43,10 @@ pub(crate) async fn test_insert(
     if inbox.parent.has_row_security && inbox.parent.forces_row_security {
         return Ok(TestOutcome::Passed);
     }
-    let script = Script::transaction(
-        Role::owner(&inbox.parent.owner),
-        vec![statement(inbox, now)],
-    );
-    let script = script.with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
+
+    let role = Role::owner(&inbox.parent.owner);
+    let script = Script::transaction(role, vec![statement(inbox, now)])
+        .with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
         Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
@@ -75,10 +74,11 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
         problems::end(&exposure, None),
         problems::begin(&exposure, None),
     ];
-    statements.extend(inbox.guard.as_ref().map(|_| {
+    if inbox.guard.is_some() {
         let report = guard::report_bypass(&inbox.object_names());
-        sql!("do $body$ begin {report}; end $body$", report)
-    }));
+        statements.push(sql!("do $body$ begin {report}; end $body$", report));
+    }
+
     match session.execute_as(&inbox.parent.owner, statements).await {
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
         // Other errors are ignored: the next test insert fails too, and repeats this report.
@@ -87,28 +87,50 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
 }
 
 fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
-    let is_given = |column: &&Column| !column.is_generated && column.name.0 != DAY_COLUMN;
-    let columns = inbox.parent.columns.iter().filter(is_given);
-    let columns = Vec::from_iter(columns.map(|column| &column.name));
-    let can_lock_rows = !inbox.parent.is_distributed();
-    // Sample the newest day first. With a guard, today comes last: its rows do not test the guard.
-    let mut days = Vec::from_iter(inbox.attached().filter(|day| {
-        can_lock_rows && inbox.has_begun(day, now) && inbox.policy().retains(day, now)
-    }));
-    let today = days.pop_if(|_| inbox.guard.is_some());
-    let days = days.into_iter().rev().chain(today);
-    let named =
-        citus::routing_columns(inbox).unwrap_or(Vec::from_iter(inbox.parent.range_column.clone()));
+    let columns: Vec<&Identifier> = inbox
+        .parent
+        .columns
+        .iter()
+        .filter(|column| !column.is_generated && column.name.0 != DAY_COLUMN)
+        .map(|column| &column.name)
+        .collect();
+    let values = columns.iter().map(|name| sql!("sample.{name}", name));
+    let samples = sampled_days(inbox, now)
+        .into_iter()
+        .map(|day| find_sample(inbox, day));
+    let named = match citus::routing_columns(inbox) {
+        Some(columns) => columns,
+        None => inbox.parent.range_column.iter().cloned().collect(),
+    };
+
     sql!(
         sql_file!("guard/test_insert"),
         inbox = inbox.name(),
         guard = inbox.object_names().guard().name,
-        nulls = Vec::from_iter(named.iter().map(|_| sql!("null"))),
+        nulls = vec![sql!("null"); named.len()],
         named,
-        find_sample = Sql::join(days.map(|day| find_sample(inbox, day)), "\n"),
-        values = Vec::from_iter(columns.iter().map(|name| sql!("sample.{name}", name))),
+        find_sample = Sql::join(samples, "\n"),
+        values = Sql::join(values, ", "),
         columns,
     )
+}
+
+/// The days in which to look for a stored row, the newest first. With a guard, today comes last,
+/// because its rows do not test the guard.
+fn sampled_days(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
+    // Citus cannot lock a row across shards.
+    if inbox.parent.is_distributed() {
+        return Vec::new();
+    }
+    let mut days: Vec<&Partition> = inbox
+        .attached()
+        .filter(|day| inbox.has_begun(day, now) && inbox.policy().retains(day, now))
+        .collect();
+    days.reverse();
+    if inbox.guard.is_some() && !days.is_empty() {
+        days.rotate_left(1);
+    }
+    days
 }
 
 /// Picks and locks a stored row. If it were deleted meanwhile, the test would see a false failure.

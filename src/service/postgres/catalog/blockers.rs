@@ -54,9 +54,44 @@ pub(crate) async fn explain(
     inbox: &Parent,
     waits_for: WaitsFor,
     waited: Duration,
-    error: Error,
+    mut error: Error,
 ) -> Error {
-    let tables = inbox.related_tables.iter().chain([&inbox.name]);
+    // The original error matters more than a failure to find its cause.
+    let blockers = of_statement(session, inbox, waits_for, waited)
+        .await
+        .unwrap_or_default();
+
+    let mut details: Vec<String> = error.detail.iter().cloned().collect();
+    for blocker in blockers.iter().take(MAX_NAMED) {
+        let text = blocker.to_string();
+        if !error.to_string().contains(&text) {
+            details.push(text);
+        }
+    }
+    if !details.is_empty() {
+        error.detail = Some(details.join("; "));
+    }
+    error
+}
+
+/// Returns the transactions that were open for at least half of a statement's wait.
+async fn of_statement(
+    session: &mut Session,
+    inbox: &Parent,
+    waits_for: WaitsFor,
+    waited: Duration,
+) -> Result<Vec<Blocker>> {
+    let tables: Vec<String> = inbox
+        .related_tables
+        .iter()
+        .chain([&inbox.name])
+        .map(QualifiedName::quoted)
+        .collect();
+    let refinement = match waits_for {
+        WaitsFor::Users => "",
+        WaitsFor::Writers => "and mode <> 'AccessShareLock'",
+        WaitsFor::Snapshots => "or has_snapshot",
+    };
     let matches = sql!(
         "(granted and table_oid in (
            select to_regclass(name) from unnest(array[{tables}]) as name
@@ -64,28 +99,19 @@ pub(crate) async fn explain(
            select inhrelid from pg_inherits where inhparent = to_regclass({inbox})
          ) {refinement}) and (pid is not null and since > now() - {half} * interval '1 ms')
            is not true",
-        tables = Vec::from_iter(tables.map(QualifiedName::quoted)),
+        tables,
         inbox = inbox.name.quoted(),
-        refinement = Sql::fixed(match waits_for {
-            WaitsFor::Users => "",
-            WaitsFor::Writers => "and mode <> 'AccessShareLock'",
-            WaitsFor::Snapshots => "or has_snapshot",
-        }),
+        refinement = Sql::fixed(refinement),
         half = waited / 2,
     );
-    let mut blockers = read(session, &matches).await.unwrap_or_default();
+
+    let mut blockers = read(session, &matches).await?;
     blockers.dedup_by(|a, b| a.id == b.id);
-    if blockers.iter().any(|blocker| blocker.since.is_none()) {
-        let lasting = lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2));
-        blockers = lasting.await.unwrap_or_default();
+    if blockers.iter().all(|blocker| blocker.since.is_some()) {
+        return Ok(blockers);
     }
-    let mut texts = Vec::from_iter(error.detail.clone());
-    let named = blockers.iter().take(MAX_NAMED).map(ToString::to_string);
-    texts.extend(named.filter(|text| !error.to_string().contains(text)));
-    Error {
-        detail: (!texts.is_empty()).then(|| texts.join("; ")),
-        ..error
-    }
+    // The server hides when another role's transaction began, so watch whether it lasts.
+    lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2)).await
 }
 
 /// Returns the transactions that have blocked inserts for a second by holding or awaiting a lock.
@@ -126,9 +152,11 @@ async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
 impl Blocker {
     /// Whether this lock is on the inbox, on one of its partitions, or on an object of its guard.
     pub(crate) fn locks(&self, inbox: &Parent) -> bool {
-        let used = inbox.attached().chain(inbox.guard_relations());
-        let mut oids = used.map(|relation| relation.oid).chain([inbox.oid]);
-        oids.any(|oid| self.table_oid == Some(oid))
+        let Some(oid) = self.table_oid else {
+            return false;
+        };
+        let mut relations = inbox.attached().chain(inbox.guard_relations());
+        oid == inbox.oid || relations.any(|relation| relation.oid == oid)
     }
 }
 
@@ -136,15 +164,13 @@ impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(pid) = self.pid {
             let role = self.role.as_ref().map(|role| format!("role {role}"));
-            let known = [&self.application, &role, &self.state]
+            let known: Vec<&String> = [&self.application, &role, &self.state]
                 .into_iter()
-                .flatten();
-            let known = Vec::from_iter(known.filter(|text| !text.is_empty()));
-            write!(
-                f,
-                "Session {pid} {} has a transaction open",
-                format::tuple(&known)
-            )?;
+                .flatten()
+                .filter(|text| !text.is_empty())
+                .collect();
+            let known = format::tuple(&known);
+            write!(f, "Session {pid} {known} has a transaction open")?;
         } else {
             let gid = self.gid.as_deref().unwrap_or_default();
             write!(
@@ -152,7 +178,9 @@ impl fmt::Display for Blocker {
                 "The prepared transaction '{gid}' waits for its commit or rollback"
             )?;
         }
-        self.since
-            .map_or(Ok(()), |since| write!(f, " since {}", format::time(since)))
+        if let Some(since) = self.since {
+            write!(f, " since {}", format::time(since))?;
+        }
+        Ok(())
     }
 }

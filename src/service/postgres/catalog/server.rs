@@ -3,6 +3,7 @@
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
+use crate::clock;
 use crate::service::{
     error::{Error, Result},
     inbox::{Day, Identifier, Wraparound},
@@ -13,7 +14,7 @@ use crate::service::{
 pub(crate) struct ServerState {
     pub(crate) now: DateTime<Utc>,
     /// The time on inboxd's own host when the query returned, to compare with the database's clock.
-    #[serde(default = "crate::clock::now")]
+    #[serde(skip)]
     pub(crate) host_time: DateTime<Utc>,
     pub(crate) is_read_only: bool,
     /// Whether commits need a synchronous standby, and none is connected.
@@ -37,14 +38,17 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
            current_setting('max_locks_per_transaction')::int as locks_per_connection,
            current_setting('max_connections')::int as connections"
     );
-    session.fetch_one(&Role::Login, query).await
+    let mut state: ServerState = session.fetch_one(&Role::Login, query).await?;
+    state.host_time = clock::now();
+    Ok(state)
 }
 
 /// Measures the rate of transactions since the last checkpoint. `None` if that is too recent, or
 /// if a hosted server does not reveal it.
 pub(crate) async fn recent_wraparound(session: &mut Session) -> Option<Wraparound> {
-    let rows = session.read_catalog(sql_file!("catalog/wraparound"), &[]);
-    rows.await.ok()?.pop()
+    let file = sql_file!("catalog/wraparound");
+    let mut rows = session.read_catalog(file, &[]).await.ok()?;
+    rows.pop()
 }
 
 pub(crate) async fn may_create_in(
@@ -61,18 +65,22 @@ pub(crate) async fn may_create_in(
 }
 
 pub(crate) async fn require_roles(session: &mut Session, roles: &[Identifier]) -> Result<()> {
+    let names: Vec<&String> = roles.iter().map(|role| &role.0).collect();
     let query = sql!(
         "select unnest(array[{names}]::text[]) except select rolname::text from pg_roles",
-        names = Vec::from_iter(roles.iter().map(|role| &role.0))
+        names
     );
     let missing: Option<Identifier> = session.fetch_value(&Role::Login, query).await?;
-    missing.map_or(Ok(()), |role| {
-        Err(Error::invalid(format!(
+    match missing {
+        Some(role) => Err(Error::invalid(format!(
             "consumer_roles: there is no role {role}"
-        )))
-    })
+        ))),
+        None => Ok(()),
+    }
 }
 
+/// The current day in UTC, by the database's clock.
 pub(crate) async fn today(session: &mut Session) -> Result<Day> {
-    Ok(Day::containing(server_state(session).await?.now))
+    let server = server_state(session).await?;
+    Ok(Day::containing(server.now))
 }

@@ -47,45 +47,86 @@ pub(crate) async fn update(
     now: DateTime<Utc>,
     has_catalog_changed: bool,
 ) -> Result<()> {
-    let (mut tables, mut to_measure, mut rows) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rows: Vec<Statistics> = Vec::new();
+    let mut request = Request::default();
     for inbox in inboxes {
         if inbox.parent.is_distributed() {
             if has_catalog_changed {
                 rows.extend(citus::statistics::<Statistics>(session, &inbox.parent).await);
             }
-            continue;
-        }
-        for day in inbox
-            .attached()
-            .filter(|day| has_catalog_changed || inbox.has_begun(day, now))
-        {
-            let is_measured = has_catalog_changed || day.range.contains(inbox.insert_time(now));
-            let last = known.get(&day.oid).filter(|_| !is_measured);
-            tables.push((day.oid, last.map(Statistics::changes)));
-            to_measure.extend(is_measured.then_some(day.oid));
-        }
-        for filter in inbox.parent.filters() {
-            tables.push((filter.oid, None));
-            to_measure.extend(has_catalog_changed.then_some(filter.oid));
+        } else if has_catalog_changed {
+            request.add_all(inbox);
+        } else {
+            request.add_changes(inbox, known, now);
         }
     }
-    let (tables, changes) = tables.into_iter().unzip();
-    let inputs = [
-        ("tables", Sql::array(tables)),
-        ("changes", Sql::array(changes)),
-        ("sizes", Sql::array(to_measure)),
-    ];
-    rows.extend(
-        session
-            .read_catalog::<Statistics>(sql_file!("catalog/statistics"), &inputs)
-            .await?,
-    );
+    rows.extend(request.send(session).await?);
+
     for row in &mut rows {
-        row.bytes = row.bytes.or_else(|| known.get(&row.oid)?.bytes);
+        if row.bytes.is_none() {
+            row.bytes = known.get(&row.oid).and_then(|last| last.bytes);
+        }
     }
     if has_catalog_changed {
         known.clear();
     }
     known.extend(rows.into_iter().map(|row| (row.oid, row)));
     Ok(())
+}
+
+/// The inputs of `sql/catalog/statistics.sql`.
+#[derive(Default)]
+struct Request {
+    tables: Vec<u32>,
+    /// For each of the tables, its last known number of changes. It is skipped if that still holds.
+    changes: Vec<Option<i64>>,
+    /// The tables whose size is measured.
+    sizes: Vec<u32>,
+}
+
+impl Request {
+    /// Adds all days and filters of an inbox, with their sizes.
+    fn add_all(&mut self, inbox: &Inbox) {
+        for day in inbox.attached() {
+            self.add_with_size(day.oid);
+        }
+        for filter in inbox.parent.filters() {
+            self.add_with_size(filter.oid);
+        }
+    }
+
+    /// Adds today with its size, the earlier days if they have changed, and the filters.
+    fn add_changes(&mut self, inbox: &Inbox, known: &StatisticsByTable, now: DateTime<Utc>) {
+        for day in inbox.attached().filter(|day| inbox.has_begun(day, now)) {
+            if day.range.contains(inbox.insert_time(now)) {
+                self.add_with_size(day.oid);
+            } else {
+                self.add(day.oid, known.get(&day.oid));
+            }
+        }
+        for filter in inbox.parent.filters() {
+            self.add(filter.oid, None);
+        }
+    }
+
+    fn add(&mut self, table: u32, last: Option<&Statistics>) {
+        self.tables.push(table);
+        self.changes.push(last.map(Statistics::changes));
+    }
+
+    fn add_with_size(&mut self, table: u32) {
+        self.add(table, None);
+        self.sizes.push(table);
+    }
+
+    async fn send(self, session: &mut Session) -> Result<Vec<Statistics>> {
+        let inputs = [
+            ("tables", Sql::array(self.tables)),
+            ("changes", Sql::array(self.changes)),
+            ("sizes", Sql::array(self.sizes)),
+        ];
+        session
+            .read_catalog(sql_file!("catalog/statistics"), &inputs)
+            .await
+    }
 }

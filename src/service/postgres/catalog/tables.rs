@@ -19,17 +19,25 @@ struct Rows {
     exhausted_sequences: Vec<(u32, QualifiedName)>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    /// The managed and the named tables, with all facts.
+    All,
+    /// Only the named tables, without their roles and sequences.
+    OnlyNames,
+}
+
 /// Reads the tables with a "Managed by inboxd" comment, and the tables in `names`.
 pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Result<Candidates> {
-    let mut candidates = read(session, names, false).await?;
+    let mut candidates = read(session, names, Extent::All).await?;
     // The server returns a function's current body, but its comment as of the query's snapshot.
     // During a concurrent run, an intact guard can therefore look damaged. So read the catalog
     // again until the guard's state stops changing.
     while candidates.tables.iter().any(has_other_day_function) {
-        let again = read(session, names, false).await?;
-        let states =
-            |found: &Candidates| Vec::from_iter(found.tables.iter().map(Parent::guard_state));
-        if states(&again) == states(&candidates) {
+        let again = read(session, names, Extent::All).await?;
+        let old_states = candidates.tables.iter().map(Parent::guard_state);
+        let new_states = again.tables.iter().map(Parent::guard_state);
+        if old_states.eq(new_states) {
             break;
         }
         candidates = again;
@@ -42,13 +50,14 @@ pub(crate) async fn find_table(
     session: &mut Session,
     name: &QualifiedName,
 ) -> Result<Option<Parent>> {
-    let mut found = read(session, std::slice::from_ref(name), true).await?;
+    let mut found = read(session, std::slice::from_ref(name), Extent::OnlyNames).await?;
     Ok(found.tables.pop())
 }
 
 pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent> {
-    let missing = || Error::new(ErrorKind::Refused, format!("there is no table {name}"));
-    find_table(session, name).await?.ok_or_else(missing)
+    find_table(session, name)
+        .await?
+        .ok_or_else(|| Error::new(ErrorKind::Refused, format!("there is no table {name}")))
 }
 
 /// Returns a cheap fingerprint of the catalog, which changes when the result of [`tables`] does.
@@ -66,7 +75,7 @@ pub(crate) async fn version(session: &mut Session, names: &[QualifiedName]) -> R
 async fn read(
     session: &mut Session,
     names: &[QualifiedName],
-    only_names: bool,
+    extent: Extent,
 ) -> Result<Candidates> {
     let query = sql!(
         "select *,
@@ -79,11 +88,15 @@ async fn read(
         publications = sql!(sql_file!("catalog/publications")),
         roles = sql!(sql_file!("catalog/roles")),
         sequences = sql!(sql_file!("catalog/sequences")),
-        all = !only_names,
+        all = extent == Extent::All,
     );
-    let only_names = if only_names { "on" } else { "off" };
+    let only_names = match extent {
+        Extent::All => "off",
+        Extent::OnlyNames => "on",
+    };
     let inputs = [("names", to_json(names)), ("only_names", only_names.into())];
     let mut rows: Rows = session.read_prepared(query, &inputs).await?;
+
     for table in &mut rows.candidates.tables {
         table.publications = publications_of(table, &rows.candidates.publications);
         table.roles = take(&mut rows.roles, table.oid);
@@ -92,12 +105,14 @@ async fn read(
     Ok(rows.candidates)
 }
 
+/// Removes the rows of one table, and returns their values.
 fn take<T>(rows: &mut Vec<(u32, T)>, table: u32) -> Vec<T> {
-    let own = rows.extract_if(.., |(parent, _)| *parent == table);
-    own.map(|(_, value)| value).collect()
+    rows.extract_if(.., |(parent, _)| *parent == table)
+        .map(|(_, value)| value)
+        .collect()
 }
 
 fn to_json(names: &[QualifiedName]) -> String {
     let pairs = names.iter().map(|name| json!([name.schema, name.name]));
-    Value::from_iter(pairs).to_string()
+    Value::Array(pairs.collect()).to_string()
 }

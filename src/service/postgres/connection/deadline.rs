@@ -46,6 +46,7 @@ impl Heartbeat {
     }
 }
 
+/// Watches the backend of one session while it executes a statement.
 pub(crate) struct Deadline<'a> {
     pub(crate) options: &'a PgConnectOptions,
     pub(crate) pid: i32,
@@ -60,20 +61,19 @@ impl Deadline<'_> {
     /// Waits for a statement's response. After an error, the caller must close the connection.
     pub(crate) async fn wait_for<T>(
         &self,
-        answer: impl Future<Output = T>,
+        response: impl Future<Output = T>,
         statement_timeout: Duration,
     ) -> Result<T> {
         self.heartbeat.beat();
         let start = Instant::now();
         tokio::select! {
             biased;
-            answer = answer => return Ok(answer),
+            response = response => return Ok(response),
             _ = timeout(statement_timeout + GRACE, self.silence()) => {}
         }
-        let message = format!(
-            "no answer from the server for {} s",
-            start.elapsed().as_secs()
-        );
+
+        let seconds = start.elapsed().as_secs();
+        let message = format!("no answer from the server for {seconds} s");
         // If this fails too, the server's `idle_session_timeout` frees the run lock.
         let _ = self.query_backend(sql!("pg_terminate_backend(pid)")).await;
         Err(Error::new(ErrorKind::Unreachable, message))
@@ -81,7 +81,6 @@ impl Deadline<'_> {
 
     /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
     async fn silence(&self) {
-        let (mut idle, mut failed) = (0, 0);
         let is_working = sql!(
             "case when {yields} and exists (
                select from pg_locks as waiting
@@ -91,6 +90,9 @@ impl Deadline<'_> {
              ) then pg_cancel_backend(pid) else state not like 'idle%' end",
             yields = self.yields
         );
+
+        let mut idle = 0;
+        let mut failed = 0;
         while idle < MAX_IDLE_CHECKS && failed < MAX_FAILED_CHECKS {
             sleep(CHECK_INTERVAL).await;
             self.heartbeat.beat();
@@ -98,7 +100,10 @@ impl Deadline<'_> {
                 Ok(false) => idle += 1,
                 Err(error) if error.kind == ErrorKind::Unreachable => failed += 1,
                 // Any other error, such as "too many connections", shows that the server is up.
-                Ok(true) | Err(_) => (idle, failed) = (0, 0),
+                Ok(true) | Err(_) => {
+                    idle = 0;
+                    failed = 0;
+                }
             }
         }
     }
@@ -115,15 +120,16 @@ impl Deadline<'_> {
             connected_at = self.connected_at,
             condition,
         );
+
         let check = async {
             let mut connection = self.options.connect().await?;
             sqlx::raw_sql(AssertSqlSafe(query.to_string()))
                 .fetch_all(&mut connection)
                 .await
         };
-        let rows = timeout(CHECK_INTERVAL, check)
-            .await
-            .map_err(|_| Error::no_answer(CHECK_INTERVAL))??;
-        Ok(!rows.is_empty())
+        match timeout(CHECK_INTERVAL, check).await {
+            Ok(rows) => Ok(!rows?.is_empty()),
+            Err(_) => Err(Error::no_answer(CHECK_INTERVAL)),
+        }
     }
 }

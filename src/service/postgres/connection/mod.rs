@@ -3,10 +3,11 @@
 mod deadline;
 mod failover;
 mod pooler;
-mod scans;
+mod scan_limit;
 mod session;
 mod url;
 
 pub(crate) use self::{
-    deadline::Heartbeat, failover::Database, scans::Queue, session::Session, url::ConnectionString,
+    deadline::Heartbeat, failover::Database, scan_limit::Queue, session::Session,
+    url::ConnectionString,
 };

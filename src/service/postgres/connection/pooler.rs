@@ -20,15 +20,16 @@ pub(crate) async fn require_own_backend(
     connection: &mut PgConnection,
     options: &PgConnectOptions,
 ) -> Result<()> {
-    let (first, is_direct) = backend(connection).await?;
-    if is_direct {
+    let first = backend(connection).await?;
+    if first.is_direct {
         return Ok(());
     }
+
     // In transaction mode, either a second client gets our backend, or we get another one next.
     let second_client = async { backend(&mut options.connect().await?).await };
     let other = timeout(SECOND_CLIENT_TIMEOUT, second_client).await;
-    let is_shared = matches!(other, Ok(Ok((pid, _))) if pid == first);
-    if is_shared || backend(connection).await?.0 != first {
+    let is_shared = matches!(other, Ok(Ok(other)) if other.pid == first.pid);
+    if is_shared || backend(connection).await?.pid != first.pid {
         return Err(Error::refused(
             "a pooler in transaction mode is not supported",
             "Connect directly, or through a pooler in session mode",
@@ -37,8 +38,17 @@ pub(crate) async fn require_own_backend(
     Ok(())
 }
 
-/// Returns the backend's pid, and `true` if there is no pooler in between.
-async fn backend(connection: &mut PgConnection) -> sqlx::Result<(i32, bool)> {
+struct Reached {
+    pid: i32,
+    /// Whether there is no pooler in between.
+    is_direct: bool,
+}
+
+/// Returns the backend that a statement on this connection reaches now.
+async fn backend(connection: &mut PgConnection) -> sqlx::Result<Reached> {
     let row = sqlx::raw_sql(BACKEND).fetch_one(connection).await?;
-    Ok((row.try_get(0)?, row.try_get(1)?))
+    Ok(Reached {
+        pid: row.try_get(0)?,
+        is_direct: row.try_get(1)?,
+    })
 }

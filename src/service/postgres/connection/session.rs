@@ -3,7 +3,15 @@
 //! A whole transaction is sent as one query string, so a lost response or a cancelled task never
 //! leaves a transaction open. Every wait has a timeout.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -11,31 +19,37 @@ use sqlx::{
     AssertSqlSafe, ConnectOptions, PgConnection, Row,
     postgres::{PgConnectOptions, PgSslMode},
 };
+use tokio::time::timeout;
 
-use super::{Heartbeat, deadline::Deadline, pooler};
+use super::{Heartbeat, Queue, deadline::Deadline, pooler, scan_limit::ScanTurn};
 use crate::service::{
     error::{Error, ErrorKind, Result, may_be_due_to_tls},
     inbox::Identifier,
     inspect::{Owner, Parent},
     postgres::{
         Part, Role, Script, Sql, citus,
-        role::Login,
-        script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
+        role::{Login, Returns},
+        script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT, Scope},
         sql, sql_file,
     },
 };
+
+/// The server ends a session that holds the run lock and is idle for a minute.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Session {
     /// The connection is dropped, leaving `None`, when a statement gets no response.
     connection: Option<PgConnection>,
     options: PgConnectOptions,
     heartbeat: Heartbeat,
+    /// The name of each query that is prepared on the server.
     prepared: HashMap<Sql, Identifier>,
-    /// Has a second owner while the session has its turn to scan.
-    pub(super) scans: Arc<()>,
+    /// Whether the session has its turn to scan. The turn clears this when it ends.
+    is_scanning: Arc<AtomicBool>,
     pub(crate) backend: Backend,
 }
 
+/// The row of `sql/catalog/session.sql`.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Backend {
     pid: i32,
@@ -47,31 +61,24 @@ pub(crate) struct Backend {
 
 impl Session {
     pub(crate) async fn open(mut options: PgConnectOptions, heartbeat: Heartbeat) -> Result<Self> {
-        let mut connection = match options.connect().await {
-            Err(error)
-                if matches!(options.get_ssl_mode(), PgSslMode::Prefer)
-                    && may_be_due_to_tls(&error) =>
-            {
-                options = options.ssl_mode(PgSslMode::Disable);
-                options.connect().await.map_err(|_| error)?
-            }
-            result => result?,
-        };
+        let mut connection = connect(&mut options).await?;
         pooler::require_own_backend(&mut connection, &options).await?;
         let mut session = Self {
             connection: Some(connection),
             options,
             heartbeat,
             prepared: HashMap::new(),
-            scans: Arc::default(),
+            is_scanning: Arc::default(),
             backend: Backend::default(),
         };
+
         let settings = sql!(
             sql_file!("session/session"),
             STATEMENT_TIMEOUT,
             LOCK_TIMEOUT
         );
-        session.send(vec![settings], STATEMENT_TIMEOUT).await?;
+        session.send(&settings, STATEMENT_TIMEOUT).await?;
+
         let backend = sql!(sql_file!("catalog/session"));
         session.backend = session.fetch_one(&Role::Login, backend).await?;
         if session.backend.has_citus {
@@ -80,28 +87,48 @@ impl Session {
         Ok(session)
     }
 
-    pub(super) fn server(&self) -> String {
-        let (options, socket) = (&self.options, self.options.get_socket());
-        format!("{}:{} {socket:?}", options.get_host(), options.get_port())
+    /// Waits until this session may scan. Its turn ends when the returned value is dropped. Until
+    /// then, its statements are cancelled if they hold up a migration: see `deadline.rs`.
+    pub(crate) async fn wait_for_turn_to_scan(&mut self, queue: Queue) -> Result<ScanTurn> {
+        let is_scanning = Arc::clone(&self.is_scanning);
+        let mut turn = pin!(ScanTurn::take(self.server(), queue, is_scanning));
+        loop {
+            if let Ok(turn) = timeout(KEEP_ALIVE, &mut turn).await {
+                return turn;
+            }
+            self.send(&sql!("select"), STATEMENT_TIMEOUT).await?;
+        }
+    }
+
+    /// A text that is the same for all sessions on one server.
+    fn server(&self) -> String {
+        let host = self.options.get_host();
+        let port = self.options.get_port();
+        let socket = self.options.get_socket();
+        format!("{host}:{port} {socket:?}")
     }
 
     pub(crate) async fn execute(&mut self, script: &Script) -> Result<()> {
         for part in &script.parts {
             match part {
                 Part::Transaction(statements) => {
-                    self.transact(script, statements, false).await?;
+                    self.transact(script, statements, Returns::Nothing).await?;
                 }
-                Part::Standalone(statement) => {
-                    self.send(script.settings("session"), STATEMENT_TIMEOUT)
-                        .await?;
-                    let result = self
-                        .send(vec![statement.clone()], script.statement_timeout)
-                        .await;
-                    let usual = Script::new(Role::Login, Vec::new()).settings("session");
-                    result.and(self.send(usual, STATEMENT_TIMEOUT).await)?;
-                }
+                Part::Standalone(statement) => self.execute_standalone(script, statement).await?,
             }
         }
+        Ok(())
+    }
+
+    /// Outside a transaction, settings last for the session. They are reset even after an error.
+    async fn execute_standalone(&mut self, script: &Script, statement: &Sql) -> Result<()> {
+        let settings = script.settings(Scope::Session);
+        let usual_settings = Script::new(Role::Login, Vec::new()).settings(Scope::Session);
+
+        self.send(&settings, STATEMENT_TIMEOUT).await?;
+        let executed = self.send(statement, script.statement_timeout).await;
+        let reset = self.send(&usual_settings, STATEMENT_TIMEOUT).await;
+        executed.and(reset)?;
         Ok(())
     }
 
@@ -133,11 +160,10 @@ impl Session {
         file: &'static str,
         table: &Parent,
     ) -> Result<T> {
-        let row = self
-            .read_catalog(file, &[("table", table.oid.to_string())])
-            .await?
-            .pop();
-        row.ok_or_else(|| Error::new(ErrorKind::Refused, format!("{} was dropped", table.name)))
+        let inputs = [("table", table.oid.to_string())];
+        let mut rows = self.read_catalog(file, &inputs).await?;
+        rows.pop()
+            .ok_or_else(|| Error::new(ErrorKind::Refused, format!("{} was dropped", table.name)))
     }
 
     /// Runs a one-row catalog query that takes longer to plan than to execute. The query is
@@ -147,19 +173,7 @@ impl Session {
         query: Sql,
         inputs: &[(&str, String)],
     ) -> Result<T> {
-        // Use a random name: a pooled backend may still have an earlier client's statements.
-        let new_name = || Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
-        let known = self.prepared.get(&query).cloned();
-        let name = known.clone().unwrap_or_else(new_name);
-        if known.is_none() {
-            let prepare = sql!(
-                "prepare {name} as select to_json(result) from ({query}\n) as result",
-                name,
-                query
-            );
-            self.send(vec![prepare], STATEMENT_TIMEOUT).await?;
-            self.prepared.insert(query, name.clone());
-        }
+        let name = self.prepare(query).await?;
         let execute = sql!(
             "{inputs} execute {name}",
             inputs = Sql::settings(inputs),
@@ -167,6 +181,24 @@ impl Session {
         );
         self.fetch_json(&Role::Login, execute, STATEMENT_TIMEOUT)
             .await
+    }
+
+    /// Prepares a query unless this session already has, and returns its name.
+    async fn prepare(&mut self, query: Sql) -> Result<Identifier> {
+        if let Some(name) = self.prepared.get(&query) {
+            return Ok(name.clone());
+        }
+
+        // Use a random name: a pooled backend may still have an earlier client's statements.
+        let name = Identifier(format!("inboxd_{:x}", fastrand::u64(..)));
+        let prepare = sql!(
+            "prepare {name} as select to_json(result) from ({query}\n) as result",
+            name,
+            query
+        );
+        self.send(&prepare, STATEMENT_TIMEOUT).await?;
+        self.prepared.insert(query, name.clone());
+        Ok(name)
     }
 
     /// Returns the only row of a query, whose columns are the fields of `T`.
@@ -195,6 +227,7 @@ impl Session {
         self.fetch_json(role, query, STATEMENT_TIMEOUT).await
     }
 
+    /// Runs a query that returns one JSON value, and parses that value.
     pub(crate) async fn fetch_json<T: DeserializeOwned>(
         &mut self,
         role: &Role,
@@ -203,43 +236,68 @@ impl Session {
     ) -> Result<T> {
         let script =
             Script::new(role.clone(), Vec::new()).with_timeouts(LOCK_TIMEOUT, statement_timeout);
-        let json = self.transact(&script, &[query], true).await?;
+        let json = self.transact(&script, &[query], Returns::Value).await?;
         serde_json::from_str(json.as_deref().unwrap_or("null"))
             .map_err(|error| Error::bug(format!("unexpected result: {error}")))
     }
 
+    /// Runs statements in one transaction, with the role and the timeouts of `script`.
     async fn transact(
         &mut self,
         script: &Script,
         statements: &[Sql],
-        is_query: bool,
+        returns: Returns,
     ) -> Result<Option<String>> {
-        let (mut message, login) = (script.settings("local"), &self.backend.login);
+        let mut transaction = vec![script.settings(Scope::Transaction)];
         for statement in statements {
-            let isolated = (self.backend.has_citus && !is_query).then(|| citus::isolate(statement));
-            let statement = isolated.as_ref().unwrap_or(statement);
-            message.push(login.confine(&script.role, statement, is_query));
+            let statement = if self.backend.has_citus && returns == Returns::Nothing {
+                citus::isolate(statement)
+            } else {
+                statement.clone()
+            };
+            transaction.push(self.backend.login.confine(&script.role, statement, returns));
         }
-        message.extend(script.ending());
-        self.send(message, script.statement_timeout).await
+        transaction.extend(script.ending());
+
+        let query = Sql::join(transaction, ";\n");
+        self.send(&query, script.statement_timeout).await
     }
 
-    /// Sends statements as one query string, which the server runs as one transaction. Returns the
+    /// Sends one query string, whose statements the server runs as one transaction. Returns the
     /// first column of the last row.
-    async fn send(&mut self, statements: Vec<Sql>, timeout: Duration) -> Result<Option<String>> {
-        let lost = || Error::new(ErrorKind::Unreachable, "the connection was lost");
-        let mut connection = self.connection.take().ok_or_else(lost)?;
-        let text = Sql::join(statements, ";\n").to_string();
+    async fn send(&mut self, query: &Sql, statement_timeout: Duration) -> Result<Option<String>> {
+        let Some(mut connection) = self.connection.take() else {
+            return Err(Error::new(
+                ErrorKind::Unreachable,
+                "the connection was lost",
+            ));
+        };
         let deadline = Deadline {
             options: &self.options,
             pid: self.backend.pid,
             connected_at: self.backend.connected_at,
             heartbeat: &self.heartbeat,
-            yields: Arc::strong_count(&self.scans) > 1,
+            yields: self.is_scanning.load(Ordering::Relaxed),
         };
-        let answer = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(&mut connection);
-        let rows = deadline.wait_for(answer, timeout).await?;
+
+        let response = sqlx::raw_sql(AssertSqlSafe(query.to_string())).fetch_all(&mut connection);
+        let result = deadline.wait_for(response, statement_timeout).await?;
+        // The server has responded, so the connection is usable even if the statement has failed.
         self.connection = Some(connection);
-        Ok(rows?.last().and_then(|row| row.try_get_unchecked(0).ok()))
+
+        let rows = result?;
+        Ok(rows.last().and_then(|row| row.try_get_unchecked(0).ok()))
+    }
+}
+
+/// Connects as libpq does. If TLS is only preferred and fails, it is turned off in `options`.
+async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<PgConnection> {
+    let prefers_tls = matches!(options.get_ssl_mode(), PgSslMode::Prefer);
+    match options.connect().await {
+        Err(error) if prefers_tls && may_be_due_to_tls(&error) => {
+            *options = options.clone().ssl_mode(PgSslMode::Disable);
+            options.connect().await.map_err(|_| error)
+        }
+        result => result,
     }
 }

@@ -71,9 +71,12 @@ impl ConnectionString {
             Url::parse("postgres://?application_name=inboxd").map_err(sqlx::Error::config)?;
         url.query_pairs_mut()
             .append_pair("host", if is_socket { "localhost" } else { &host.name })
-            .append_pair("port", &host.port.to_string())
-            .extend_pairs(self.database().map(|name| ("dbname", name)))
-            .extend_pairs(&self.passed_to_sqlx);
+            .append_pair("port", &host.port.to_string());
+        if let Some(name) = self.database() {
+            url.query_pairs_mut().append_pair("dbname", name);
+        }
+        url.query_pairs_mut().extend_pairs(&self.passed_to_sqlx);
+
         let mut options = PgConnectOptions::from_url(&url)?.ssl_mode(self.ssl_mode);
         if is_socket {
             options = options
@@ -91,6 +94,7 @@ impl ConnectionString {
         Ok(options.extra_float_digits(None).disable_statement_logging())
     }
 
+    /// The name of the database. As in libpq, the default is the user's name.
     fn database(&self) -> Option<&String> {
         self.passed_to_sqlx
             .get("dbname")
@@ -111,24 +115,32 @@ impl Host {
 
 fn hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, String> {
     let names: Vec<&str> = names.unwrap_or_default().split(',').collect();
-    let port = |text: &str| {
-        if text.is_empty() {
-            Ok(DEFAULT_PORT)
-        } else {
-            text.parse()
-        }
-    };
-    let ports: Result<Vec<u16>, _> = ports.unwrap_or_default().split(',').map(port).collect();
-    let ports = ports.map_err(|_| "port must be a number up to 65535")?;
+    let ports: Vec<u16> = ports
+        .unwrap_or_default()
+        .split(',')
+        .map(port)
+        .collect::<Result<_, _>>()?;
     if ports.len() != 1 && ports.len() != names.len() {
         return Err("give one port, or one for each host".into());
     }
-    let host = |(name, port): (&str, u16)| Host {
-        name: name.to_owned(),
-        port,
-    };
-    let hosts = names.into_iter().zip(ports.into_iter().cycle());
-    Ok(hosts.map(host).collect())
+
+    let hosts = names
+        .into_iter()
+        .zip(ports.into_iter().cycle())
+        .map(|(name, port)| Host {
+            name: name.to_owned(),
+            port,
+        })
+        .collect();
+    Ok(hosts)
+}
+
+fn port(text: &str) -> Result<u16, &'static str> {
+    if text.is_empty() {
+        return Ok(DEFAULT_PORT);
+    }
+    text.parse()
+        .map_err(|_| "port must be a number up to 65535")
 }
 
 fn connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
@@ -152,10 +164,13 @@ fn tls(
             Some(_) => Err("sslrootcert=system needs sslmode=verify-full".into()),
         };
     }
-    let usual = home.map(|home| PathBuf::from(home).join(".postgresql/root.crt"));
-    let root = root
-        .map(PathBuf::from)
-        .or(usual.filter(|file| file.exists()));
+
+    let root = match root {
+        Some(file) => Some(PathBuf::from(file)),
+        None => home
+            .map(|home| PathBuf::from(home).join(".postgresql/root.crt"))
+            .filter(|file| file.exists()),
+    };
     let mode = match (mode.unwrap_or("prefer"), &root) {
         ("disable", _) => PgSslMode::Disable,
         ("allow" | "prefer", _) => PgSslMode::Prefer,
@@ -185,10 +200,10 @@ impl fmt::Display for Host {
 impl fmt::Display for ConnectionString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();
-        let name = self
-            .database()
-            .map(|name| format!(" {name}"))
-            .unwrap_or_default();
-        write!(f, "database{name} at {}", hosts.join(", "))
+        let hosts = hosts.join(", ");
+        match self.database() {
+            Some(name) => write!(f, "database {name} at {hosts}"),
+            None => write!(f, "database at {hosts}"),
+        }
     }
 }

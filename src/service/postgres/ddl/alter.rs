@@ -9,19 +9,26 @@ use crate::service::{
 
 /// Copies the newest partition's storage parameters to a new one, since the parent cannot have any.
 pub(crate) fn copy_storage_parameters(partition: &QualifiedName, newest: &Relation) -> Option<Sql> {
-    let parameters = newest.storage_parameters.iter().filter_map(|text| {
-        let (name, value) = text.split_once('=')?;
-        let name = Sql::join(name.split('.').map(|part| Identifier(part.into())), ".");
-        Some(sql!("{name} = {value}", name, value))
-    });
-    let parameters = Vec::from_iter(parameters);
-    (!parameters.is_empty()).then(|| {
-        sql!(
-            "alter table {partition} set ({parameters})",
-            partition,
-            parameters
-        )
-    })
+    let parameters: Vec<Sql> = newest
+        .storage_parameters
+        .iter()
+        .filter_map(|text| storage_parameter(text))
+        .collect();
+    if parameters.is_empty() {
+        return None;
+    }
+    Some(sql!(
+        "alter table {partition} set ({parameters})",
+        partition,
+        parameters
+    ))
+}
+
+/// Quotes a parameter as the catalog stores it, such as `toast.autovacuum_enabled=false`.
+fn storage_parameter(text: &str) -> Option<Sql> {
+    let (name, value) = text.split_once('=')?;
+    let name = Sql::join(name.split('.').map(|part| Identifier(part.into())), ".");
+    Some(sql!("{name} = {value}", name, value))
 }
 
 pub(crate) fn row_security(table: &QualifiedName, is_enabled: bool) -> Sql {
@@ -31,11 +38,11 @@ pub(crate) fn row_security(table: &QualifiedName, is_enabled: bool) -> Sql {
 
 /// Sets a replica identity. `using index` becomes `default`, because the index is another table's.
 pub(crate) fn replica_identity(table: &QualifiedName, identity: ReplicaIdentity) -> Sql {
-    let identity = Sql::fixed(match identity {
-        ReplicaIdentity::Full => "full",
-        ReplicaIdentity::Nothing => "nothing",
-        ReplicaIdentity::Default | ReplicaIdentity::Index => "default",
-    });
+    let identity = match identity {
+        ReplicaIdentity::Full => sql!("full"),
+        ReplicaIdentity::Nothing => sql!("nothing"),
+        ReplicaIdentity::Default | ReplicaIdentity::Index => sql!("default"),
+    };
     sql!(
         "alter table {table} replica identity {identity}",
         table,

@@ -21,28 +21,28 @@ pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
 
 /// Stores the policy, and grants access to new consumer roles.
 pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
-    let (table, policy) = (&inbox.parent, inbox.policy());
+    let table = &inbox.parent;
     let mut statements = vec![replace_policy(table, &inbox.stored)];
+
     let granted = table.stored_consumer_roles();
-    let roles = policy.consumer_roles.iter();
-    let new_roles = roles.filter(|role| !granted.contains(role));
-    statements.extend(new_roles.map(|role| grants::grant_to_consumer(&table.name, role)));
+    for role in &inbox.policy().consumer_roles {
+        if !granted.contains(role) {
+            statements.push(grants::grant_to_consumer(&table.name, role));
+        }
+    }
     statements
 }
 
 pub(crate) fn replace_policy(table: &Parent, stored: &StoredPolicy) -> Sql {
-    let (column, old) = (table.range_column.as_ref(), table.policy_comment.as_deref());
-    replace_comment(&table.name, column, old, &stored.to_comment(old))
+    let old = table.policy_comment.as_deref();
+    let new = stored.to_comment(old);
+    replace_comment(&table.name, table.range_column.as_ref(), old, &new)
 }
 
 pub(crate) fn remove_policy(table: &Parent) -> Sql {
-    let (column, old) = (table.range_column.as_ref(), table.policy_comment.as_deref());
-    replace_comment(
-        &table.name,
-        column,
-        old,
-        &marker::users_lines(old).join("\n"),
-    )
+    let old = table.policy_comment.as_deref();
+    let new = marker::users_lines(old).join("\n");
+    replace_comment(&table.name, table.range_column.as_ref(), old, &new)
 }
 
 pub(crate) fn replace_marker(partition: &Partition, new: &PartitionMarker) -> Sql {
@@ -64,12 +64,11 @@ fn replace_comment(
         Some(column) => sql!("column {table}.{column}", table, column),
         None => sql!("table {table}", table),
     };
-    let (table_name, column) = (table.quoted(), column.map(|column| &column.0));
     sql!(
         sql_file!("partitions/replace_comment"),
         table,
-        table_name,
-        column,
+        table_name = table.quoted(),
+        column = column.map(|column| &column.0),
         object,
         old,
         new

@@ -11,40 +11,40 @@ use crate::service::{
 
 /// Creates the inbox with its policy and with today's partition, in one transaction.
 pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
-    let table = |last_line: Sql| {
-        sql!(
-            "create table {inbox} (
+    let mut statements = Vec::new();
+    match inbox.partition_by {
+        PartitionBy::MessageId => {
+            statements.push(create_parent(inbox, sql!("primary key (message_id)")));
+        }
+        PartitionBy::InboxDay => {
+            statements.extend(guard::create(inbox, today));
+            statements.extend([
+                create_parent(inbox, partitions::day_column(inbox)),
+                alter::replica_identity(inbox.name(), inbox.parent.replica_identity),
+                guard::triggers(inbox),
+            ]);
+        }
+    }
+    statements.extend(triggers::create_ctid_check(inbox));
+    statements.extend(triggers::create_change_function(inbox));
+    statements.extend(partitions::create_day(inbox, today));
+    statements.extend(comments::store_policy(inbox));
+    statements.extend(keep_while::compile(inbox, settings.condition()));
+    Script::transaction(Role::owner(&inbox.parent.owner), statements)
+}
+
+fn create_parent(inbox: &Inbox, last_line: Sql) -> Sql {
+    sql!(
+        "create table {inbox} (
   message_id   uuid not null,
   topic        varchar(255) not null,
   processed_at timestamptz default now(),
   {last_line}
 ) partition by range ({column})",
-            inbox = inbox.name(),
-            column = inbox.parent.range_column,
-            last_line,
-        )
-    };
-    let parent = match inbox.partition_by {
-        PartitionBy::MessageId => vec![table(sql!("primary key (message_id)"))],
-        PartitionBy::InboxDay => [
-            guard::create(inbox, today),
-            vec![
-                table(partitions::day_column(inbox)),
-                alter::replica_identity(inbox.name(), inbox.parent.replica_identity),
-                guard::triggers(inbox),
-            ],
-        ]
-        .concat(),
-    };
-    let statements = [
-        parent,
-        triggers::create_ctid_check(inbox),
-        triggers::create_change_function(inbox),
-        partitions::create_day(inbox, today),
-        comments::store_policy(inbox),
-        keep_while::compile(inbox, settings.condition()),
-    ];
-    Script::transaction(Role::owner(&inbox.parent.owner), statements.concat())
+        inbox = inbox.name(),
+        column = inbox.parent.range_column,
+        last_line,
+    )
 }
 
 /// An example insert for users. Its id is a UUIDv7 from today, which every kind of inbox accepts.

@@ -30,6 +30,7 @@ pub(crate) fn compile(inbox: &Inbox, condition: Option<&str>) -> Vec<Sql> {
     let Some(condition) = condition else {
         return Vec::new();
     };
+
     let function = function(&inbox.object_names(), &inbox.stored);
     vec![
         validate(inbox.name(), condition),
@@ -85,12 +86,11 @@ pub(crate) async fn keeps(
     if inbox.policy().keep_while.is_none() {
         return Ok(false);
     }
-    match session
-        .execute_as(&inbox.parent.owner, vec![call(inbox, day)])
-        .await
-    {
+    let statements = vec![call(inbox, day)];
+    match session.execute_as(&inbox.parent.owner, statements).await {
+        Ok(()) => Ok(false),
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
-        result => Ok(result.is_err_and(|error| error.kind == ErrorKind::UnfinishedWork)),
+        Err(error) => Ok(error.kind == ErrorKind::UnfinishedWork),
     }
 }
 

@@ -49,13 +49,12 @@ pub(crate) fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
 
 /// Drops a table, or fails at once if a dump or any other session uses it.
 pub(crate) fn drop_table(table: &QualifiedName) -> Vec<Sql> {
-    [
-        lock_if_unused(table),
-        vec![sql!("drop table {table}", table)],
-    ]
-    .concat()
+    let mut statements = lock_if_unused(table);
+    statements.push(sql!("drop table {table}", table));
+    statements
 }
 
+/// Returns a statement that fails during a dump, which a wait for an exclusive lock could abort.
 pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql {
     sql!(
         sql_file!("partitions/yield_to_dump"),
@@ -67,18 +66,24 @@ pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql
 /// Runs statements that change an inbox's partitions, as its owner. The timeout is long, because
 /// checking `keep_while` or reattaching a partition reads all of that partition's rows.
 pub(crate) async fn execute(session: &mut Session, table: &Parent, part: Part) -> Result<()> {
-    // An attach or detach also locks the tables linked by foreign keys and any default partition. A
-    // plain detach locks the inbox too. Other sessions queue behind each lock until the last one is
-    // granted, so the 80 ms limit is divided among the locks.
-    let locks_inbox = table.default_partition().is_some() || needs_plain_detach(table);
-    let lock_timeout = match u32::try_from(table.related_tables.len() + usize::from(locks_inbox)) {
-        Ok(0) | Err(_) => LOCK_TIMEOUT,
-        Ok(locks) => (SHORT_LOCK_TIMEOUT / locks).max(Duration::from_millis(1)),
-    };
-    let script = Script::new(Role::owner(&table.owner), vec![part]);
-    session
-        .execute(&script.with_timeouts(lock_timeout, SCAN_TIMEOUT))
-        .await
+    let script = Script::new(Role::owner(&table.owner), vec![part])
+        .with_timeouts(lock_timeout(table), SCAN_TIMEOUT);
+    session.execute(&script).await
+}
+
+/// An attach or detach also locks the tables linked by foreign keys and any default partition. A
+/// plain detach locks the inbox too. Other sessions queue behind each lock until the last one is
+/// granted, so the 80 ms limit is divided among the locks.
+fn lock_timeout(table: &Parent) -> Duration {
+    let mut locks = u32::try_from(table.related_tables.len()).unwrap_or(u32::MAX);
+    if table.default_partition().is_some() || needs_plain_detach(table) {
+        locks += 1;
+    }
+    if locks == 0 {
+        return LOCK_TIMEOUT;
+    }
+    // A timeout of zero would mean no limit.
+    (SHORT_LOCK_TIMEOUT / locks).max(Duration::from_millis(1))
 }
 
 /// Whether a detach must lock the whole inbox instead of running concurrently. Citus refuses a

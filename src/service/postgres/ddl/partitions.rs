@@ -24,73 +24,90 @@ pub(crate) fn create_day(inbox: &Inbox, day: Day) -> Vec<Sql> {
         partition: inbox.object_names().partition(day),
         range: day.into(),
     };
-    [
-        create(&target, inbox),
-        vec![attach_partition(&target, inbox)],
-    ]
-    .concat()
+    let mut statements = create(&target, inbox);
+    statements.push(attach_partition(&target, inbox));
+    statements
 }
 
 /// Creates a partition as a separate table, with its unique keys. Attaching adds the other indexes.
-pub(crate) fn create(Target { partition, range }: &Target, inbox: &Inbox) -> Vec<Sql> {
-    let mut replaced = inbox.partitions.iter().filter(|day| day.range == *range);
-    let marker = PartitionMarker {
-        is_damaged: replaced.any(|day| day.stage == Stage::Gone),
-        ..PartitionMarker::default()
-    };
-    let table = &inbox.parent;
-    let use_tablespace = |name| sql!("set local default_tablespace = {name}", name);
-    let mut statements = Vec::from_iter(table.tablespace.iter().map(use_tablespace));
-    statements.extend([
-        // The partition will be dropped as a whole, so vacuuming it after inserts gains nothing. A
-        // vacuum that truncates the file would also block inserts.
-        sql!(
-            "create table {partition} (
-  like {inbox} including constraints including generated including storage including compression
-) with (autovacuum_vacuum_insert_threshold = -1, vacuum_truncate = false)",
-            partition,
-            inbox = table.name,
-        ),
-        sql!(
-            "comment on table {partition} is {marker}",
-            partition,
-            marker = marker.to_comment()
-        ),
-    ]);
+pub(crate) fn create(target: &Target, inbox: &Inbox) -> Vec<Sql> {
+    let parent = &inbox.parent;
+    let partition = &target.partition;
+    let mut statements = create_table(target, inbox);
     statements.extend(triggers::create_on_day(inbox, partition));
+
     // Add the unique key only if the parent lacks it. Otherwise attaching creates it.
-    let inherited = inbox.key.find_index(&table.unique_indexes);
-    statements.extend(inherited.is_none().then(|| {
+    let needs_own_key = inbox.key.find_index(&parent.unique_indexes).is_none();
+    if needs_own_key {
         let add_key = key_sql::constraint(&inbox.key);
-        sql!("alter table {partition} {add_key}", partition, add_key)
-    }));
-    if let Some(newest) = table.partitions.iter().max_by_key(|day| day.range()) {
+        statements.push(sql!(
+            "alter table {partition} {add_key}",
+            partition,
+            add_key
+        ));
+    }
+    if let Some(newest) = parent.partitions.iter().max_by_key(|day| day.range()) {
         statements.extend(copy_other_keys(partition, newest, inbox));
         statements.extend(alter::copy_storage_parameters(partition, newest));
     }
-    let has_primary_key = table.unique_indexes.iter().any(|index| index.is_primary)
-        || inherited.is_none() && !inbox.key.is_nullable();
-    let identity = table.identity_of_day(has_primary_key);
+
+    let has_primary_key = parent.unique_indexes.iter().any(|index| index.is_primary)
+        || (needs_own_key && !inbox.key.is_nullable());
+    let identity = parent.identity_of_day(has_primary_key);
     if identity != ReplicaIdentity::Default {
         statements.push(alter::replica_identity(partition, identity));
     }
-    statements.extend(
-        table
-            .has_row_security
-            .then(|| alter::row_security(partition, true)),
-    );
-    statements.extend(grants::restrict(table, vec![partition]));
+
+    if parent.has_row_security {
+        statements.push(alter::row_security(partition, true));
+    }
+    statements.extend(grants::restrict(parent, vec![partition]));
+    statements
+}
+
+/// Creates the table of a partition, and marks it as ours. If it replaces a lost day, the marker
+/// says so.
+fn create_table(target: &Target, inbox: &Inbox) -> Vec<Sql> {
+    let partition = &target.partition;
+    let replaces_lost_day = inbox
+        .partitions
+        .iter()
+        .any(|day| day.range == target.range && day.stage == Stage::Gone);
+    let marker = PartitionMarker {
+        is_damaged: replaces_lost_day,
+        ..PartitionMarker::default()
+    };
+
+    let mut statements = Vec::new();
+    if let Some(name) = &inbox.parent.tablespace {
+        statements.push(sql!("set local default_tablespace = {name}", name));
+    }
+    // The partition will be dropped as a whole, so vacuuming it after inserts gains nothing. A
+    // vacuum that truncates the file would also block inserts.
+    statements.push(sql!(
+        "create table {partition} (
+  like {inbox} including constraints including generated including storage including compression
+) with (autovacuum_vacuum_insert_threshold = -1, vacuum_truncate = false)",
+        partition,
+        inbox = inbox.name(),
+    ));
+    statements.push(sql!(
+        "comment on table {partition} is {marker}",
+        partition,
+        marker = marker.to_comment()
+    ));
     statements
 }
 
 /// Copies an adopted table's extra unique keys to a new partition, unless the parent has them.
 fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
-    let adopted = inbox
+    let indexes: Vec<String> = inbox
         .key
         .other_indexes(newest)
-        .take(inbox.stored.other_keys);
-    let own = adopted.filter(|index| index.origin.table != *inbox.name());
-    let indexes = Vec::from_iter(own.map(|index| index.name.quoted()));
+        .take(inbox.stored.other_keys)
+        .filter(|index| index.origin.table != *inbox.name())
+        .map(|index| index.name.quoted())
+        .collect();
     if indexes.is_empty() {
         return None;
     }
@@ -101,26 +118,28 @@ fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) 
     ))
 }
 
+/// Returns the SQL condition that a row belongs to this range.
 pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {
     let column = &inbox.parent.range_column;
-    let [from, to] = [range.from, range.to].map(|bound| literal(bound, inbox.partition_by));
     let mut within = vec![sql!("{column} is not null", column)];
     if let Bound::At(_) = range.from {
+        let from = literal(range.from, inbox.partition_by);
         within.push(sql!("{column} >= {from}", column, from));
     }
     if let Bound::At(_) = range.to {
+        let to = literal(range.to, inbox.partition_by);
         within.push(sql!("{column} < {to}", column, to));
     }
     Sql::join(within, " and ")
 }
 
-pub(crate) fn attach_partition(Target { partition, range }: &Target, inbox: &Inbox) -> Sql {
+pub(crate) fn attach_partition(target: &Target, inbox: &Inbox) -> Sql {
     sql!(
         "alter table {inbox} attach partition {partition}\n  for values from ({from}) to ({to})",
         inbox = inbox.name(),
-        partition,
-        from = literal(range.from, inbox.partition_by),
-        to = literal(range.to, inbox.partition_by)
+        partition = target.partition,
+        from = literal(target.range.from, inbox.partition_by),
+        to = literal(target.range.to, inbox.partition_by)
     )
 }
 

@@ -1,7 +1,6 @@
 //! Creates inboxd's schemas, and checks that the names for a new inbox's objects are not taken.
 
 use serde::Deserialize;
-use serde_json::Value;
 use uuid::Uuid;
 
 use super::grants;
@@ -59,15 +58,14 @@ pub(crate) async fn create(
             return Err(Error::refused(message, format!("Run `{grant}`")));
         }
     };
+
     let create = sql!(
         "create schema if not exists {schema} authorization {owner}",
         schema,
         owner
     );
-    Ok(Some(Script::transaction(
-        role,
-        vec![create, grants::revoke_all_on_schema(schema)],
-    )))
+    let statements = vec![create, grants::revoke_all_on_schema(schema)];
+    Ok(Some(Script::transaction(role, statements)))
 }
 
 /// Returns a script that creates the schema for an inbox's partitions, if it is missing.
@@ -87,59 +85,70 @@ pub(crate) async fn choose(
     settings: &Settings,
     planned: &[QualifiedName],
 ) -> Result<()> {
-    let is_planned = |inbox: &Inbox| planned.contains(&inbox.object_names().prefix);
-    let schema = Identifier(inbox.object_names().prefix.schema);
-    let is_closed = rights(session, &schema, &inbox.parent.owner.name)
-        .await?
-        .owner_may_use
-        == Some(false);
-    if settings.partition_schema.is_none()
-        && (is_closed || is_planned(inbox) || user_of_names(session, inbox).await?.is_some())
-    {
+    if settings.partition_schema.is_none() && !is_usable(session, inbox, planned).await? {
         inbox.stored.policy.partition_schema = own_schema(&inbox.name().schema);
     }
-    if is_planned(inbox) {
+    if planned.contains(&inbox.object_names().prefix) {
         let message = format!("another inbox has the same name as {}", inbox.name());
         return Err(Error::refused(message, CHOOSE_ANOTHER));
     }
     require_free_names(session, inbox).await
 }
 
-/// Replaces the table's schema by a hash if the name would be too long, or not a valid setting.
-fn own_schema(of_table: &str) -> Identifier {
-    let mut suffix = of_table.to_owned();
-    if suffix.len() > 45 || suffix.contains(['=', '/']) {
-        suffix = Uuid::new_v5(&Uuid::nil(), suffix.as_bytes())
-            .simple()
-            .to_string();
+/// Whether the inbox's present schema for partitions is open to its owner, and has its names free.
+async fn is_usable(
+    session: &mut Session,
+    inbox: &Inbox,
+    planned: &[QualifiedName],
+) -> Result<bool> {
+    let prefix = inbox.object_names().prefix;
+    let schema = Identifier(prefix.schema.clone());
+    let rights = rights(session, &schema, &inbox.parent.owner.name).await?;
+    if rights.owner_may_use == Some(false) || planned.contains(&prefix) {
+        return Ok(false);
     }
-    Identifier(format!("{}_{suffix}", Policy::default().partition_schema.0))
+    Ok(user_of_names(session, inbox).await?.is_none())
+}
+
+/// The schema for the partitions of the inboxes in `table_schema`. It ends in a hash if the name
+/// would be too long, or not a valid setting.
+fn own_schema(table_schema: &str) -> Identifier {
+    const MAX_SUFFIX_BYTES: usize = 45;
+    let usual = Policy::default().partition_schema.0;
+    if table_schema.len() > MAX_SUFFIX_BYTES || table_schema.contains(['=', '/']) {
+        let hash = Uuid::new_v5(&Uuid::nil(), table_schema.as_bytes());
+        Identifier(format!("{usual}_{}", hash.simple()))
+    } else {
+        Identifier(format!("{usual}_{table_schema}"))
+    }
 }
 
 /// Finds another table that uses the names that a new inbox needs.
 async fn user_of_names(session: &mut Session, inbox: &Inbox) -> Result<Option<String>> {
+    #[derive(Deserialize)]
+    struct Row {
+        name: Option<String>,
+    }
+
     let inputs = [
         ("table", inbox.name().quoted()),
         ("schema", inbox.object_names().prefix.schema),
     ];
-    let rows: Vec<Value> = session
+    let rows: Vec<Row> = session
         .read_catalog(sql_file!("catalog/names_in_use"), &inputs)
         .await?;
-    Ok(rows
-        .first()
-        .and_then(|row| row["name"].as_str())
-        .map(String::from))
+    Ok(rows.into_iter().next().and_then(|row| row.name))
 }
 
 async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    let (name, schema) = (inbox.name(), inbox.object_names().prefix.schema);
-    user_of_names(session, inbox)
-        .await?
-        .map_or(Ok(()), |other| {
-            let message =
-                format!("{other} already uses the names that {name} needs in the schema {schema}");
-            Err(Error::refused(message, CHOOSE_ANOTHER))
-        })
+    let Some(other) = user_of_names(session, inbox).await? else {
+        return Ok(());
+    };
+    let name = inbox.name();
+    let schema = inbox.object_names().prefix.schema;
+    let message =
+        format!("{other} already uses the names that {name} needs in the schema {schema}");
+    Err(Error::refused(message, CHOOSE_ANOTHER))
 }
 
 /// If somebody has dropped all of inboxd's objects for an inbox, recreates their schema if needed.

@@ -20,8 +20,10 @@ pub(crate) fn create_change_function(inbox: &Inbox) -> Vec<Sql> {
 }
 
 pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
-    let trigger = || trigger(&inbox.object_names(), day, "truncate");
-    inbox.parent.takes_triggers().then(trigger)
+    if !inbox.parent.takes_triggers() {
+        return None;
+    }
+    Some(trigger(&inbox.object_names(), day, "truncate"))
 }
 
 pub(crate) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {

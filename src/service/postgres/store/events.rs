@@ -6,12 +6,14 @@ use strum::Display;
 use utoipa::ToSchema;
 
 use crate::service::{
-    error::Result,
     inbox::QualifiedName,
-    postgres::{Sql, Store, sql},
+    postgres::{Sql, sql},
 };
 
 const HISTORY_DAYS: u32 = 90;
+
+/// The actor of the events that inboxd causes by itself.
+const OWN_NAME: &str = "inboxd";
 
 /// An entry in the history, such as a problem, a repair or an operator's command.
 #[derive(Debug, Clone, Default, Deserialize, Serialize, ToSchema)]
@@ -72,54 +74,35 @@ pub(crate) struct Audit {
 impl Default for Audit {
     fn default() -> Self {
         Self {
-            actor: "inboxd".into(),
+            actor: OWN_NAME.into(),
             reason: String::new(),
         }
-    }
-}
-
-impl Store<'_> {
-    /// Returns events, newest first. A filter by inbox also keeps the database-wide events.
-    pub(crate) async fn events(
-        &mut self,
-        inbox: Option<&QualifiedName>,
-        before: Option<i64>,
-        limit: u32,
-    ) -> Result<Vec<Event>> {
-        self.read(sql!(
-            "select id, at, kind, level, inboxes, description, detail, actor, reason, run
-             from inboxd.events
-             where id < {before} and (cardinality(inboxes) = 0 or {inbox} = any (inboxes))
-               is not false
-             order by id desc limit {limit}",
-            before = before.unwrap_or(i64::MAX),
-            inbox = inbox.map(ToString::to_string),
-            limit,
-        ))
-        .await
     }
 }
 
 impl Event {
     /// Creates an event by inboxd itself. Storing it assigns the id, and the time if `at` is unset.
     pub(crate) fn new(kind: EventKind, inbox: Option<&QualifiedName>, description: String) -> Self {
+        let level = match kind {
+            EventKind::Exposure => Level::Error,
+            EventKind::Repair => Level::Warning,
+            _ => Level::Info,
+        };
         Self {
             kind,
-            level: match kind {
-                EventKind::Exposure => Level::Error,
-                EventKind::Repair => Level::Warning,
-                _ => Level::Info,
-            },
-            inboxes: Vec::from_iter(inbox.cloned()),
+            level,
+            inboxes: inbox.into_iter().cloned().collect(),
             description,
-            actor: Audit::default().actor,
+            actor: OWN_NAME.into(),
             ..Self::default()
         }
     }
 
     pub(crate) fn by(mut self, audit: &Audit) -> Self {
         self.actor.clone_from(&audit.actor);
-        self.reason = Some(audit.reason.clone()).filter(|reason| !reason.is_empty());
+        if !audit.reason.is_empty() {
+            self.reason = Some(audit.reason.clone());
+        }
         self
     }
 
@@ -138,11 +121,25 @@ impl Event {
     pub(crate) fn attribution(&self) -> Option<String> {
         match &self.reason {
             Some(reason) => Some(format!("by {}: “{reason}”", self.actor)),
-            None => (self.actor != Audit::default().actor).then(|| format!("by {}", self.actor)),
+            None if self.actor == OWN_NAME => None,
+            None => Some(format!("by {}", self.actor)),
         }
     }
 }
 
+pub(super) fn select(inbox: Option<&QualifiedName>, before: Option<i64>, limit: u32) -> Sql {
+    sql!(
+        "select id, at, kind, level, inboxes, description, detail, actor, reason, run
+         from inboxd.events
+         where id < {before} and (cardinality(inboxes) = 0 or {inbox} = any (inboxes)) is not false
+         order by id desc limit {limit}",
+        before = before.unwrap_or(i64::MAX),
+        inbox = inbox.map(ToString::to_string),
+        limit,
+    )
+}
+
+/// Deletes old events and runs. The last run stays, so that its id is not used again.
 pub(crate) fn prune() -> Sql {
     sql!(
         "delete from inboxd.events where at < now() - {HISTORY_DAYS} * interval '1 day';

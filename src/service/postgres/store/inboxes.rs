@@ -5,36 +5,34 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::service::{
-    error::Result,
     inbox::{Policy, QualifiedName, StoredPolicy},
-    postgres::{Sql, Store, sql},
+    postgres::{Sql, sql},
 };
 
 #[derive(Deserialize)]
-struct Row {
+pub(super) struct Row {
     policy: StoredPolicy,
 }
 
-impl Store<'_> {
-    /// Returns, for each inbox, the last time that it was known to refuse all duplicates.
-    pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>> {
-        let query = sql!(
-            "select json_agg(json_build_array(id, exact_at)) from inboxd.inboxes
-             where isfinite(exact_at)"
-        );
-        let times: Option<_> = self.session.fetch_value(&self.role, query).await?;
-        Ok(times.unwrap_or_default())
-    }
-
-    pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>> {
-        let mut rows: Vec<Row> = self.read(sql!("select policy from inboxd.inboxes")).await?;
+impl Row {
+    /// The copy of the policy, or `None` if it is not valid.
+    pub(super) fn into_policy(self) -> Option<StoredPolicy> {
+        let mut stored = self.policy;
         // Ignore the stored schema name. Other roles can edit this table, so DDL must not use it.
-        for Row { policy: stored } in &mut rows {
-            stored.policy.partition_schema = Policy::default().partition_schema;
-        }
-        let policies = rows.into_iter().map(|row| row.policy);
-        Ok(policies.filter(StoredPolicy::is_valid).collect())
+        stored.policy.partition_schema = Policy::default().partition_schema;
+        stored.is_valid().then_some(stored)
     }
+}
+
+pub(super) fn select() -> Sql {
+    sql!("select policy from inboxd.inboxes")
+}
+
+pub(super) fn select_exact_times() -> Sql {
+    sql!(
+        "select coalesce(json_agg(json_build_array(id, exact_at)), '[]') from inboxd.inboxes
+         where isfinite(exact_at)"
+    )
 }
 
 pub(crate) fn save(stored: &StoredPolicy) -> Sql {

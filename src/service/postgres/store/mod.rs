@@ -1,4 +1,5 @@
-//! The control schema `inboxd`, with a module for each table.
+//! The control schema `inboxd`, with a module for each table that has its rows and statements.
+//! [`Store`] sends those statements.
 //!
 //! Its rows are untrusted: a name read from them is compared with the catalog, never used in DDL.
 
@@ -11,13 +12,25 @@ pub(crate) mod runs;
 pub(crate) mod schema;
 pub(crate) mod webhooks;
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
+use chrono::{DateTime, Utc};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use uuid::Uuid;
 
-use super::{Part, Role, Script, Session, Sql, sql};
-use crate::service::error::{ErrorKind, Result};
+use self::schema::ControlSchema;
+use super::{
+    Event, OpenProblem, Part, Pause, Role, RunRecord, Script, Session, Sql, StepRecord, sql,
+};
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    inbox::{Identifier, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
+    inspect::Parent,
+};
 
 /// Access to a complete, current control schema. Statements run as its owner if possible.
 pub(crate) struct Store<'a> {
@@ -25,15 +38,144 @@ pub(crate) struct Store<'a> {
     role: Role,
 }
 
+/// Opens the control schema, and executes statements in one transaction.
 pub(crate) async fn write(session: &mut Session, statements: Vec<Sql>) -> Result<()> {
     Store::open(session).await?.write(statements).await
 }
 
-impl Store<'_> {
+fn not_initialized(message: &str) -> Error {
+    Error::new(ErrorKind::NotInitialized, message).with_hint(
+        "Run `inboxd init` on this database. To make an inbox of a table that you have, begin \
+         with `inboxd adopt --dry-run`",
+    )
+}
+
+impl<'a> Store<'a> {
+    pub(crate) async fn open(session: &'a mut Session) -> Result<Self> {
+        let Some(schema) = ControlSchema::read(session).await? else {
+            return Err(not_initialized("the schema inboxd does not exist"));
+        };
+        if !schema.is_complete() {
+            return Err(not_initialized("the schema inboxd is incomplete"));
+        }
+        Ok(Self {
+            session,
+            role: Role::owner_or_login(&schema.owner),
+        })
+    }
+
+    /// Creates or completes the control schema. A new schema belongs to the first inbox's owner.
+    pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<()> {
+        if let Some(existing) = ControlSchema::read(session).await? {
+            if !existing.is_complete() {
+                schema::migrate(session, &existing.owner).await?;
+            }
+        } else if let Some(first) = inboxes.first() {
+            schema::migrate(session, &first.owner).await?;
+        }
+        Store::open(session).await?.share_with(inboxes).await
+    }
+
+    /// The owner of the control schema, if this session can act as it.
+    pub(crate) fn owner(&self) -> Option<Identifier> {
+        match &self.role {
+            Role::Owner(owner) => Some(owner.clone()),
+            Role::Login => None,
+        }
+    }
+
+    /// Grants the roles of these inboxes what they need in the control schema, if this session can.
+    pub(crate) async fn share_with(&mut self, inboxes: &[&Parent]) -> Result<()> {
+        match self.owner() {
+            Some(owner) => self.write(schema::share(&owner, inboxes)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns events, newest first. A filter by inbox also keeps the database-wide events.
+    pub(crate) async fn events(
+        &mut self,
+        inbox: Option<&QualifiedName>,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<Event>> {
+        self.read(events::select(inbox, before, limit)).await
+    }
+
+    /// Returns the policies of the inboxes that runs have seen.
+    pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>> {
+        let rows: Vec<inboxes::Row> = self.read(inboxes::select()).await?;
+        Ok(rows
+            .into_iter()
+            .filter_map(inboxes::Row::into_policy)
+            .collect())
+    }
+
+    /// Returns, for each inbox, the last time that it was known to refuse all duplicates.
+    pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>> {
+        self.read_value(inboxes::select_exact_times()).await
+    }
+
+    /// Returns the partitions that runs have seen, by the id of their inbox.
+    pub(crate) async fn partitions(&mut self) -> Result<HashMap<Uuid, Vec<PartitionRow>>> {
+        let rows: Vec<partitions::Row> = self.read(partitions::select()).await?;
+        let mut by_inbox: HashMap<Uuid, Vec<PartitionRow>> = HashMap::new();
+        for row in rows {
+            by_inbox.entry(row.inbox).or_default().push(row.partition);
+        }
+        Ok(by_inbox)
+    }
+
+    pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {
+        self.read_optional(pause::select()).await
+    }
+
+    pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>> {
+        self.read(problems::select()).await
+    }
+
+    /// Records the start of a run, and returns its id.
+    pub(crate) async fn begin_run(&mut self) -> Result<i64> {
+        self.read_value(runs::begin()).await
+    }
+
+    pub(crate) async fn finish_run(
+        &mut self,
+        id: i64,
+        steps: &[StepRecord],
+        error: Option<&Error>,
+    ) -> Result<RunRecord> {
+        let update = runs::finish(id, steps, error);
+        self.session.fetch_one(&self.role, update).await
+    }
+
+    pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>> {
+        self.read_optional(runs::select_by_id(id)).await
+    }
+
+    pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>> {
+        self.read_optional(runs::select_last_finished()).await
+    }
+
+    /// The latest runs, newest first, without those that had nothing to do.
+    pub(crate) async fn runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
+        self.read(runs::select_with_work(limit)).await
+    }
+
+    /// The server's rate of transactions, or `None` if no run is old enough to measure it.
+    pub(crate) async fn wraparound(&mut self) -> Result<Option<Wraparound>> {
+        self.read_optional(runs::select_wraparound()).await
+    }
+
+    /// The verdict that was last posted to a webhook.
+    pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>> {
+        self.read_value(webhooks::select_verdict(id)).await
+    }
+
+    /// Executes statements in one transaction.
     pub(crate) async fn write(&mut self, statements: Vec<Sql>) -> Result<()> {
-        self.session
-            .execute(&Script::transaction(self.role.clone(), statements))
-            .await
+        let script = Script::transaction(self.role.clone(), statements);
+        self.session.execute(&script).await
     }
 
     /// Tests whether a commit with the default `synchronous_commit` finishes within `limit`.
@@ -47,8 +189,9 @@ impl Store<'_> {
                commit;
              end $body$"
         );
-        let script = Script::new(self.role.clone(), vec![Part::Standalone(write)]);
-        let script = script.with_timeouts(limit, limit);
+        let script = Script::new(self.role.clone(), vec![Part::Standalone(write)])
+            .with_timeouts(limit, limit);
+
         let start = Instant::now();
         match self.session.execute(&script).await {
             Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
@@ -63,8 +206,18 @@ impl Store<'_> {
             query
         );
         let rows: Vec<Value> = self.session.fetch_value(&self.role, query).await?;
-        Ok(Vec::from_iter(
-            rows.into_iter().flat_map(serde_json::from_value),
-        ))
+        Ok(rows
+            .into_iter()
+            .filter_map(|row| serde_json::from_value(row).ok())
+            .collect())
+    }
+
+    async fn read_optional<T: DeserializeOwned>(&mut self, query: Sql) -> Result<Option<T>> {
+        let mut rows = self.read(query).await?;
+        Ok(rows.pop())
+    }
+
+    async fn read_value<T: DeserializeOwned>(&mut self, query: Sql) -> Result<T> {
+        self.session.fetch_value(&self.role, query).await
     }
 }

@@ -1,52 +1,47 @@
 //! `inboxd.partitions`: the partitions that runs have seen, and how long each has been expired.
 
-use std::collections::HashMap;
-
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::service::{
-    error::Result,
     inbox::{Partition, PartitionRow, QualifiedName, Stage},
     inspect::Inbox,
     plan::expiry,
-    postgres::{Sql, Store, sql},
+    postgres::{Sql, sql},
 };
 
 #[derive(Deserialize)]
-struct Row {
-    inbox: Uuid,
+pub(super) struct Row {
+    pub(super) inbox: Uuid,
     #[serde(flatten)]
-    partition: PartitionRow,
+    pub(super) partition: PartitionRow,
 }
 
-impl Store<'_> {
-    pub(crate) async fn partitions(&mut self) -> Result<HashMap<Uuid, Vec<PartitionRow>>> {
-        let query = sql!(
-            "select inbox, name, table_oid, range, expiry, is_removing from inboxd.partitions"
-        );
-        let mut by_inbox = HashMap::<_, Vec<_>>::new();
-        for Row { inbox, partition } in self.read(query).await? {
-            by_inbox.entry(inbox).or_default().push(partition);
-        }
-        Ok(by_inbox)
-    }
+pub(super) fn select() -> Sql {
+    sql!("select inbox, name, table_oid, range, expiry, is_removing from inboxd.partitions")
 }
 
 /// Records an inbox's partitions. A partition that has vanished keeps its row, to be reported.
 pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
-    let seen = |partition: &Partition| PartitionRow {
-        name: partition.name.clone(),
-        table_oid: partition.oid,
-        range: partition.range,
-        expiry: expiry(partition, inbox.policy(), now),
-        is_removing: partition.is_removing(),
-    };
-    let days = || inbox.partitions.iter();
-    let is_gone =
-        |name: &QualifiedName| days().any(|day| day.name == *name && day.stage == Stage::Gone);
-    let rows = Vec::from_iter(days().filter(|day| !is_gone(&day.name)).map(seen));
+    let names: Vec<String> = inbox
+        .partitions
+        .iter()
+        .map(|day| day.name.to_string())
+        .collect();
+    let rows: Vec<PartitionRow> = inbox
+        .partitions
+        .iter()
+        .filter(|day| !has_vanished(inbox, &day.name))
+        .map(|day| PartitionRow {
+            name: day.name.clone(),
+            table_oid: day.oid,
+            range: day.range,
+            expiry: expiry(day, inbox.policy(), now),
+            is_removing: day.is_removing(),
+        })
+        .collect();
+
     sql!(
         "delete from inboxd.partitions where inbox = {id} and name <> all (array[{names}]::text[]);
          insert into inboxd.partitions as old (inbox, name, table_oid, range, expiry, is_removing)
@@ -56,9 +51,17 @@ pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
            (excluded.table_oid, excluded.range, excluded.expiry, excluded.is_removing)
          where old is distinct from excluded",
         id = inbox.stored.id,
-        names = Vec::from_iter(days().map(|day| day.name.to_string())),
+        names,
         rows = Sql::json(&rows),
     )
+}
+
+/// Whether a partition of this name has vanished, even if another table has the name now.
+fn has_vanished(inbox: &Inbox, name: &QualifiedName) -> bool {
+    inbox
+        .partitions
+        .iter()
+        .any(|day| day.name == *name && day.stage == Stage::Gone)
 }
 
 /// Records that inboxd is removing a partition, so a later run may drop it once it is detached.
@@ -93,6 +96,7 @@ pub(crate) fn delete_lost(inbox: &Inbox, day: &Partition) -> Sql {
     )
 }
 
+/// The condition that selects a partition's row.
 fn row(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "inbox = {id} and name = {name}",

@@ -4,10 +4,7 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::service::{
-    error::Result,
-    postgres::{Sql, Store, advisory_locks::PAUSE_LOCK, sql},
-};
+use crate::service::postgres::{Sql, advisory_locks::PAUSE_LOCK, sql};
 
 /// A pause of the maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -17,21 +14,18 @@ pub(crate) struct Pause {
     pub(crate) reason: String,
 }
 
-impl Store<'_> {
-    pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {
-        let query = sql!("select until, reason from inboxd.pause where until > now()");
-        Ok(self.read(query).await?.pop())
-    }
+pub(super) fn select() -> Sql {
+    sql!("select until, reason from inboxd.pause where until > now()")
 }
 
 /// Stores the pause, after waiting for any partition drop in progress. Later drops see the pause.
-pub(crate) fn save(Pause { until, reason }: &Pause) -> Sql {
+pub(crate) fn save(pause: &Pause) -> Sql {
     sql!(
         "insert into inboxd.pause (until, reason)
          select {until}, {reason} from pg_advisory_xact_lock({PAUSE_LOCK})
          on conflict (only_row) do update set until = excluded.until, reason = excluded.reason",
-        until,
-        reason,
+        until = pause.until,
+        reason = pause.reason,
         PAUSE_LOCK,
     )
 }

@@ -7,10 +7,9 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
 use crate::service::{
-    error::Result,
     inbox::QualifiedName,
     inspect::Inbox,
-    postgres::{Event, Level, Sql, Store, sql},
+    postgres::{Event, Level, Sql, sql},
 };
 
 const EXPOSURE: &str = "exposure/";
@@ -51,7 +50,9 @@ impl OpenProblem {
 
     /// Whether two rows describe the same problem in different inboxes. Never true for exposures.
     pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
-        (self.since, &self.title, &self.detail) == (other.since, &other.title, &other.detail)
+        self.since == other.since
+            && self.title == other.title
+            && self.detail == other.detail
             && !self.is_exposure()
     }
 }
@@ -61,13 +62,8 @@ pub(crate) fn exposure_key(inbox: &Inbox) -> String {
     format!("{EXPOSURE}{}", inbox.stored.id)
 }
 
-impl Store<'_> {
-    pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>> {
-        self.read(sql!(
-            "select key, inbox, title, since from inboxd.problems order by since, title"
-        ))
-        .await
-    }
+pub(super) fn select() -> Sql {
+    sql!("select key, inbox, title, since from inboxd.problems order by since, title")
 }
 
 pub(crate) fn begin(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
@@ -81,11 +77,9 @@ pub(crate) fn begin(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
 }
 
 pub(crate) fn end(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
-    let keys = Vec::from_iter(problems.iter().map(|problem| &problem.key));
-    with_event(
-        sql!("delete from inboxd.problems where key in ({keys})", keys),
-        event,
-    )
+    let keys: Vec<&String> = problems.iter().map(|problem| &problem.key).collect();
+    let delete = sql!("delete from inboxd.problems where key in ({keys})", keys);
+    with_event(delete, event)
 }
 
 /// Extends a statement so that it also inserts the event, but only if it changed a row.

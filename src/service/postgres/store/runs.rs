@@ -5,10 +5,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::service::{
-    error::{Error, Result},
-    inbox::Wraparound,
+    error::Error,
     plan::Step,
-    postgres::{Sql, Store, sql},
+    postgres::{Sql, sql},
 };
 
 const COLUMNS: &str = "id, started_at, finished_at, steps, error, case
@@ -70,67 +69,53 @@ impl StepRecord {
     }
 }
 
-impl Store<'_> {
-    pub(crate) async fn begin_run(&mut self) -> Result<i64> {
-        let insert = sql!("insert into inboxd.runs default values returning id");
-        self.session.fetch_value(&self.role, insert).await
-    }
+pub(super) fn begin() -> Sql {
+    sql!("insert into inboxd.runs default values returning id")
+}
 
-    pub(crate) async fn finish_run(
-        &mut self,
-        id: i64,
-        steps: &[StepRecord],
-        error: Option<&Error>,
-    ) -> Result<RunRecord> {
-        let update = sql!(
-            "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps},
-             error = {error}
-             where id = {id} returning {columns}",
-            columns = sql!(COLUMNS),
-            id,
-            steps = Sql::json(&steps),
-            error = error.map(Sql::json),
-        );
-        self.session.fetch_one(&self.role, update).await
-    }
+pub(super) fn finish(id: i64, steps: &[StepRecord], error: Option<&Error>) -> Sql {
+    sql!(
+        "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps}, error = {error}
+         where id = {id} returning {columns}",
+        columns = sql!(COLUMNS),
+        id,
+        steps = Sql::json(&steps),
+        error = error.map(Sql::json),
+    )
+}
 
-    pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>> {
-        Ok(self.runs_where(sql!("id = {id}", id), 1).await?.pop())
-    }
+pub(super) fn select_by_id(id: i64) -> Sql {
+    select(sql!("id = {id}", id), 1)
+}
 
-    pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>> {
-        let finished = sql!("finished_at is not null");
-        Ok(self.runs_where(finished, 1).await?.pop())
-    }
+pub(super) fn select_last_finished() -> Sql {
+    select(sql!("finished_at is not null"), 1)
+}
 
-    /// The latest runs, newest first, without those that had nothing to do.
-    pub(crate) async fn runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
-        let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
-        self.runs_where(had_work, limit).await
-    }
+pub(super) fn select_with_work(limit: u32) -> Sql {
+    let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
+    select(had_work, limit)
+}
 
-    /// Measures the server's rate of transactions from the ids that earlier runs have used. It takes
-    /// the busiest period that ends now, and lasts from about a day to a week.
-    pub(crate) async fn wraparound(&mut self) -> Result<Option<Wraparound>> {
-        let query = sql!(
-            "select current_setting('autovacuum_freeze_max_age')::bigint as max_age,
-               (age(xmin) * 86400.0 / seconds)::bigint as transactions_per_day,
-               seconds::bigint as measured_seconds
-             from inboxd.runs, extract(epoch from now() - finished_at) as seconds
-             where finished_at between now() - interval '7 days' and now() - interval '20 hours'
-               and xmin::text::bigint > 2  -- lower ids are special, and have no age
-             order by 2 desc limit 1"
-        );
-        Ok(self.read(query).await?.pop())
-    }
+fn select(condition: Sql, limit: u32) -> Sql {
+    sql!(
+        "select {columns} from inboxd.runs where {condition} order by id desc limit {limit}",
+        columns = sql!(COLUMNS),
+        condition,
+        limit,
+    )
+}
 
-    async fn runs_where(&mut self, condition: Sql, limit: u32) -> Result<Vec<RunRecord>> {
-        self.read(sql!(
-            "select {columns} from inboxd.runs where {condition} order by id desc limit {limit}",
-            columns = sql!(COLUMNS),
-            condition,
-            limit,
-        ))
-        .await
-    }
+/// Measures the server's rate of transactions from the ids that earlier runs have used. It takes
+/// the busiest period that ends now, and lasts from about a day to a week.
+pub(super) fn select_wraparound() -> Sql {
+    sql!(
+        "select current_setting('autovacuum_freeze_max_age')::bigint as max_age,
+           (age(xmin) * 86400.0 / seconds)::bigint as transactions_per_day,
+           seconds::bigint as measured_seconds
+         from inboxd.runs, extract(epoch from now() - finished_at) as seconds
+         where finished_at between now() - interval '7 days' and now() - interval '20 hours'
+           and xmin::text::bigint > 2  -- lower ids are special, and have no age
+         order by 2 desc limit 1"
+    )
 }

@@ -9,11 +9,11 @@ use serde_json::json;
 use sqlx::migrate::Migrator;
 
 use crate::service::{
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     inbox::{Identifier, marker},
     inspect::{Owner, Parent},
     postgres::{
-        Role, Session, Sql, Store,
+        Session, Sql,
         ddl::{grants, schemas},
         sql, sql_file,
     },
@@ -33,8 +33,8 @@ const TABLES: [&str; 8] = [
 ];
 
 #[derive(Deserialize)]
-struct ControlSchema {
-    owner: Owner,
+pub(super) struct ControlSchema {
+    pub(super) owner: Owner,
     /// Whether inboxd has written the schema's comment.
     is_marked: bool,
     /// The last migration, or `None` if the comment does not name it.
@@ -44,30 +44,41 @@ struct ControlSchema {
 }
 
 impl ControlSchema {
-    async fn read(session: &mut Session) -> Result<Option<Self>> {
+    /// Reads the schema, or returns `None` if it does not exist. Fails if it must be left alone.
+    pub(super) async fn read(session: &mut Session) -> Result<Option<Self>> {
         let file = sql_file!("catalog/control_schema");
-        match session.read_catalog::<Self>(file, &[]).await?.pop() {
-            Some(schema) if schema.version > Some(latest_version()) => Err(Error::refused(
-                "a newer inboxd has upgraded this database",
-                "Use the newest version",
-            )),
-            Some(schema) if schema.is_marked && schema.version.is_none() => Err(Error::refused(
-                "an earlier version of inboxd has created the schema inboxd, which cannot be upgraded",
-                "Stop that version. Then run `drop schema inboxd cascade` and `inboxd run`. This \
-                 deletes the history, but no message, policy or hold",
-            )),
-            // A restore is in progress. Adding a row or object now would make the rest of it fail.
-            Some(schema) if !schema.has_keys && TABLES.iter().any(|table| schema.has(table)) => {
-                Err(Error::refused(
-                    "the database is being restored: the schema inboxd has no primary keys yet",
-                    "Let the restore finish",
-                ))
-            }
-            schema => Ok(schema),
+        let schema: Option<Self> = session.read_catalog(file, &[]).await?.pop();
+        if let Some(schema) = &schema {
+            schema.require_usable()?;
         }
+        Ok(schema)
     }
 
-    fn is_complete(&self) -> bool {
+    fn require_usable(&self) -> Result<()> {
+        if self.version > Some(latest_version()) {
+            return Err(Error::refused(
+                "a newer inboxd has upgraded this database",
+                "Use the newest version",
+            ));
+        }
+        if self.is_marked && self.version.is_none() {
+            return Err(Error::refused(
+                "the schema inboxd is that of an earlier version, and cannot be upgraded",
+                "Stop that version. Then run `drop schema inboxd cascade` and `inboxd run`. This \
+                 deletes the history, but no message, policy or hold",
+            ));
+        }
+        // A restore is in progress. Adding a row or object now would make the rest of it fail.
+        if !self.has_keys && TABLES.iter().any(|table| self.has(table)) {
+            return Err(Error::refused(
+                "the database is being restored: the schema inboxd has no primary keys yet",
+                "Let the restore finish",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
         self.version == Some(latest_version()) && TABLES.iter().all(|table| self.has(table))
     }
 
@@ -80,88 +91,72 @@ fn latest_version() -> i64 {
     MIGRATIONS.iter().last().map_or(0, |last| last.version)
 }
 
-impl<'a> Store<'a> {
-    pub(crate) async fn open(session: &'a mut Session) -> Result<Self> {
-        let message = match ControlSchema::read(session).await? {
-            Some(schema) if schema.is_complete() => {
-                return Ok(Self {
-                    session,
-                    role: Role::owner_or_login(&schema.owner),
-                });
-            }
-            Some(_) => "the schema inboxd is incomplete",
-            None => "the schema inboxd does not exist",
-        };
-        Err(Error::new(ErrorKind::NotInitialized, message).with_hint(
-            "Run `inboxd init` on this database. To make an inbox of a table that you have, begin \
-             with `inboxd adopt --dry-run`",
-        ))
-    }
-
-    /// Creates or completes the control schema. A new schema belongs to the first inbox's owner.
-    pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<()> {
-        match (ControlSchema::read(session).await?, inboxes.first()) {
-            (Some(schema), _) if !schema.is_complete() => migrate(session, &schema.owner).await?,
-            (None, Some(first)) => migrate(session, &first.owner).await?,
-            _ => {}
-        }
-        Store::open(session).await?.share_with(inboxes).await
-    }
-
-    /// The owner of the control schema, if this session can act as it.
-    pub(crate) fn owner(&self) -> Option<Identifier> {
-        match &self.role {
-            Role::Owner(owner) => Some(owner.clone()),
-            Role::Login => None,
-        }
-    }
-
-    /// Lets the owners of these inboxes use the control schema, their backup roles read it, and
-    /// their consumer roles register a name.
-    pub(crate) async fn share_with(&mut self, inboxes: &[&Parent]) -> Result<()> {
-        let Some(owner) = self.owner() else {
-            return Ok(());
-        };
-        let mut grants = BTreeSet::new();
-        for inbox in inboxes {
-            grants.insert((&inbox.owner.name, "select, insert, update, delete", None));
-            for role in inbox.backup_roles() {
-                grants.insert((role, "select", None));
-            }
-            for role in inbox.granted_consumer_roles() {
-                grants.insert((role, "select, insert", Some("consumers")));
-            }
-        }
-        let mut statements = Vec::new();
-        for (role, privileges, only_table) in
-            grants.into_iter().filter(|(role, ..)| **role != owner)
-        {
-            let table = |name| sql!("inboxd.{name}", name = Sql::fixed(name));
-            statements.push(sql!(
-                sql_file!("privileges/share_control_schema"),
-                role,
-                role_name = role.0,
-                privileges = Sql::fixed(privileges),
-                only_table,
-                tables = only_table.map_or(sql!("all tables in schema inboxd"), table),
-                last_privilege = privileges.rsplit(' ').next(),
-            ));
-        }
-        self.write(statements).await
-    }
-}
-
-async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> {
-    if let Some(create) =
-        schemas::create(session, &Identifier("inboxd".into()), &owner.name).await?
-    {
+/// Creates the schema if it is missing, and runs all migrations as its owner.
+pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> {
+    let name = Identifier("inboxd".into());
+    if let Some(create) = schemas::create(session, &name, &owner.name).await? {
         session.execute(&create).await?;
     }
-    let mut statements =
-        Vec::from_iter(MIGRATIONS.iter().map(|file| Sql::fixed(file.sql.as_str())));
+
+    let mut statements: Vec<Sql> = MIGRATIONS
+        .iter()
+        .map(|file| Sql::fixed(file.sql.as_str()))
+        .collect();
     let comment = marker::encode(&json!({ "version": latest_version() }));
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
     statements.push(grants::revoke_all_on_new_control_tables());
-    let result = session.execute_as(owner, statements).await;
-    result.map_err(|error| error.context("create the schema inboxd"))
+
+    session
+        .execute_as(owner, statements)
+        .await
+        .map_err(|error| error.context("create the schema inboxd"))
+}
+
+/// What a role may do in the control schema.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Access {
+    Read,
+    RegisterName,
+    Write,
+}
+
+/// Lets the owners of these inboxes use the control schema, their backup roles read it, and their
+/// consumer roles register a name.
+pub(super) fn share(owner: &Identifier, inboxes: &[&Parent]) -> Vec<Sql> {
+    let mut grants = BTreeSet::new();
+    for inbox in inboxes {
+        grants.insert((&inbox.owner.name, Access::Write));
+        for role in inbox.backup_roles() {
+            grants.insert((role, Access::Read));
+        }
+        for role in inbox.granted_consumer_roles() {
+            grants.insert((role, Access::RegisterName));
+        }
+    }
+    grants
+        .into_iter()
+        .filter(|(role, _)| *role != owner)
+        .map(|(role, access)| grant(role, access))
+        .collect()
+}
+
+fn grant(role: &Identifier, access: Access) -> Sql {
+    let (privileges, only_table) = match access {
+        Access::Read => ("select", None),
+        Access::RegisterName => ("select, insert", Some("consumers")),
+        Access::Write => ("select, insert, update, delete", None),
+    };
+    let tables = match only_table {
+        Some(name) => sql!("inboxd.{name}", name = Sql::fixed(name)),
+        None => sql!("all tables in schema inboxd"),
+    };
+    sql!(
+        sql_file!("privileges/share_control_schema"),
+        role,
+        role_name = role.0,
+        privileges = Sql::fixed(privileges),
+        only_table,
+        tables,
+        last_privilege = privileges.rsplit(' ').next(),
+    )
 }

@@ -1,15 +1,9 @@
 //! `inboxd.webhooks`: the health verdict that was last posted to each webhook.
 
-use crate::service::{
-    error::Result,
-    postgres::{Sql, Store, sql},
-};
+use crate::service::postgres::{Sql, sql};
 
-impl Store<'_> {
-    pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>> {
-        let query = sql!("select verdict from inboxd.webhooks where id = {id}", id);
-        self.session.fetch_value(&self.role, query).await
-    }
+pub(super) fn select_verdict(id: i32) -> Sql {
+    sql!("select verdict from inboxd.webhooks where id = {id}", id)
 }
 
 pub(crate) fn save(id: i32, verdict: &str) -> Sql {

@@ -25,23 +25,51 @@ const VARIABLES: [(&str, &str); 15] = [
     ("sslcrl", "PGSSLCRL"),
 ];
 
-const PASSED_TO_SQLX: &str = "user dbname options sslcert sslkey application_name";
-const READ_HERE: &str = "host port password sslmode sslrootcert connect_timeout";
+const PASSED_TO_SQLX: &[&str] = &[
+    "user",
+    "dbname",
+    "options",
+    "sslcert",
+    "sslkey",
+    "application_name",
+];
+const READ_HERE: &[&str] = &[
+    "host",
+    "port",
+    "password",
+    "sslmode",
+    "sslrootcert",
+    "connect_timeout",
+];
 
 /// Accepted but ignored: inboxd sets its own encoding and timeouts, and picks the writable host.
-const WITHOUT_EFFECT: &str = "client_encoding fallback_application_name load_balance_hosts \
-    keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout";
+const WITHOUT_EFFECT: &[&str] = &[
+    "client_encoding",
+    "fallback_application_name",
+    "load_balance_hosts",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+    "tcp_user_timeout",
+];
 
 /// These parameters are supported only with the listed values.
-const LIMITED: [(&str, &str); 7] = [
-    ("target_session_attrs", "any read-write primary"),
-    ("channel_binding", "disable prefer"),
-    ("gssencmode", "disable prefer"),
-    ("sslnegotiation", "postgres"),
-    ("sslcompression", "0"),
-    ("sslsni", "1"),
-    ("ssl_min_protocol_version", "TLSv1 TLSv1.1 TLSv1.2"),
+const LIMITED: [(&str, &[&str]); 7] = [
+    ("target_session_attrs", &["any", "read-write", "primary"]),
+    ("channel_binding", &["disable", "prefer"]),
+    ("gssencmode", &["disable", "prefer"]),
+    ("sslnegotiation", &["postgres"]),
+    ("sslcompression", &["0"]),
+    ("sslsni", &["1"]),
+    ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2"]),
 ];
+
+/// The values of these parameters appear in the log.
+const LOGGED: &[&str] = &["host", "dbname", "user"];
+
+/// An `@` in any other parameter means that a password with `/` or `?` was split wrongly.
+const MAY_CONTAIN_AT: &[&str] = &["user", "password", "sslpassword", "application_name"];
 
 const SYNTAX: &str = "write it as a URL, postgres://user:password@host:5432/database, and \
     percent-encode special characters in the password, such as %2F for / and %40 for @";
@@ -53,38 +81,49 @@ pub(super) fn read(
     url: &str,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Parameters, String> {
-    let inherited = VARIABLES
-        .iter()
-        .filter_map(|(key, name)| Some(((*key).into(), variable(name)?)));
     let written = parse_url(url.trim()).ok_or(SYNTAX)?;
-    let mut parameters = Parameters::from_iter(inherited);
-    let mut follows_password = false;
-    for (key, value) in written {
-        // An unknown parameter after `password=` may be part of the password, so do not print it.
-        if follows_password && check_support(&key, &value).is_err() || value.contains('\0') {
+    if may_reveal_password(url, &written) || written.iter().any(|(_, value)| value.contains('\0')) {
+        return Err(SYNTAX.into());
+    }
+
+    let mut parameters = Parameters::new();
+    for (key, name) in VARIABLES {
+        if let Some(value) = variable(name) {
+            parameters.insert(key.into(), value);
+        }
+    }
+    parameters.extend(written.into_iter().filter(|(_, value)| !value.is_empty()));
+
+    for (key, value) in &parameters {
+        check_support(key, value)?;
+    }
+    for (key, value) in &parameters {
+        // A value such as `db;password=…` must not reach the log.
+        if LOGGED.contains(&key.as_str()) && (value.contains('=') || value.contains("://")) {
             return Err(SYNTAX.into());
         }
-        let is_in_query = url.contains(&format!("?{key}=")) || url.contains(&format!("&{key}="));
-        follows_password |= key.ends_with("password") && is_in_query || value.contains("password");
-        parameters.extend((!value.is_empty()).then_some((key, value)));
-    }
-    parameters
-        .iter()
-        .try_for_each(|(key, value)| check_support(key, value))?;
-    // Host, database and user are logged, so refuse a value such as `db;password=…` in them.
-    let is_shown = |key| lists("host dbname user", key);
-    let has_more = |value: &str| value.contains('=') || value.contains("://");
-    if parameters
-        .iter()
-        .any(|(key, value)| is_shown(key) && has_more(value))
-    {
-        return Err(SYNTAX.into());
     }
     Ok(parameters)
 }
 
+/// Whether an unsupported parameter comes after `password=`. It may be a part of the password, so
+/// the error must not name it.
+fn may_reveal_password(url: &str, written: &[(String, String)]) -> bool {
+    let mut follows_password = false;
+    for (key, value) in written {
+        if follows_password && check_support(key, value).is_err() {
+            return true;
+        }
+        let is_in_query = url.contains(&format!("?{key}=")) || url.contains(&format!("&{key}="));
+        if (key.ends_with("password") && is_in_query) || value.contains("password") {
+            follows_password = true;
+        }
+    }
+    false
+}
+
 pub(super) fn is_passed_to_sqlx(key: &str) -> bool {
-    lists(PASSED_TO_SQLX, key)
+    PASSED_TO_SQLX.contains(&key)
 }
 
 /// Parses `postgres://user:password@host:port,host:port/db?key=value`. Every part is optional.
@@ -92,73 +131,80 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
     let rest = url
         .strip_prefix("postgres://")
         .or(url.strip_prefix("postgresql://"))?;
-    let credentials = rest
-        .split_once('@')
-        .filter(|(before, _)| !before.contains('/'));
-    let (credentials, rest) = credentials.unwrap_or(("", rest));
+    let (credentials, rest) = match rest.split_once('@') {
+        Some((credentials, rest)) if !credentials.contains('/') => (credentials, rest),
+        _ => ("", rest),
+    };
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
     let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (hosts, database) = location.split_once('/').unwrap_or((location, ""));
-    let (names, ports): (Vec<_>, Vec<_>) = hosts.split(',').map(split_port).unzip();
-    let (names, ports) = (names.join(","), ports.join(","));
-    // Without any port in the URL, PGPORT applies.
-    let ports = if ports.contains(|one| one != ',') {
-        &ports
-    } else {
-        ""
-    };
+    let (names, ports) = split_hosts(hosts);
+
     let mut pairs = vec![
         ("user", user),
         ("host", &names),
-        ("port", ports),
+        ("port", &ports),
         ("dbname", database),
         ("password", password),
     ];
-    for pair in query.split_terminator('&') {
-        pairs.push(match pair.split_once('=')? {
-            ("ssl", "true") => ("sslmode", "require"),
-            pair => pair,
-        });
+    for parameter in query.split_terminator('&') {
+        match parameter.split_once('=')? {
+            ("ssl", "true") => pairs.push(("sslmode", "require")),
+            pair => pairs.push(pair),
+        }
     }
-    let decode = |(key, value): (&str, &str)| {
-        // An `@` in any other parameter means that a password with `/` or `?` was split wrongly.
-        let may_have_at = lists("user password sslpassword application_name", key);
-        let decoded = percent_decode_str(value).decode_utf8().ok()?;
-        (may_have_at || !value.contains('@')).then(|| (key.into(), decoded.into()))
-    };
-    pairs.into_iter().map(decode).collect()
+    pairs
+        .into_iter()
+        .map(|(key, value)| Some((key.to_owned(), decode(key, value)?)))
+        .collect()
 }
 
+/// Splits `a:1,b:2` into `a,b` and `1,2`. Without any port the second is empty, so PGPORT applies.
+fn split_hosts(hosts: &str) -> (String, String) {
+    let (names, ports): (Vec<&str>, Vec<&str>) = hosts.split(',').map(split_port).unzip();
+    if ports.iter().all(|port| port.is_empty()) {
+        (names.join(","), String::new())
+    } else {
+        (names.join(","), ports.join(","))
+    }
+}
+
+/// Splits `host:port`. An IPv6 address is in brackets, and contains colons itself.
 fn split_port(host: &str) -> (&str, &str) {
-    let with_port = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
-    let (name, port) = with_port.unwrap_or((host, ""));
+    let (name, port) = match host.rsplit_once(':') {
+        Some(parts) if !host.ends_with(']') => parts,
+        _ => (host, ""),
+    };
     (name.trim_matches(['[', ']']), port)
 }
 
-fn lists(words: &str, word: &str) -> bool {
-    words.split(' ').any(|listed| listed == word)
+fn decode(key: &str, value: &str) -> Option<String> {
+    if value.contains('@') && !MAY_CONTAIN_AT.contains(&key) {
+        return None;
+    }
+    let decoded = percent_decode_str(value).decode_utf8().ok()?;
+    Some(decoded.into_owned())
 }
 
 fn check_support(key: &str, value: &str) -> Result<(), String> {
-    match LIMITED.iter().find(|(name, _)| *name == key) {
-        Some((_, values)) if lists(values, value) => Ok(()),
-        Some((_, values)) => Err(format!(
-            "this {key} is not supported: use {}",
-            values.replace(' ', " or ")
-        )),
-        None if [PASSED_TO_SQLX, READ_HERE, WITHOUT_EFFECT]
-            .iter()
-            .any(|all| lists(all, key)) =>
-        {
-            Ok(())
+    if let Some((_, values)) = LIMITED.iter().find(|(name, _)| *name == key) {
+        if values.contains(&value) {
+            return Ok(());
         }
-        None if key == "passfile" => Err("passfile is not supported: set PGPASSFILE".into()),
-        None if key
-            .chars()
-            .all(|c| c.is_ascii_alphabetic() || "_-".contains(c)) =>
-        {
-            Err(format!("the parameter {key} is not supported"))
-        }
-        None => Err(SYNTAX.into()),
+        let values = values.join(" or ");
+        return Err(format!("this {key} is not supported: use {values}"));
+    }
+
+    let is_word = key
+        .chars()
+        .all(|c| c.is_ascii_alphabetic() || c == '_' || c == '-');
+    if PASSED_TO_SQLX.contains(&key) || READ_HERE.contains(&key) || WITHOUT_EFFECT.contains(&key) {
+        Ok(())
+    } else if key == "passfile" {
+        Err("passfile is not supported: set PGPASSFILE".into())
+    } else if is_word {
+        Err(format!("the parameter {key} is not supported"))
+    } else {
+        Err(SYNTAX.into())
     }
 }
