@@ -223,9 +223,11 @@ mod tests {
             runs in prop::collection::vec((-40..60_i64, 0..8_i64), 1..30),
         ) {
             let start: Day = "2027-01-01".parse().unwrap();
-            let (mut state, mut attached) = (GuardState::new(0, start), BTreeSet::from([start]));
+            let mut state = GuardState::new(0, start);
+            let mut attached = BTreeSet::from([start]);
             for (offset, created) in runs {
-                let (today, closed_before) = (start.plus(offset), state.closed_before);
+                let today = start.plus(offset);
+                let closed_before = state.closed_before;
                 attached.extend((0..created).map(|ahead| today.plus(ahead)));
                 let open = state.days_to_open(&attached, today);
                 state.accept_days(&attached);

@@ -39,6 +39,7 @@ impl Inbox {
         };
         stored.policy = settings.apply_to_new(&stored.policy);
         stored.key = key.names();
+
         Self {
             parent: table,
             partition_by,
@@ -74,6 +75,7 @@ impl Inbox {
             },
             ..Parent::default()
         };
+
         let mut inbox = Self::planned(table, Key { columns: vec![id] }, stored, settings);
         if inbox.parent.is_guarded() {
             // Logical replication needs this to follow the rows that the guard moves.
@@ -255,11 +257,13 @@ impl Inbox {
             Self::with_default_table(stored, &Settings::default(), Identifier::default());
         inbox.parent.owner_may_create = true;
         inbox.parent.policy_comment = Some(inbox.stored.to_comment(None));
+
         let names = inbox.object_names();
-        inbox.partitions.extend(
-            days.into_iter()
-                .map(|day| Partition::new(names.partition(day), day.into())),
-        );
+        for day in days {
+            inbox
+                .partitions
+                .push(Partition::new(names.partition(day), day.into()));
+        }
         inbox
     }
 }

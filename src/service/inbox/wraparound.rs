@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn the_advice_follows_from_the_rate_and_the_limit() {
-        let (name, policy) = (QualifiedName::default_inbox(), Policy::default());
+        let name = QualifiedName::default_inbox();
+        let policy = Policy::default();
         for (millions_a_day, limit_in_millions, expected) in [
             (20, 200, None),
             (50, 200, Some(Some(630_000_000))),

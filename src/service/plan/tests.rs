@@ -1,4 +1,4 @@
-//! Tests of the planner: examples for the edge cases, and property tests on generated inboxes.
+//! Tests of the planner over several runs. The tests of each rule are beside that rule.
 
 use std::time::Duration;
 
@@ -51,10 +51,8 @@ fn uuidv7_partitions_reach_back_to_the_retention() {
         ..inbox(&[])
     };
     let steps = run(&mut inbox, at("2026-12-22T12:00:00Z"));
-    assert_eq!(
-        (steps.len(), steps[0].as_str()),
-        (3 + 3, "create 2026_12_19")
-    );
+    assert_eq!(steps.len(), 3 + 3);
+    assert_eq!(steps[0], "create 2026_12_19");
 }
 
 #[test]
@@ -81,18 +79,16 @@ fn fate(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
         last_seen: conditions.now - HOUR,
     });
     change(&mut inbox, &mut conditions);
-    let verb = |step: &Step| {
-        Some(
-            step.to_string()
-                .strip_suffix(" inboxd_partitions.inbox_2026_12_10")?
-                .to_owned(),
-        )
-    };
-    plan(&inbox, conditions)
+
+    let steps: Vec<_> = plan(&inbox, conditions)
         .iter()
-        .filter_map(verb)
-        .collect::<Vec<_>>()
-        .join(", ")
+        .map(Step::to_string)
+        .collect();
+    let verbs: Vec<_> = steps
+        .iter()
+        .filter_map(|step| step.strip_suffix(" inboxd_partitions.inbox_2026_12_10"))
+        .collect();
+    verbs.join(", ")
 }
 
 fn hold(inbox: &mut Inbox) {
@@ -210,10 +206,8 @@ fn a_pause_allows_only_the_filter_that_a_repair_has_asked_for() {
             is_paused: true,
             ..Conditions::at(at("2026-12-23T12:00:00Z"))
         };
-        assert_eq!(
-            Vec::from_iter(plan(&inbox, paused).iter().map(Step::to_string)),
-            expected
-        );
+        let steps: Vec<_> = plan(&inbox, paused).iter().map(Step::to_string).collect();
+        assert_eq!(steps, expected);
     }
 }
 
@@ -222,7 +216,8 @@ proptest! {
     fn a_guarded_day_stays_for_the_retention_after_its_last_possible_insert(
         hours in prop::collection::vec(prop_oneof![0i64..30, 100i64..400], 1..40),
     ) {
-        let (mut inbox, mut now) = (guarded(), at("2026-12-22T12:30:00Z"));
+        let mut inbox = guarded();
+        let mut now = at("2026-12-22T12:30:00Z");
         let mut last_inserts = std::collections::BTreeMap::new();
         for hours in hours {
             for _ in 0..hours {

@@ -15,7 +15,7 @@ mod days {
     pub(super) mod open;
 }
 mod repairs {
-    pub(super) mod match_parent;
+    pub(super) mod adjust;
     pub(super) mod repair_guard;
     pub(super) mod repair_triggers;
     pub(super) mod reset_guard;
@@ -25,9 +25,7 @@ mod repairs {
 
 use self::{
     days::{attach, close, create, detach, drop_or_keep, freeze, open},
-    repairs::{
-        match_parent, repair_guard, repair_triggers, reset_guard, restore_key, set_privileges,
-    },
+    repairs::{adjust, repair_guard, repair_triggers, reset_guard, restore_key, set_privileges},
 };
 use super::{Session, retries};
 use crate::service::{error::Result, inspect::Inbox, plan::Action};
@@ -50,7 +48,7 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
         Action::Keep(_) => drop_or_keep::KEEP,
         Action::Freeze(_) => freeze::KIND,
         Action::SetPrivileges => set_privileges::KIND,
-        Action::Adjust { .. } => match_parent::KIND,
+        Action::Adjust { .. } => adjust::KIND,
         Action::RepairGuard => repair_guard::KIND,
         Action::ResetGuard { .. } => reset_guard::KIND,
         Action::RepairChangeTrigger | Action::RepairCtidCheck => repair_triggers::KIND,
@@ -88,7 +86,7 @@ async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Resul
         Action::Keep(day) => drop_or_keep::keep_day(session, inbox, day).await,
         Action::Freeze(day) => freeze::apply(session, inbox, day).await,
         Action::SetPrivileges => set_privileges::apply(session, inbox).await,
-        Action::Adjust { table } => match_parent::apply(session, inbox, table).await,
+        Action::Adjust { table } => adjust::apply(session, inbox, table).await,
         Action::RepairGuard => repair_guard::apply(session, inbox).await,
         Action::ResetGuard { reopen } => reset_guard::apply(session, inbox, *reopen).await,
         Action::RepairChangeTrigger => repair_triggers::on_days(session, inbox).await,
