@@ -163,6 +163,12 @@ mod tests {
     }
 
     #[test]
+    fn a_dropped_day_has_no_marker() {
+        let facts = Facts::guarded().with(|facts| facts.drop_day(20));
+        assert_eq!(listed(&facts)[0].marker, None);
+    }
+
+    #[test]
     fn a_partition_combines_its_table_with_its_row() {
         let expiry = Some(Expiry {
             lasted: HOUR,

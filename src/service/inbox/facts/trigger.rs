@@ -102,3 +102,28 @@ impl Trigger {
         self.kind & INSERT != 0
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inboxds_triggers_are_expected_as_the_catalog_describes_them() {
+        let names = ObjectNames::default();
+        let [guard, key, day] = Trigger::of_guard(&names);
+        let [update, delete] = Trigger::of_ctid_check(&names);
+        assert!(key.has_condition && key.is_for_other_columns);
+
+        for (trigger, tgtype) in [
+            (guard, 7),
+            (key, 17),
+            (day, 19),
+            (update, 16),
+            (delete, 8),
+            (Trigger::change_on_day(&names), 34),
+            (Trigger::change_on_filter(&names), 62),
+        ] {
+            assert_eq!(trigger.kind, tgtype, "{}", trigger.name);
+        }
+    }
+}
