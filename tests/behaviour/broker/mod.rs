@@ -7,7 +7,6 @@ mod health;
 mod kafka;
 mod names;
 mod nats;
-mod process;
 mod rabbitmq;
 mod rules;
 mod storm;

@@ -8,8 +8,8 @@ use async_nats::{
 };
 use inboxd::consumer::broker::NatsSource;
 
-use super::{process::Process, throughput::ByHand, *};
-use crate::support::free_port;
+use super::{throughput::ByHand, *};
+use crate::support::{Process, free_port};
 
 struct Nats {
     _server: Process,

@@ -1,7 +1,6 @@
 //! RabbitMQ 4, with quorum queues of default settings. `tests/setup` installs the server.
 
 mod delivery_limit;
-mod node;
 
 use inboxd::consumer::broker::RabbitSource;
 use lapin::{
@@ -11,8 +10,8 @@ use lapin::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use self::node::node;
 use super::{throughput::ByHand, *};
+use crate::support::rabbitmq::node;
 
 struct Rabbit {
     proxy: Proxy,

@@ -248,7 +248,7 @@ pub(crate) async fn database() -> Database {
 }
 
 /// The folder of the server's programs. The default is the newest version that Debian installed.
-pub(super) fn programs() -> PathBuf {
+pub(crate) fn programs() -> PathBuf {
     let newest = || {
         let initdb = glob::glob("/usr/lib/postgresql/??/bin/initdb").unwrap();
         Some(initdb.flatten().max()?.parent()?.to_owned())

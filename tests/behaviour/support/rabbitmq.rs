@@ -2,8 +2,7 @@
 
 use std::{path::PathBuf, process::Command, sync::OnceLock};
 
-use super::super::process::Process;
-use crate::support::{free_port, succeeded};
+use super::{Process, free_port, succeeded};
 
 const PREFIX: &str = "/var/tmp/inboxd-rabbitmq";
 
@@ -14,15 +13,15 @@ const CERTIFICATES: &str = "set -e; new='-newkey ec -pkeyopt ec_paramgen_curve:P
         -CA authority.pem -CAkey authority.key \\
         -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost";
 
-pub(super) struct Node {
-    pub(super) port: u16,
-    pub(super) tls_port: u16,
-    pub(super) folder: PathBuf,
+pub(crate) struct Node {
+    pub(crate) port: u16,
+    pub(crate) tls_port: u16,
+    pub(crate) folder: PathBuf,
     _processes: [Process; 2],
 }
 
 /// Starts a node, which the tests share because that takes seconds.
-pub(super) fn node() -> &'static Node {
+pub(crate) fn node() -> &'static Node {
     static NODE: OnceLock<Node> = OnceLock::new();
     let start = || {
         let [port, tls_port, distribution, mapper] = [(); 4].map(|()| free_port());

@@ -10,21 +10,21 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::support::PATIENCE;
+use super::PATIENCE;
 
 /// Runs until its standard input closes. Arguments: the process group to kill and the folder to
 /// remove.
 const CLEANUP: &str = r#"trap "" INT TERM HUP; read -r _; kill -s KILL -- "-$1"; rm -rf -- "$2""#;
 
 /// A running server, killed when dropped.
-pub(super) struct Process {
+pub(crate) struct Process {
     server: Child,
     cleanup: Child,
 }
 
 impl Process {
     /// Starts a server that uses `folder`, and waits until it listens on `port`.
-    pub(super) fn start(command: &mut Command, folder: TempDir, port: u16) -> Self {
+    pub(crate) fn start(command: &mut Command, folder: TempDir, port: u16) -> Self {
         let quiet = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
