@@ -1,9 +1,12 @@
 # Alerts for Prometheus. docs/health.md says what to do about each.
+#
+# Every replica reports the same databases, and an update replaces the pods. So the rules join the
+# series by service, database and inbox, and drop labels such as `pod` and `instance`.
 groups:
   - name: inboxd
     rules:
       - alert: InboxdFailing
-        expr: inboxd_status{status="failing"} == 1
+        expr: max by (namespace, job, database) (inboxd_status{status="failing"}) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -13,7 +16,7 @@ groups:
 
       # The partitions last for a week, so this comes five days after the cause.
       - alert: InboxdRunwayShort
-        expr: inboxd_runway_seconds < 2 * 86400
+        expr: min by (namespace, job, database, inbox) (inboxd_runway_seconds) < 2 * 86400
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -32,9 +35,12 @@ groups:
       # Compared with the same time yesterday and with the hours before, so nights raise nothing.
       - alert: InboxdTrafficStopped
         expr: >-
-          increase(inboxd_messages_total[30m]) == 0
-          and increase(inboxd_messages_total[6h]) > 1000
-          unless increase(inboxd_messages_total[30m] offset 1d) < 100
+          max by (namespace, job, database, inbox) (increase(inboxd_messages_total[30m])) == 0
+          and
+          max by (namespace, job, database, inbox) (increase(inboxd_messages_total[6h])) > 1000
+          unless
+          max by (namespace, job, database, inbox) (increase(inboxd_messages_total[30m] offset 1d))
+          < 100
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -44,7 +50,7 @@ groups:
 
       # Covers runs that fail, that do not start, and days that cannot be removed.
       - alert: InboxdWarning
-        expr: inboxd_problems{severity="warning"} > 0
+        expr: max by (namespace, job, database) (inboxd_problems{severity="warning"}) > 0
         for: 1h
         labels: { severity: warning }
         annotations:

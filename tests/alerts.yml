@@ -26,7 +26,7 @@ tests:
       - alertname: InboxdFailing
         eval_time: 2m
         exp_alerts:
-          - exp_labels: { severity: critical, status: failing }
+          - exp_labels: { severity: critical }
             exp_annotations:
               summary: >-
                 Inserts fail, or messages can be lost or processed twice.
@@ -56,7 +56,7 @@ tests:
       - alertname: InboxdFailing
         eval_time: 2m
         exp_alerts:
-          - exp_labels: { severity: critical, database: b, status: failing }
+          - exp_labels: { severity: critical, database: b }
             exp_annotations:
               summary: >-
                 b: Inserts fail, or messages can be lost or processed twice.
@@ -87,3 +87,31 @@ tests:
           - exp_labels: { severity: warning, inbox: stopped }
             exp_annotations:
               summary: "stopped has had no new message for 30 minutes. Check its consumers."
+
+  - name: a quiet night raises nothing, although yesterday's series is that of another pod
+    interval: 5m
+    input_series:
+      - series: 'inboxd_messages_total{database="a",inbox="nightly",pod="old"}'
+        values: 0x99 0+500x50
+      - series: 'inboxd_messages_total{database="a",inbox="nightly",pod="new"}'
+        values: _x151 0+500x149 74500x12
+    alert_rule_test:
+      - { alertname: InboxdTrafficStopped, eval_time: 26h }
+
+  - name: an alert comes once and in time, although two replicas report it and are replaced
+    interval: 1m
+    input_series:
+      - { series: 'inboxd_problems{database="a",severity="warning",pod="1"}', values: 1x30 stale }
+      - { series: 'inboxd_problems{database="a",severity="warning",pod="2"}', values: _x30 1x40 }
+      - { series: 'inboxd_problems{database="a",severity="warning",pod="3"}', values: _x30 1x40 }
+      - { series: 'inboxd_status{database="a",status="failing",pod="2"}', values: 1x70 }
+      - { series: 'inboxd_status{database="a",status="failing",pod="3"}', values: 1x70 }
+      - { series: 'inboxd_runway_seconds{database="a",inbox="b",pod="2"}', values: 1x70 }
+      - { series: 'inboxd_runway_seconds{database="a",inbox="b",pod="3"}', values: 1x70 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{database="a",alertstate="firing"})
+        eval_time: 62m
+        exp_samples:
+          - { labels: '{alertname="InboxdFailing"}', value: 1 }
+          - { labels: '{alertname="InboxdRunwayShort"}', value: 1 }
+          - { labels: '{alertname="InboxdWarning"}', value: 1 }
