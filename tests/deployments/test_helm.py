@@ -17,6 +17,18 @@ def pod_of(workload):
     return workload["spec"]["template"]["spec"]
 
 
+def files_of(volume, objects, secrets):
+    """The names and texts of the files that the kubelet puts into a volume."""
+    if "configMap" in volume:
+        return objects["ConfigMap", volume["configMap"]["name"]]["data"]
+    if "secret" in volume:
+        return secrets[volume["secret"]["secretName"]]
+    sources = [source["secret"] for source in volume["projected"]["sources"]]
+    return {item["path"]: secrets[source["name"]][item["key"]]
+            for source in sources if source["name"] in secrets or not source["optional"]
+            for item in source["items"]}
+
+
 class Helm(DeploymentTest):
     def setUp(self):
         super().setUp()
@@ -24,8 +36,11 @@ class Helm(DeploymentTest):
         [self.chart] = self.folder.glob("*.tgz")
 
     def render(self, *flags, release="inboxd"):
+        return self.render_chart(self.chart, *flags, release=release)
+
+    def render_chart(self, chart, *flags, release="inboxd"):
         """The objects by kind and name."""
-        text = run("helm", "template", release, self.chart, "--namespace=shop", *flags)
+        text = run("helm", "template", release, chart, "--namespace=shop", *flags)
         return {(item["kind"], item["metadata"]["name"]): item
                 for item in yaml.safe_load_all(text) if item}
 
@@ -42,8 +57,7 @@ class Helm(DeploymentTest):
             environment[variable["name"]] = value
         for mount in container["volumeMounts"]:
             [volume] = [volume for volume in pod["volumes"] if volume["name"] == mount["name"]]
-            data = (secrets[volume["secret"]["secretName"]] if "secret" in volume
-                    else objects["ConfigMap", volume["configMap"]["name"]]["data"])
+            data = files_of(volume, objects, secrets)
             files |= {f"{mount['mountPath']}/{name}": text for name, text in data.items()}
         return self.container(container["args"], environment, files)
 
@@ -96,13 +110,42 @@ class Helm(DeploymentTest):
 
     def test_the_chart_and_its_objects_are_valid(self):
         objects = []
-        for flags in [], [ALL_OPTIONS]:
+        databases = json.dumps([{"name": "shard_1", "secret": "one"}])
+        for flags in [], [ALL_OPTIONS], [f"--set-json=databases={databases}"]:
             run("helm", "lint", "--strict", self.chart, *flags)
             objects += self.render(*flags).values()
         # The validator does not know the types of the Prometheus operator.
         known = [item for item in objects if "coreos" not in item["apiVersion"]]
         self.path("objects.yaml").write_text(yaml.safe_dump_all(known))
         run("kubernetes-validate", "--strict", "--quiet", self.path("objects.yaml"))
+
+    def test_an_update_adds_no_replica(self):
+        strategy = self.render()["Deployment", "inboxd"]["spec"]["strategy"]
+        self.assertEqual(strategy["rollingUpdate"], {"maxSurge": 0, "maxUnavailable": 1})
+
+    def test_subcharts_share_no_name_with_their_parent_or_with_each_other(self):
+        aliases = ["inboxd", "billingInbox"]
+        self.path("parent/Chart.yaml").write_text(yaml.safe_dump({
+            "apiVersion": "v2", "name": "parent", "version": "1.0.0",
+            "dependencies": [{"name": "inboxd", "version": VERSION, "alias": alias}
+                             for alias in aliases]}))
+        options = yaml.safe_load(VALUES.read_text()) | {"serviceAccount": {}}
+        self.path("parent/values.yaml").write_text(json.dumps(dict.fromkeys(aliases, options)))
+        self.chart.rename(self.path(f"parent/charts/{self.chart.name}"))
+        count = len(self.render_chart(CHART, ALL_OPTIONS))
+
+        for release in "shop", "inboxd", "s" * 53:
+            objects = self.render_chart(self.path("parent"), release=release)
+            self.assertEqual(len(objects), 2 * count)
+            for (kind, name), item in objects.items():
+                self.assertNotIn(name, [release, f"{release}-init"])
+                self.assertRegex(name, r"^[a-z-]{1,63}$")
+                if kind in ("Deployment", "Job"):
+                    own, pod = name.removesuffix("-init"), pod_of(item)
+                    self.assertEqual(pod["serviceAccountName"], own)
+                    self.assertEqual(pod["volumes"][0]["configMap"]["name"], own)
+                if kind == "Service":
+                    self.assertEqual(item["spec"]["selector"]["app.kubernetes.io/instance"], name)
 
     def test_the_chart_has_the_version_of_the_program(self):
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())

@@ -24,6 +24,7 @@ serviceMonitor: { enabled: true, labels: { release: prometheus } }
 prometheusRule: { enabled: true, labels: { release: prometheus } }
 extraArgs: [--json]
 extraEnv:
+  - { name: INBOXD_AHEAD, value: "3" }
   - { name: INBOXD_SCHEDULE__CRON, value: "7 * * * *" }
   - { name: INBOXD_CONSUMER_ROLES, value: inbox_consumer }
 extraEnvFrom: [{ secretRef: { name: tokens } }]

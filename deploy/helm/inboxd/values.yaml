@@ -14,7 +14,8 @@ secretKey: ""
 
 # Several databases, in place of DATABASE_URL. Each URL is a key of an existing Secret:
 #   - { name: shard_01, secret: shard-01-app, secretKey: uri }
-# To read the URLs from files, mount them with `extraVolumes` and name them in `config`.
+# They are mounted as files, so a rotated password needs no restart, and a missing Secret fails only
+# its own database. A variable such as DATABASE_URL changes only with a restart.
 databases: []
 
 # Any setting of deploy/inboxd.toml.
@@ -28,7 +29,8 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# One is enough: if it is away, inserts go on. With more, one at a time does the work.
+# One is enough: if it is away, inserts go on. With more, one at a time does the work. An
+# update replaces them one by one, and adds none.
 replicas: 1
 
 # The Job that runs `inboxd init` after each installation and upgrade. Disable it if a DBA does so.
@@ -45,7 +47,7 @@ commonAnnotations: {}
 # inboxd does not use the Kubernetes API. The account is for a cloud's workload identity.
 serviceAccount:
   create: true
-  # If empty, the name of the release, or `default` if the account is not created.
+  # If empty, the name of the Deployment, or `default` if the account is not created.
   name: ""
   annotations: {}
   automountToken: false
@@ -77,7 +79,7 @@ prometheusRule:
 
 # Everything below applies to the pods of the service and of the Job.
 
-# Arguments that both `inboxd serve` and `inboxd init` take, such as [--json, --retention=30d]
+# Arguments that both `inboxd serve` and `inboxd init` take, such as [--json]
 extraArgs: []
 extraEnv: []
 extraEnvFrom: []

@@ -1,7 +1,16 @@
 {{/* Each template takes a dictionary with `root`. */}}
 
+{{/*
+The name of the objects. A parent chart uses the release's name for its own objects, so a subchart
+adds its name or alias. That leaves room for "-init" within the 63 characters of a label.
+*/}}
 {{- define "inboxd.name" -}}
+{{- if .root.Chart.IsRoot }}
 {{- .root.Release.Name }}
+{{- else }}
+{{- $suffix := print "-" (.root.Chart.Name | kebabcase) }}
+{{- trunc (sub 58 (len $suffix) | int) .root.Release.Name }}{{ $suffix }}
+{{- end }}
 {{- end }}
 
 {{- define "inboxd.selector" -}}
@@ -26,5 +35,5 @@ metadata:
 
 {{- define "inboxd.serviceAccount" -}}
 {{- $account := .root.Values.serviceAccount }}
-{{- $account.name | default (ternary .root.Release.Name "default" $account.create) }}
+{{- $account.name | default (ternary (include "inboxd.name" .) "default" $account.create) }}
 {{- end }}

@@ -21,6 +21,19 @@ imagePullSecrets: {{ toJson . }}
 volumes:
   - name: config
     configMap: { name: {{ include "inboxd.name" . }} }
+  {{- with $values.databases }}
+  - name: database-urls
+    projected:
+      sources:
+        {{- range . }}
+        - secret:
+            name: {{ quote .secret }}
+            optional: true
+            items:
+              - key: {{ .secretKey | default "DATABASE_URL" | quote }}
+                path: {{ quote .name }}
+        {{- end }}
+  {{- end }}
   {{- range $values.extraVolumes }}
   - {{ toJson . }}
   {{- end }}
@@ -51,11 +64,8 @@ containers:
           secretKeyRef: { name: {{ quote $values.secret }}, key: {{ quote . }} }
       {{- end }}
       {{- range $values.databases }}
-      - name: INBOXD_DATABASES__{{ upper .name }}__URL
-        valueFrom:
-          secretKeyRef:
-            name: {{ quote .secret }}
-            key: {{ .secretKey | default "DATABASE_URL" | quote }}
+      - name: INBOXD_DATABASES__{{ upper .name }}__FILE
+        value: /run/inboxd/databases/{{ .name }}
       {{- end }}
       {{- range $values.extraEnv }}
       - {{ toJson . }}
@@ -68,6 +78,9 @@ containers:
     envFrom: {{ toJson $sources }}
     volumeMounts:
       - { name: config, mountPath: /etc/inboxd, readOnly: true }
+      {{- if $values.databases }}
+      - { name: database-urls, mountPath: /run/inboxd/databases, readOnly: true }
+      {{- end }}
       {{- range $values.extraVolumeMounts }}
       - {{ toJson . }}
       {{- end }}

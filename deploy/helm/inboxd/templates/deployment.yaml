@@ -24,6 +24,10 @@ kind: Deployment
 {{ include "inboxd.metadata" $this }}
 spec:
   replicas: {{ $.Values.replicas }}
+  {{- /* A further replica would need a connection to each database, which a server may lack. */}}
+  strategy:
+    type: RollingUpdate
+    rollingUpdate: { maxSurge: 0, maxUnavailable: 1 }
   selector:
     matchLabels: {{ $selector }}
   template:
