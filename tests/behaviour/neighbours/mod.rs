@@ -9,6 +9,7 @@
 //! - `-- concurrent`, if it would wait for transactions with older snapshots.
 
 mod day_properties;
+mod debezium;
 mod dumps;
 mod foreign_keys;
 mod orms;
