@@ -197,8 +197,8 @@ pub(super) fn of_subscribers(source: &Source) -> Option<Finding> {
     Some(Finding::change(
         format!("the publication {names} includes the table"),
         "Give each subscriber the column `inbox_day date` before the adoption, and a cleanup of \
-         its own, because the drop of a day is not replicated. Confirm both with \
-         --subscribers-ready",
+         its own, because the drop of a day is not replicated. Debezium needs the recipe in \
+         docs/replication.md instead. Confirm with --subscribers-ready",
     ))
 }
 

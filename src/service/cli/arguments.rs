@@ -120,9 +120,12 @@ pub(super) enum Command {
     /// Accept the loss of a day's messages, or dismiss the warning about a publication.
     ///
     /// If a lost message is delivered again, it is processed a second time.
+    ///
+    /// Acknowledge a publication only if its readers ignore the inbox. A reader of its rows, such
+    /// as Debezium, needs the steps in docs/replication.md, or its events end in silence.
     #[command(after_help = "Examples:
   inboxd acknowledge 2026-12-21 --reason \"dropped by mistake, no backup\"
-  inboxd acknowledge --publication debezium --reason \"it copes with new tables\"")]
+  inboxd acknowledge --publication search --reason \"it reads only the table products\"")]
     Acknowledge(Acknowledge),
     /// Reinstall the guard trigger and rebuild the duplicate filter, while consumers keep working.
     ///
@@ -310,7 +313,7 @@ pub(super) struct Acknowledge {
     #[arg(value_name = "YYYY-MM-DD", required_unless_present = "publication")]
     pub(super) days: Vec<Day>,
 
-    /// Stop warning about this publication, because its readers can handle the partitioned inbox.
+    /// Stop warning about this publication, because all of its readers ignore the inbox.
     #[arg(long, value_name = "NAME", conflicts_with = "days")]
     pub(super) publication: Option<String>,
 

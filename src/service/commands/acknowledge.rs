@@ -1,5 +1,5 @@
 //! `inboxd acknowledge`: an operator accepts that a day's messages are lost, or confirms that a
-//! publication's subscribers can handle the inbox. Health checks then stop reporting the problem.
+//! publication's readers ignore the inbox. Health checks then stop reporting the problem.
 
 use crate::service::{
     change_policy,

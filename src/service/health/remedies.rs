@@ -267,9 +267,9 @@ pub(super) fn of_publication(
         ))
         .remedy(format!(
             "Give subscribers a publication that lists whole tables, includes deletes, and has \
-             the option publish_via_partition_root. The steps are in docs/replication.md. If all \
-             of the publication's readers can handle new tables, as change data capture tools \
-             can, run {acknowledge}."
+             the option publish_via_partition_root. The steps are in docs/replication.md, also for \
+             Debezium, whose events otherwise end in silence. Only if all of the publication's \
+             readers ignore the inbox and skip unknown tables, run {acknowledge}."
         ))
 }
 

@@ -213,6 +213,9 @@ async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_a
             status.code == Some(1) && status.stdout.contains(text),
             "{status:?}"
         );
+        for advice in ["Debezium", "readers ignore the inbox"] {
+            assert!(status.stdout.contains(advice), "{status:?}");
+        }
         scenario.follow_remedy().await;
         assert_eq!(scenario.problems().await, [""; 0]);
     }

@@ -144,7 +144,7 @@ pub(super) async fn acknowledge_day(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Ends the warning about a publication, by confirming that its readers can handle the inbox.
+/// Ends the warning about a publication, by confirming that its readers ignore the inbox.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
     params(("name" = String, Path), ("publication" = String, Path)),
