@@ -78,7 +78,8 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
     let today = catalog::today(session).await?;
     let own_inboxes = control_schema::own_inboxes(session).await?;
     let mut context = context.clone();
-    if context.scope.named_tables().is_empty() && own_inboxes.is_empty() {
+    let has_no_inbox = context.scope.named_tables().is_empty() && own_inboxes.is_empty();
+    if has_no_inbox && !is_default_handed_back(session).await? {
         context.scope.add_table(QualifiedName::default_inbox());
     }
     let scope = &context.scope;
@@ -100,6 +101,18 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
         }
     }
     Ok(setups)
+}
+
+/// Whether `public.inbox` has outlived its maintenance, as after `inboxd unmanage` or an undo. That
+/// was an operator's decision, and must not fail the `init` of the next deployment.
+async fn is_default_handed_back(session: &mut Session) -> Result<bool> {
+    match Store::open(session).await {
+        Ok(_) => {}
+        Err(error) if error.kind == ErrorKind::NotInitialized => return Ok(false),
+        Err(error) => return Err(error),
+    }
+    let table = catalog::find_table(session, &QualifiedName::default_inbox()).await?;
+    Ok(table.is_some())
 }
 
 /// Finds all inboxes, including those outside the scope. Works even without the schema `inboxd`.

@@ -261,6 +261,22 @@ async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messag
 }
 
 #[tokio::test]
+async fn init_succeeds_and_changes_nothing_after_the_only_inbox_was_handed_back() {
+    for hand_back in [&["unmanage"][..], &["adopt", "--undo", "--yes"]] {
+        let scenario = Scenario::inbox().await;
+        scenario.ok(hand_back).await;
+        let schema = scenario.admin.schema(&[]).await;
+
+        let output = scenario.ok(&["init"]).await;
+        assert!(output.stdout.contains("has no inbox"), "{output:?}");
+        assert_eq!(scenario.admin.schema(&[]).await, schema);
+
+        let by_name = scenario.inboxd(&["init", "--inbox=inbox"]).run().await;
+        by_name.fails(1, "inboxd adopt");
+    }
+}
+
+#[tokio::test]
 async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_again() {
     let scenario = Scenario::inbox().await;
     scenario.ok(&["unmanage"]).await;
