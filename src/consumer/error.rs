@@ -3,10 +3,10 @@
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
 use super::{
-    Disposition, ErrorKind,
+    causes,
     failure::Request,
     judge::{self, Stage},
-    kind::Blame,
+    kind::{Blame, Disposition, ErrorKind},
 };
 
 /// A boxed error of any type. A handler's error must convert into it.
@@ -35,8 +35,10 @@ impl Error {
     /// Returns what to do with the failed delivery. Never acknowledge it as processed.
     #[must_use]
     pub fn disposition(&self) -> Disposition {
+        if self.kind == ErrorKind::Rejected {
+            return Disposition::Reject;
+        }
         match self.kind.blame() {
-            _ if self.kind == ErrorKind::Rejected => Disposition::Reject,
             Blame::Message | Blame::Nobody => Disposition::Retry,
             Blame::Unclear | Blame::Outage => Disposition::Pause,
         }
@@ -47,24 +49,25 @@ impl Error {
     pub fn retry_after(&self) -> Option<Duration> {
         match self.find()? {
             Request::RetryAfter(pause, _) => Some(*pause),
-            _ => None,
+            Request::Reject(_) | Request::Retry(_) => None,
         }
     }
 
     /// Returns the first underlying error of the type `T`, such as the handler's own error.
     #[must_use]
     pub fn find<T: StdError + 'static>(&self) -> Option<&T> {
-        judge::find(&*self.cause)
+        causes::find(&*self.cause)
     }
 
     pub(super) fn new(kind: ErrorKind, cause: impl Into<BoxError>) -> Self {
         Self {
             kind,
             is_connection_lost: false,
-            cause: cause.into().into(),
+            cause: Arc::from(cause.into()),
         }
     }
 
+    /// Creates an error whose kind follows from its cause, and from the stage that has failed.
     pub(super) fn judged(stage: Stage, cause: impl Into<BoxError>) -> Self {
         let cause = cause.into();
         Self::new(judge::judge(stage, &*cause), cause)
@@ -72,6 +75,12 @@ impl Error {
 
     pub(super) fn misconfigured(reason: impl Into<BoxError>) -> Self {
         Self::new(ErrorKind::Misconfigured, reason)
+    }
+
+    /// Whether a new connection may help. It may reach a new primary, and it has no stale prepared
+    /// statements.
+    pub(super) fn needs_new_connection(&self) -> bool {
+        self.kind == ErrorKind::Unavailable || judge::is_stale_statement(&*self.cause)
     }
 }
 
@@ -83,27 +92,7 @@ impl From<sqlx::Error> for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = self.kind.description().to_owned();
-        let mut previous = String::new();
-        for error in judge::chain(&*self.cause) {
-            // Skip a source whose text the previous error has already included.
-            let part = error.to_string();
-            if !previous.contains(&part) {
-                text = format!("{text}: {part}");
-            }
-            previous = part;
-        }
-        let Some(error) = judge::server_error(&*self.cause) else {
-            return f.write_str(&text);
-        };
-        // sqlx omits the SQLSTATE, DETAIL and HINT, and adds a useless C source line number.
-        let message = format!("{} ({})", error.message(), error.code());
-        let text = text.replace("error returned from database: ", "");
-        f.write_str(&text.replace(&error.to_string(), &message))?;
-        for addition in [error.detail(), error.hint()].into_iter().flatten() {
-            write!(f, "; {addition}")?;
-        }
-        Ok(())
+        f.write_str(&causes::describe(self.kind.description(), &*self.cause))
     }
 }
 

@@ -1,31 +1,42 @@
-//! [`Inbox`], and the insert that "claims" a message by recording it in the inbox table.
+//! [`Inbox`] "claims" a message by inserting it into the inbox table, and processes it in the same
+//! transaction.
 //!
 //! Only the insert decides whether a message is new. It is never retried outside its transaction,
 //! because a retry could find the first attempt's row and wrongly report a duplicate.
 
 use std::{
+    slice,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use chrono::TimeDelta;
 use sqlx::{Connection, Executor, PgConnection, PgPool};
 
-use super::{Error, ErrorKind, Message, lock, table::Table, transaction::Lease};
+use super::{
+    backoff::Backoff,
+    batch,
+    error::{BoxError, Error},
+    kind::ErrorKind,
+    lock,
+    message::Message,
+    metrics::Metrics,
+    outcome::{Claim, Outcome},
+    table::{Table, Target},
+    transaction::{HandlerTransaction, Lease, SharedConnection},
+};
 use crate::{
     clock,
     name::{InvalidTable, QualifiedName},
 };
 
-/// The result of inserting a message into the inbox: the message is new or a duplicate.
-#[must_use = "a duplicate must not be processed"]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Claim {
-    /// The message is new and is now recorded. Do its work in the same transaction, and commit.
-    New,
-    /// The message was processed before, or occurs earlier in the same batch. Acknowledge it.
-    Duplicate,
-}
+/// How often a transaction is tried if it keeps hitting deadlocks or serialization failures.
+const MAX_ATTEMPTS: u32 = 5;
+
+const AFTER_CONFLICT: Backoff = Backoff {
+    first: Duration::from_millis(10),
+    longest: Duration::from_millis(50),
+};
 
 /// An isolation level that is stricter than PostgreSQL's default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -59,14 +70,21 @@ pub enum Isolation {
 /// ```
 #[derive(Debug, Clone)]
 pub struct Inbox {
-    pub(super) name: QualifiedName,
-    pub(super) label: Arc<str>,
-    pub(super) id_column: String,
+    pub(super) target: Target,
+    pub(super) metrics: Metrics,
     pub(super) lock_timeout: Duration,
-    pub(super) persistent: bool,
     isolation: Option<Isolation>,
     retention: Option<TimeDelta>,
-    table: Arc<Mutex<Option<Arc<Table>>>>,
+    /// The columns and keys of the table, once they have been read. Clones share them.
+    cached_table: Arc<Mutex<Option<Arc<Table>>>>,
+}
+
+/// The result of a transaction that was committed.
+pub(super) struct Committed<T> {
+    /// The connection, which can be used for the next transaction.
+    pub(super) lease: Lease,
+    pub(super) claims: Vec<Claim>,
+    pub(super) value: T,
 }
 
 impl Inbox {
@@ -82,21 +100,23 @@ impl Inbox {
     pub fn new(table: &str) -> Result<Self, InvalidTable> {
         let name = QualifiedName::parse_inbox(table)?;
         Ok(Self {
-            label: name.to_string().into(),
-            name,
-            id_column: "message_id".to_owned(),
+            metrics: Metrics::new(&name.to_string()),
+            target: Target {
+                name,
+                id_column: "message_id".to_owned(),
+                uses_prepared_statements: true,
+            },
             lock_timeout: Duration::from_secs(5),
-            persistent: true,
             isolation: None,
             retention: None,
-            table: Arc::default(),
+            cached_table: Arc::default(),
         })
     }
 
     /// The column that stores a message's id, without quotes. The default is `message_id`.
     #[must_use]
     pub fn with_id_column(mut self, column: impl Into<String>) -> Self {
-        self.id_column = column.into();
+        self.target.id_column = column.into();
         self
     }
 
@@ -122,7 +142,7 @@ impl Inbox {
     /// pgbouncer before 1.21. Use `persistent(false)` for your handlers' queries as well.
     #[must_use]
     pub fn without_prepared_statements(mut self) -> Self {
-        self.persistent = false;
+        self.target.uses_prepared_statements = false;
         self
     }
 
@@ -133,6 +153,126 @@ impl Inbox {
     pub fn partitioned_by_message_id(mut self, retention_days: u32) -> Self {
         self.retention = Some(TimeDelta::days(retention_days.into()));
         self
+    }
+
+    /// Processes a message exactly once: begins a transaction, records the message, runs the
+    /// handler in the same transaction and commits. If the message was processed before, the
+    /// handler does not run.
+    ///
+    /// After a deadlock or a serialization failure the whole transaction runs again, up to five
+    /// times, each with a clone of the handler. If the handler fails or panics, or if the returned
+    /// future is dropped, everything is rolled back.
+    ///
+    /// # Errors
+    /// Fails if the message was not processed, or if the outcome is unknown. Do not acknowledge the
+    /// message. [`Error::disposition`] says what to do instead.
+    ///
+    /// # Examples
+    /// The handler can borrow variables, and the future can be spawned. A closure that uses `?`
+    /// must name its error type, as `anyhow::Ok(())` or `Ok::<_, sqlx::Error>(())` do.
+    /// ```no_run
+    /// use inboxd::consumer::{Inbox, Message, MessageId};
+    ///
+    /// # fn example(pool: sqlx::PgPool, inbox: Inbox) {
+    /// tokio::spawn(async move {
+    ///     let item = String::from("book");
+    ///     let message = Message::new(MessageId::new("order-1")?, "orders");
+    ///     let outcome = inbox.process(&pool, &message, async |mut transaction| {
+    ///         let query = sqlx::query("update stock set amount = amount - 1 where item = $1");
+    ///         query.bind(&item).execute(&mut *transaction).await?;
+    ///         anyhow::Ok(())
+    ///     });
+    ///     outcome.await?;
+    ///     // Acknowledge the message now.
+    ///     anyhow::Ok(())
+    /// });
+    /// # }
+    /// ```
+    pub async fn process<T, E, F>(
+        &self,
+        pool: &PgPool,
+        message: &Message,
+        handler: impl FnOnce(HandlerTransaction) -> F + Clone,
+    ) -> Result<Outcome<T>, Error>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Into<BoxError>,
+    {
+        let messages = slice::from_ref(message);
+        let handle = move |transaction, _new| handler(transaction);
+        match self.process_with_retries(pool, messages, handle).await {
+            Ok(committed) => Ok(committed.value),
+            Err(error) => {
+                self.metrics.failed(error.kind);
+                Err(error)
+            }
+        }
+    }
+
+    /// Processes several messages in one transaction, and returns their results in the same order.
+    /// The handler gets the indexes of the new messages, and does not run if there are none.
+    ///
+    /// If a message may have caused a failure, each half of the batch is retried separately. So
+    /// only a poison message fails, and the others are committed. After a lost connection, a
+    /// lock timeout or [`Failure::retry_after`](super::Failure::retry_after), the whole part fails.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use inboxd::consumer::{Inbox, Message};
+    /// # async fn example(pool: sqlx::PgPool, inbox: Inbox, messages: Vec<Message>) {
+    /// let results = inbox.process_batch(&pool, &messages, async |mut transaction, new| {
+    ///     let ids: Vec<_> = new.into_iter().map(|index| messages[index].id.uuid()).collect();
+    ///     let query = sqlx::query("insert into orders (id) select unnest($1::uuid[])");
+    ///     query.bind(ids).execute(&mut *transaction).await?;
+    ///     anyhow::Ok(())
+    /// });
+    /// for (message, result) in messages.iter().zip(results.await) {
+    ///     // Acknowledge the message if its result is `Ok`.
+    /// }
+    /// # }
+    /// ```
+    #[must_use = "only messages whose result is `Ok` may be acknowledged"]
+    pub async fn process_batch<E, F>(
+        &self,
+        pool: &PgPool,
+        messages: &[Message],
+        handler: impl FnOnce(HandlerTransaction, Vec<usize>) -> F + Clone,
+    ) -> Vec<Result<Outcome<()>, Error>>
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
+    {
+        let mut results = Vec::with_capacity(messages.len());
+        // A stack whose top is the first part without results.
+        let mut parts = vec![messages];
+        while let Some(part) = parts.pop() {
+            let offset = results.len();
+            let handler = handler.clone();
+            let handle = move |transaction, new: Vec<usize>| {
+                let indexes = new.into_iter().map(|index| offset + index).collect();
+                handler(transaction, indexes)
+            };
+
+            match self.process_with_retries(pool, part, handle).await {
+                Ok(committed) => {
+                    for claim in committed.claims {
+                        results.push(Ok(claim.into_outcome()));
+                    }
+                }
+                Err(error) if part.len() > 1 && batch::is_worth_splitting(error.kind) => {
+                    for range in batch::split(part.len(), None).into_iter().rev() {
+                        parts.push(&part[range]);
+                    }
+                }
+                Err(error) => {
+                    for _ in part {
+                        self.metrics.failed(error.kind);
+                        results.push(Err(error.clone()));
+                    }
+                }
+            }
+        }
+        results
     }
 
     /// Records a message in an open transaction: your own, which you end with
@@ -164,8 +304,9 @@ impl Inbox {
         transaction: &mut PgConnection,
         message: &Message,
     ) -> Result<Claim, Error> {
-        let messages = std::slice::from_ref(message);
-        Ok(self.claim_batch(transaction, messages).await?[0])
+        let messages = slice::from_ref(message);
+        let claims = self.claim_batch(transaction, messages).await?;
+        Ok(claims[0])
     }
 
     /// Records several messages with one statement, and returns their claims in the same order.
@@ -182,44 +323,29 @@ impl Inbox {
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
         if messages.len() > Self::MAX_BATCH {
-            return Err(Error::new(
-                ErrorKind::Blocked,
-                "the batch exceeds Inbox::MAX_BATCH",
-            ));
+            let reason = "the batch exceeds Inbox::MAX_BATCH";
+            return Err(Error::new(ErrorKind::Blocked, reason));
         }
-        if !transaction.is_in_transaction() {
-            // sqlx does not know of a plain BEGIN, so let the server check for a transaction.
-            let check = transaction.execute("savepoint inboxd; release inboxd");
-            check.await.map_err(|error| match Error::from(error) {
-                error if error.kind != ErrorKind::RolledBack => error,
-                _ => Error::misconfigured("a claim needs an open transaction"),
-            })?;
-        }
-        let cached = lock(&self.table).clone();
+        require_transaction(transaction).await?;
+
+        let cached = lock(&self.cached_table).clone();
         let table = match cached {
             Some(table) => table,
             None => self.read_table(transaction).await?,
         };
-        let mut error = match table.insert(self, transaction, messages).await {
+
+        let error = match table.insert(&self.target, transaction, messages).await {
             Ok(claims) => return Ok(claims),
             Err(error) => error,
         };
         // Discard the cached columns and keys, because a migration may have changed the table.
         if let ErrorKind::Blocked | ErrorKind::Misconfigured | ErrorKind::Rejected = error.kind {
-            *lock(&self.table) = None;
+            *lock(&self.cached_table) = None;
         }
-        if error.kind == ErrorKind::NoPartition && self.is_any_outside_retention(messages) {
-            let reason = "its id is not a UUIDv7 of a day that the inbox keeps, so it may have \
-                been processed before";
-            error = Error::new(ErrorKind::Rejected, reason);
-        }
-        // Do not reject a whole batch for one bad message, because the others may be valid.
-        if error.kind == ErrorKind::Rejected && messages.len() > 1 {
-            error.kind = ErrorKind::Database;
-        }
-        Err(error)
+        Err(self.refine_claim_error(error, messages))
     }
 
+    /// Takes a connection from the pool, and begins a transaction with this inbox's settings.
     pub(super) async fn begin(&self, pool: &PgPool) -> Result<Lease, Error> {
         let isolation = match self.isolation {
             None => "",
@@ -232,13 +358,100 @@ impl Inbox {
         Lease::begin(pool, settings).await
     }
 
+    /// The one transaction of this library: inserts the messages into the inbox, calls `handle`
+    /// with the indexes of the new ones, and commits.
+    pub(super) async fn transact<T, F>(
+        &self,
+        mut lease: Lease,
+        messages: &[Message],
+        handle: impl FnOnce(SharedConnection, Vec<usize>) -> F,
+    ) -> Result<Committed<T>, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let start = Instant::now();
+        let work = async {
+            let mut transaction = lease.transaction()?;
+            let claims = self.claim_batch(&mut transaction, messages).await?;
+            drop(transaction);
+
+            let value = handle(lease.share(), indexes_of_new(&claims)).await?;
+            lease.commit().await?;
+            Ok((claims, value))
+        };
+
+        match work.await {
+            Ok((claims, value)) => {
+                self.metrics.committed(&claims, start.elapsed());
+                Ok(Committed {
+                    lease,
+                    claims,
+                    value,
+                })
+            }
+            Err(error) => Err(lease.abort(error).await),
+        }
+    }
+
+    /// Reads the table's columns and keys from the database, and caches them.
     pub(super) async fn read_table(
         &self,
         connection: &mut PgConnection,
     ) -> Result<Arc<Table>, Error> {
-        let table = Arc::new(Table::read(self, connection).await?);
-        *lock(&self.table) = Some(Arc::clone(&table));
+        let table = Arc::new(Table::read(&self.target, connection).await?);
+        *lock(&self.cached_table) = Some(Arc::clone(&table));
         Ok(table)
+    }
+
+    /// Processes messages in one transaction. Retries it after a deadlock or serialization failure.
+    async fn process_with_retries<T, E, F>(
+        &self,
+        pool: &PgPool,
+        messages: &[Message],
+        handler: impl FnOnce(HandlerTransaction, Vec<usize>) -> F + Clone,
+    ) -> Result<Committed<Outcome<T>>, Error>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Into<BoxError>,
+    {
+        let mut attempt = 1;
+        loop {
+            let lease = self.begin(pool).await?;
+            let handler = handler.clone();
+            let handle = |connection: SharedConnection, new: Vec<usize>| async move {
+                if new.is_empty() {
+                    return Ok(Outcome::Duplicate);
+                }
+                let value = connection
+                    .run_handler(|transaction| handler(transaction, new))
+                    .await?;
+                Ok(Outcome::Processed(value))
+            };
+            let error = match self.transact(lease, messages, handle).await {
+                Err(error) if error.kind == ErrorKind::Conflict && attempt < MAX_ATTEMPTS => error,
+                result => return result,
+            };
+
+            let inbox = self.target.name.to_string();
+            tracing::debug!(inbox, attempt, %error, "the transaction runs again");
+            self.metrics.retried(error.kind);
+            tokio::time::sleep(AFTER_CONFLICT.after(attempt)).await;
+            attempt += 1;
+        }
+    }
+
+    /// Corrects the kind of a failed insert with what the server cannot know.
+    fn refine_claim_error(&self, mut error: Error, messages: &[Message]) -> Error {
+        if error.kind == ErrorKind::NoPartition && self.is_any_outside_retention(messages) {
+            let reason = "its id is not a UUIDv7 of a day that the inbox keeps, so it may have \
+                been processed before";
+            error = Error::new(ErrorKind::Rejected, reason);
+        }
+        // Do not reject a whole batch for one bad message, because the others may be valid.
+        if error.kind == ErrorKind::Rejected && messages.len() > 1 {
+            error.kind = ErrorKind::Database;
+        }
+        error
     }
 
     /// Whether any id is not a UUIDv7, is older than the retention, or is over a day in the future.
@@ -247,8 +460,33 @@ impl Inbox {
             return false;
         };
         let now = clock::now();
-        let kept = now - retention..now + TimeDelta::days(1);
-        let mut times = messages.iter().map(|message| message.id.created_at());
-        times.any(|time| time.is_none_or(|time| !kept.contains(&time)))
+        let kept = (now - retention)..(now + TimeDelta::days(1));
+        messages
+            .iter()
+            .map(|message| message.id.created_at())
+            .any(|time| time.is_none_or(|time| !kept.contains(&time)))
     }
+}
+
+/// Fails outside a transaction, where a message would be recorded without its work.
+async fn require_transaction(connection: &mut PgConnection) -> Result<(), Error> {
+    if connection.is_in_transaction() {
+        return Ok(());
+    }
+
+    // sqlx does not know of a plain BEGIN, so let the server check for a transaction.
+    let Err(error) = connection.execute("savepoint inboxd; release inboxd").await else {
+        return Ok(());
+    };
+    let error = Error::from(error);
+    if error.kind == ErrorKind::RolledBack {
+        return Err(Error::misconfigured("a claim needs an open transaction"));
+    }
+    Err(error)
+}
+
+fn indexes_of_new(claims: &[Claim]) -> Vec<usize> {
+    (0..claims.len())
+        .filter(|index| claims[*index] == Claim::New)
+        .collect()
 }

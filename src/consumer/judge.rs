@@ -1,13 +1,15 @@
 //! Finds the kind of an error, however it is wrapped. No other module of the consumer library
 //! matches SQLSTATEs.
 
-use std::{error::Error as StdError, io};
+use std::io;
 
-use sqlx::{error::DatabaseError, postgres::PgDatabaseError};
+use sqlx::postgres::PgDatabaseError;
 
-use super::{Error, ErrorKind, failure::Request, kind::Blame};
-
-type AnyError = dyn StdError + 'static;
+use super::{
+    causes::{AnyError, chain, find, server_error},
+    failure::Request,
+    kind::{Blame, ErrorKind},
+};
 
 /// The part of a transaction in which an error occurred.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,50 +20,41 @@ pub(super) enum Stage {
     Commit,
 }
 
-pub(super) fn chain(error: &AnyError) -> impl Iterator<Item = &AnyError> {
-    std::iter::successors(Some(error), |&error| error.source())
-}
-
-pub(super) fn find<T: StdError + 'static>(error: &AnyError) -> Option<&T> {
-    chain(error).find_map(|error| error.downcast_ref())
-}
-
-/// Finds PostgreSQL's error in a chain of sources, even if a wrapper has hidden the `sqlx::Error`.
-pub(super) fn server_error(error: &AnyError) -> Option<&PgDatabaseError> {
-    find::<Box<dyn DatabaseError>>(error)?.try_downcast_ref()
-}
-
-/// Returns the kind of an error. An outage takes precedence over a handler's rejection, because a
-/// handler that rejects on every error would otherwise dead-letter valid messages.
-pub(super) fn judge(stage: Stage, error: &AnyError) -> ErrorKind {
-    let kind = match server_error(error) {
-        Some(error) => of_server(stage, error),
-        None if stage == Stage::Handler => of_handler(error),
-        None if stage == Stage::Commit => ErrorKind::CommitUnknown,
-        None => of_client(error),
-    };
-    match (stage, kind, find(error)) {
-        (Stage::Begin, ErrorKind::Misconfigured, _) => kind,
-        (Stage::Begin, ErrorKind::Blocked, _) => ErrorKind::Refused,
-        (Stage::Begin, ..) => ErrorKind::Unavailable,
-        (Stage::Commit, ErrorKind::Unavailable, _) => ErrorKind::CommitUnknown,
-        (Stage::Claim | Stage::Commit, ..) => kind,
-        (Stage::Handler, _, Some(Request::RetryAfter(..))) => ErrorKind::Postponed,
-        (Stage::Handler, ..) if kind.blame() != Blame::Message => kind,
-        (Stage::Handler, _, Some(Request::Reject(_))) => ErrorKind::Rejected,
-        (Stage::Handler, ..) => ErrorKind::Handler,
+impl Stage {
+    /// The commit does not, because it runs the deferred constraints of the handler's tables.
+    fn runs_only_our_statements(self) -> bool {
+        matches!(self, Self::Begin | Self::Claim)
     }
 }
 
-pub(super) fn needs_new_connection(error: &Error) -> bool {
-    let code = error
-        .find::<Box<dyn DatabaseError>>()
-        .and_then(|error| error.code());
-    error.kind == ErrorKind::Unavailable || code.is_some_and(|code| code == "0A000")
+/// Returns the kind of an error that occurred in this stage.
+pub(super) fn judge(stage: Stage, error: &AnyError) -> ErrorKind {
+    match stage {
+        Stage::Begin => of_begin(error),
+        Stage::Claim => of_own_statement(stage, error),
+        Stage::Handler => of_handler(error),
+        Stage::Commit => of_commit(error),
+    }
 }
 
-/// Judges an error of our own statements that did not come from the server.
-fn of_client(error: &AnyError) -> ErrorKind {
+/// Whether a migration may have changed the result of a statement that the connection has prepared.
+pub(super) fn is_stale_statement(error: &AnyError) -> bool {
+    server_error(error).is_some_and(|error| error.code() == "0A000")
+}
+
+/// No message is involved yet, so every failure is an outage.
+fn of_begin(error: &AnyError) -> ErrorKind {
+    match of_own_statement(Stage::Begin, error) {
+        ErrorKind::Misconfigured => ErrorKind::Misconfigured,
+        ErrorKind::Blocked => ErrorKind::Refused,
+        _ => ErrorKind::Unavailable,
+    }
+}
+
+fn of_own_statement(stage: Stage, error: &AnyError) -> ErrorKind {
+    if let Some(error) = server_error(error) {
+        return of_server(stage, error);
+    }
     match find(error) {
         Some(sqlx::Error::PoolClosed | sqlx::Error::Configuration(_)) => ErrorKind::Misconfigured,
         // rustls reports a bad certificate as invalid data.
@@ -71,9 +64,41 @@ fn of_client(error: &AnyError) -> ErrorKind {
     }
 }
 
-/// Judges a handler's error that did not come from the server. `anyhow` and `#[error(transparent)]`
-/// hide the type `sqlx::Error`, so its outages are recognised by the text that it prints.
+/// An outage takes precedence over a handler's rejection, because a handler that rejects on every
+/// error would otherwise dead-letter valid messages.
 fn of_handler(error: &AnyError) -> ErrorKind {
+    let cause = if let Some(error) = server_error(error) {
+        of_server(Stage::Handler, error)
+    } else if let Some(kind) = of_hidden_sqlx_error(error) {
+        kind
+    } else {
+        // An error of this library has its kind as its source.
+        find(error).copied().unwrap_or(ErrorKind::Handler)
+    };
+
+    match find(error) {
+        Some(Request::RetryAfter(..)) => ErrorKind::Postponed,
+        _ if cause.blame() != Blame::Message => cause,
+        Some(Request::Reject(_)) => ErrorKind::Rejected,
+        Some(Request::Retry(_)) | None => ErrorKind::Handler,
+    }
+}
+
+/// The outcome of a commit is known only if the server has answered, and was not going down.
+fn of_commit(error: &AnyError) -> ErrorKind {
+    let Some(error) = server_error(error) else {
+        return ErrorKind::CommitUnknown;
+    };
+    match of_server(Stage::Commit, error) {
+        ErrorKind::Unavailable => ErrorKind::CommitUnknown,
+        kind => kind,
+    }
+}
+
+/// Recognises an outage that sqlx itself has reported to a handler. It has no SQLSTATE, and both
+/// `anyhow` and `#[error(transparent)]` hide its type, so only its text is left. The texts to
+/// compare with are printed by sqlx too, and so they follow a change of its wording.
+fn of_hidden_sqlx_error(error: &AnyError) -> Option<ErrorKind> {
     let outages = [
         (sqlx::Error::PoolTimedOut, ErrorKind::Unavailable),
         (sqlx::Error::PoolClosed, ErrorKind::Unavailable),
@@ -82,20 +107,24 @@ fn of_handler(error: &AnyError) -> ErrorKind {
         (sqlx::Error::Tls("".into()), ErrorKind::Blocked),
         (sqlx::Error::Protocol(String::new()), ErrorKind::Blocked),
     ];
-    // sqlx reports a statement with more than 65,535 parameters as a protocol error.
-    let texts = chain(error).map(ToString::to_string);
-    for text in texts.filter(|text| !text.contains("too many arguments")) {
-        let is_printed = |(outage, _): &&(sqlx::Error, _)| text.starts_with(&outage.to_string());
-        if let Some((_, kind)) = outages.iter().find(is_printed) {
-            return *kind;
+    for cause in chain(error) {
+        let text = cause.to_string();
+        // sqlx reports a statement with more than 65,535 parameters as a protocol error.
+        if text.contains("too many arguments") {
+            continue;
+        }
+        for (outage, kind) in &outages {
+            if text.starts_with(&outage.to_string()) {
+                return Some(*kind);
+            }
         }
     }
-    // An error of this library has its kind as its source.
-    find(error).copied().unwrap_or(ErrorKind::Handler)
+    None
 }
 
+/// Judges an error of the server by its SQLSTATE.
 fn of_server(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
-    let is_ours = matches!(stage, Stage::Begin | Stage::Claim);
+    let is_ours = stage.runs_only_our_statements();
     match error.code() {
         "55P03" => ErrorKind::Locked,
         "40001" | "40P01" => ErrorKind::Conflict,
@@ -116,19 +145,24 @@ fn of_server(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
         "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
         // The syntax error is not in the statement but in a value, such as a `tsquery`.
         "42601" if error.position().is_none() => ErrorKind::Database,
-        code => match code.get(..2) {
-            // A value is malformed or too long.
-            Some("22" | "54") if is_ours => ErrorKind::Rejected,
-            // The user's own PL/pgSQL can refuse a message with any of the codes below.
-            Some("28" | "42" | "55") if !is_ours && error.routine() == Some("exec_stmt_raise") => {
-                ErrorKind::Database
-            }
-            // A prepared statement, role, database, schema, table, column or privilege is missing,
-            // row security refuses a row, or an object is not ready.
-            Some("26" | "28" | "3D" | "3F" | "42" | "55") => ErrorKind::Blocked,
-            // A lost connection, exhausted resources, a shutdown or cancellation, or an I/O error.
-            Some("08" | "53" | "57" | "58") => ErrorKind::Unavailable,
-            _ => ErrorKind::Database,
-        },
+        _ => of_class(stage, error),
+    }
+}
+
+/// Judges an error of the server by its class, the first two characters of its SQLSTATE.
+fn of_class(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
+    let is_ours = stage.runs_only_our_statements();
+    let is_raised_by_user = !is_ours && error.routine() == Some("exec_stmt_raise");
+    match error.code().get(..2) {
+        // A value is malformed or too long.
+        Some("22" | "54") if is_ours => ErrorKind::Rejected,
+        // The user's own PL/pgSQL can refuse a message with any of the codes below.
+        Some("28" | "42" | "55") if is_raised_by_user => ErrorKind::Database,
+        // A prepared statement, role, database, schema, table, column or privilege is missing, row
+        // security refuses a row, or an object is not ready.
+        Some("26" | "28" | "3D" | "3F" | "42" | "55") => ErrorKind::Blocked,
+        // A lost connection, exhausted resources, a shutdown or cancellation, or an I/O error.
+        Some("08" | "53" | "57" | "58") => ErrorKind::Unavailable,
+        _ => ErrorKind::Database,
     }
 }

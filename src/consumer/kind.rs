@@ -1,5 +1,5 @@
-//! The kinds of errors. [`ErrorKind::rule`] is the one table that says who is to blame for each,
-//! and so what becomes of the message.
+//! The kinds of errors. [`ErrorKind::blame`] says who is to blame for each, and so what becomes of
+//! the message.
 
 /// The cause of an [`Error`](super::Error).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -51,6 +51,7 @@ pub enum Disposition {
     Pause,
 }
 
+/// Who has caused a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Blame {
     /// The message or its handler. The failure uses up an attempt.
@@ -64,45 +65,64 @@ pub(super) enum Blame {
 }
 
 impl ErrorKind {
-    /// Returns the label for metrics, the blame, and the cause with its remedy.
-    fn rule(self) -> (&'static str, Blame, &'static str) {
-        use Blame::{Message, Nobody, Outage, Unclear};
+    pub(super) fn blame(self) -> Blame {
         match self {
-            Self::Rejected => ("rejected", Message, "the message was rejected"),
-            Self::Handler => ("handler", Message, "the handler failed"),
-            Self::Database => ("database", Message, "the database refused the message"),
-            Self::RolledBack => ("rolled_back", Message, ROLLED_BACK),
-            Self::Blocked => ("blocked", Unclear, "the database cannot run a statement"),
-            Self::NoPartition => ("no_partition", Unclear, NO_PARTITION),
-            Self::Locked => ("locked", Nobody, LOCKED),
-            Self::Conflict => ("conflict", Nobody, "the transaction collided with others"),
-            Self::Postponed => ("postponed", Nobody, "the handler postponed the message"),
-            Self::CommitUnknown => ("commit_unknown", Nobody, COMMIT_UNKNOWN),
-            Self::Unavailable => ("unavailable", Outage, "the database is not available"),
-            Self::Refused => ("refused", Outage, "cannot log in to the database"),
-            Self::Misconfigured => ("misconfigured", Outage, "the consumer's settings are wrong"),
-            Self::Broker => ("broker", Outage, "cannot consume from the broker"),
+            Self::Rejected | Self::Handler | Self::Database | Self::RolledBack => Blame::Message,
+            Self::Blocked | Self::NoPartition => Blame::Unclear,
+            Self::Locked | Self::Conflict | Self::Postponed | Self::CommitUnknown => Blame::Nobody,
+            Self::Unavailable | Self::Refused | Self::Misconfigured | Self::Broker => Blame::Outage,
         }
     }
 
+    /// The name of the kind in metrics and spans.
     pub(super) fn label(self) -> &'static str {
-        self.rule().0
+        match self {
+            Self::Rejected => "rejected",
+            Self::Handler => "handler",
+            Self::Database => "database",
+            Self::RolledBack => "rolled_back",
+            Self::Blocked => "blocked",
+            Self::NoPartition => "no_partition",
+            Self::Locked => "locked",
+            Self::Conflict => "conflict",
+            Self::Postponed => "postponed",
+            Self::CommitUnknown => "commit_unknown",
+            Self::Unavailable => "unavailable",
+            Self::Refused => "refused",
+            Self::Misconfigured => "misconfigured",
+            Self::Broker => "broker",
+        }
     }
 
-    pub(super) fn blame(self) -> Blame {
-        self.rule().1
-    }
-
+    /// The beginning of an error's text: the cause, and its remedy if there is a general one.
     pub(super) fn description(self) -> &'static str {
-        self.rule().2
+        match self {
+            Self::Rejected => "the message was rejected",
+            Self::Handler => "the handler failed",
+            Self::Database => "the database refused the message",
+            Self::RolledBack => {
+                "the server rolled back instead of committing; a handler must return the SQL \
+                 errors that it meets, and must not end or keep its transaction"
+            }
+            Self::Blocked => "the database cannot run a statement",
+            Self::NoPartition => {
+                "the inbox has no partition for this message; check `inboxd status`, and see \
+                 Inbox::partitioned_by_message_id if ids are UUIDv7"
+            }
+            Self::Locked => {
+                "another transaction is processing this message, or holds a lock that it needs; \
+                 do not acknowledge the message"
+            }
+            Self::Conflict => "the transaction collided with others",
+            Self::Postponed => "the handler postponed the message",
+            Self::CommitUnknown => {
+                "the connection was lost during COMMIT; do not acknowledge the message; the next \
+                 delivery shows the result"
+            }
+            Self::Unavailable => "the database is not available",
+            Self::Refused => "cannot log in to the database",
+            Self::Misconfigured => "the consumer's settings are wrong",
+            Self::Broker => "cannot consume from the broker",
+        }
     }
 }
-
-const ROLLED_BACK: &str = "the server rolled back instead of committing; a handler must return \
-    the SQL errors that it meets, and must not end or keep its transaction";
-const NO_PARTITION: &str = "the inbox has no partition for this message; check `inboxd status`, \
-    and see Inbox::partitioned_by_message_id if ids are UUIDv7";
-const LOCKED: &str = "another transaction is processing this message, or holds a lock that it \
-    needs; do not acknowledge the message";
-const COMMIT_UNKNOWN: &str = "the connection was lost during COMMIT; do not acknowledge the \
-    message; the next delivery shows the result";

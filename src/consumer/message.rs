@@ -42,7 +42,7 @@ impl Message {
         column: impl Into<String>,
         value: Option<impl fmt::Display>,
     ) -> Self {
-        let value = value.map(|value| value.to_string().into());
+        let value = value.map(|value| value.to_string().into_bytes());
         self.columns.insert(column.into(), value);
         self
     }
@@ -50,8 +50,8 @@ impl Message {
     /// Sets a column to bytes, such as a payload. They must be UTF-8 unless the column is `bytea`.
     #[must_use]
     pub fn with_bytes(mut self, column: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
-        self.columns
-            .insert(column.into(), Some(value.as_ref().into()));
+        let bytes = value.as_ref().to_vec();
+        self.columns.insert(column.into(), Some(bytes));
         self
     }
 }

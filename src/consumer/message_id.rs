@@ -39,9 +39,12 @@ impl MessageId {
     /// Fails if the id is blank, or the nil or max UUID. Producers send those when they have no id.
     pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
         let id = id.to_string();
-        if id.trim().is_empty() || Uuid::try_parse(&id).is_ok_and(|id| id.is_nil() || id.is_max()) {
-            let reason = "every message without an id would share it";
-            return Err(InvalidId { value: id, reason });
+        let is_placeholder = Uuid::try_parse(&id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max());
+        if id.trim().is_empty() || is_placeholder {
+            return Err(InvalidId {
+                value: id,
+                reason: "every message without an id would share it",
+            });
         }
         Ok(Self(id))
     }
@@ -55,11 +58,14 @@ impl MessageId {
     /// # Errors
     /// Fails if the name is empty, or if the time is before 1970.
     pub fn from_event(created_at: DateTime<Utc>, name: &str) -> Result<Self, InvalidId> {
-        let name = Uuid::new_v5(&Self::NAMESPACE, Self::new(name)?.0.as_bytes());
-        let (value, reason) = (created_at.to_string(), "a UUIDv7 begins in 1970");
-        let millis = u64::try_from(created_at.timestamp_millis());
-        let millis = millis.map_err(|_| InvalidId { value, reason })?;
-        Ok(Self::with_time(name, millis))
+        let name = Self::new(name)?;
+        let Ok(millis) = u64::try_from(created_at.timestamp_millis()) else {
+            return Err(InvalidId {
+                value: created_at.to_string(),
+                reason: "a UUIDv7 begins in 1970",
+            });
+        };
+        Ok(Self::with_time(name.hashed(), millis))
     }
 
     /// Derives a separate id for each consumer, so that consumers which share an inbox each process
@@ -77,8 +83,10 @@ impl MessageId {
     #[must_use]
     pub fn created_at(&self) -> Option<DateTime<Utc>> {
         let id = self.uuid();
-        let timestamp = (id.get_version_num() == 7).then(|| id.get_timestamp())??;
-        let (seconds, nanos) = timestamp.to_unix();
+        if id.get_version_num() != 7 {
+            return None;
+        }
+        let (seconds, nanos) = id.get_timestamp()?.to_unix();
         DateTime::from_timestamp(i64::try_from(seconds).ok()?, nanos)
     }
 
@@ -91,8 +99,11 @@ impl MessageId {
     /// Returns the id as a UUID. Other text is hashed to a UUIDv5 in [`MessageId::NAMESPACE`].
     #[must_use]
     pub fn uuid(&self) -> Uuid {
-        let derive = |_| Uuid::new_v5(&Self::NAMESPACE, self.0.as_bytes());
-        Uuid::try_parse(&self.0).unwrap_or_else(derive)
+        Uuid::try_parse(&self.0).unwrap_or_else(|_| self.hashed())
+    }
+
+    fn hashed(&self) -> Uuid {
+        Uuid::new_v5(&Self::NAMESPACE, self.0.as_bytes())
     }
 
     /// Builds a UUIDv7 with the timestamp `millis`, and takes the remaining bits from `id`.

@@ -1,12 +1,12 @@
 //! The metrics of consumers, through the `metrics` facade. Without a recorder nothing is recorded.
 
-use std::time::{Duration, Instant};
+use std::{sync::Arc, time::Duration};
 
 use metrics::{
     Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
 
-use super::{Claim, ErrorKind, Inbox};
+use super::{kind::ErrorKind, outcome::Claim};
 
 const MESSAGES: &str = "inboxd_consumer_messages_total";
 const DURATION: &str = "inboxd_consumer_duration_seconds";
@@ -36,31 +36,47 @@ pub fn describe_metrics() {
     describe_histogram!(DURATION, Unit::Seconds, "Time from BEGIN to COMMIT.");
 }
 
-pub(super) fn committed(inbox: &Inbox, claims: &[Claim], start: Instant) {
-    for (claim, result) in [(Claim::New, "processed"), (Claim::Duplicate, "duplicate")] {
-        let count = claims.iter().filter(|other| **other == claim).count() as u64;
-        counter!(MESSAGES, "inbox" => inbox.label.clone(), "result" => result).increment(count);
+/// Records the series of one inbox.
+#[derive(Debug, Clone)]
+pub(super) struct Metrics {
+    inbox: Arc<str>,
+}
+
+impl Metrics {
+    pub(super) fn new(inbox: &str) -> Self {
+        Self {
+            inbox: inbox.into(),
+        }
     }
-    histogram!(DURATION, "inbox" => inbox.label.clone()).record(start.elapsed());
-}
 
-pub(super) fn failed(inbox: &Inbox, kind: ErrorKind) {
-    counter!(MESSAGES, "inbox" => inbox.label.clone(), "result" => kind.label()).increment(1);
-}
+    pub(super) fn committed(&self, claims: &[Claim], duration: Duration) {
+        let new = claims.iter().filter(|claim| **claim == Claim::New).count();
+        self.count_messages("processed", new);
+        self.count_messages("duplicate", claims.len() - new);
+        histogram!(DURATION, "inbox" => self.inbox.clone()).record(duration);
+    }
 
-pub(super) fn retried(inbox: &Inbox, kind: ErrorKind) {
-    counter!(RETRIES, "inbox" => inbox.label.clone(), "reason" => kind.label()).increment(1);
-}
+    pub(super) fn failed(&self, kind: ErrorKind) {
+        self.count_messages(kind.label(), 1);
+    }
 
-pub(super) fn dead_lettered(inbox: &Inbox, kind: ErrorKind) {
-    counter!(DEAD_LETTERS, "inbox" => inbox.label.clone(), "reason" => kind.label()).increment(1);
-}
+    pub(super) fn retried(&self, kind: ErrorKind) {
+        counter!(RETRIES, "inbox" => self.inbox.clone(), "reason" => kind.label()).increment(1);
+    }
 
-pub(super) fn waiting(inbox: &Inbox, consumer: &str, messages: usize, oldest: Duration) {
-    let labels = [
-        ("inbox", inbox.label.clone()),
-        ("consumer", consumer.into()),
-    ];
-    gauge!(WAITING, &labels).set(messages as f64);
-    gauge!(OLDEST, &labels).set(oldest);
+    pub(super) fn dead_lettered(&self, kind: ErrorKind) {
+        let reason = kind.label();
+        counter!(DEAD_LETTERS, "inbox" => self.inbox.clone(), "reason" => reason).increment(1);
+    }
+
+    pub(super) fn waiting(&self, consumer: &str, messages: usize, oldest: Duration) {
+        let labels = [("inbox", self.inbox.clone()), ("consumer", consumer.into())];
+        gauge!(WAITING, &labels).set(messages as f64);
+        gauge!(OLDEST, &labels).set(oldest);
+    }
+
+    fn count_messages(&self, result: &'static str, count: usize) {
+        let messages = counter!(MESSAGES, "inbox" => self.inbox.clone(), "result" => result);
+        messages.increment(count as u64);
+    }
 }

@@ -13,7 +13,9 @@
 //! Everything works on an ordinary table with a unique key, too.
 
 mod backoff;
+mod batch;
 pub mod broker;
+mod causes;
 mod error;
 mod failure;
 mod inbox;
@@ -22,7 +24,7 @@ mod kind;
 mod message;
 mod message_id;
 mod metrics;
-mod process;
+mod outcome;
 mod table;
 mod transaction;
 
@@ -30,12 +32,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use error::{BoxError, Error};
 pub use failure::Failure;
-pub use inbox::{Claim, Inbox, Isolation};
+pub use inbox::{Inbox, Isolation};
 pub use kind::{Disposition, ErrorKind};
 pub use message::Message;
 pub use message_id::{InvalidId, MessageId};
 pub use metrics::describe_metrics;
-pub use process::Outcome;
+pub use outcome::{Claim, Outcome};
 pub use sqlx;
 pub use transaction::{HandlerTransaction, commit};
 

@@ -12,12 +12,15 @@ use sqlx::{
     pool::PoolConnection, postgres::PgTransactionManager,
 };
 use sqlx_core::transaction::TransactionManager;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    time::timeout,
+};
 
 use super::{
-    BoxError, Error, ErrorKind,
-    judge::{self, Stage},
-    kind::Blame,
+    error::{BoxError, Error},
+    judge::Stage,
+    kind::{Blame, ErrorKind},
 };
 
 /// `select` fails in an aborted transaction and `commit and chain` outside of one, so neither looks
@@ -41,13 +44,15 @@ impl HandlerTransaction {
     ///
     /// # Errors
     /// Fails with the error that a consumer would see, so a test can check [`Error::kind`].
-    pub async fn run<T, E: Into<BoxError>, F: Future<Output = Result<T, E>>>(
-        pool: &PgPool,
-        handler: impl FnOnce(Self) -> F,
-    ) -> Result<T, Error> {
+    pub async fn run<T, E, F>(pool: &PgPool, handler: impl FnOnce(Self) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Into<BoxError>,
+    {
         let mut lease = Lease::begin(pool, String::new()).await?;
-        let value = lease.share().handle(handler).await?;
-        lease.commit().await.map(|()| value)
+        let value = lease.share().run_handler(handler).await?;
+        lease.commit().await?;
+        Ok(value)
     }
 }
 
@@ -67,57 +72,88 @@ impl DerefMut for HandlerTransaction {
 
 /// The connection of a [`Lease`], which is lent to one handler at a time.
 #[derive(Clone)]
-pub(super) struct Shared(Arc<Mutex<PoolConnection<Postgres>>>);
+pub(super) struct SharedConnection(Arc<Mutex<PoolConnection<Postgres>>>);
 
-impl Shared {
-    pub(super) fn lend(self) -> Result<HandlerTransaction, Error> {
-        let kept = |_| Error::new(ErrorKind::RolledBack, "the transaction was kept");
-        Ok(HandlerTransaction(self.0.try_lock_owned().map_err(kept)?))
+impl SharedConnection {
+    /// Fails if an earlier handler has kept its transaction.
+    fn lend(self) -> Result<HandlerTransaction, Error> {
+        match self.0.try_lock_owned() {
+            Ok(connection) => Ok(HandlerTransaction(connection)),
+            Err(_) => Err(Error::new(
+                ErrorKind::RolledBack,
+                "the transaction was kept",
+            )),
+        }
     }
 
-    pub(super) async fn handle<T, E: Into<BoxError>, F: Future<Output = Result<T, E>>>(
+    /// Lends the connection to a handler, and judges the handler's error.
+    pub(super) async fn run_handler<T, E, F>(
         self,
         handler: impl FnOnce(HandlerTransaction) -> F,
-    ) -> Result<T, Error> {
-        let result = handler(self.lend()?).await;
-        result.map_err(|error| Error::judged(Stage::Handler, error))
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Into<BoxError>,
+    {
+        handler(self.lend()?)
+            .await
+            .map_err(|error| Error::judged(Stage::Handler, error))
     }
 }
 
 /// A pooled connection with an open transaction, which is rolled back on drop. Each commit begins
 /// the next transaction, so a busy consumer needs no round trip for BEGIN or for the pool.
 pub(super) struct Lease {
-    connection: Shared,
+    connection: SharedConnection,
     /// The statements that start each transaction.
     settings: String,
     /// True if a statement may be running, so that a drop must wait for the rollback's answer.
     is_in_use: bool,
-    pub(super) since: Instant,
+    acquired_at: Instant,
 }
 
 impl Lease {
     pub(super) async fn begin(pool: &PgPool, settings: String) -> Result<Self, Error> {
-        let refused = |error| Error::judged(Stage::Begin, error);
+        let connection = pool
+            .acquire()
+            .await
+            .map_err(|error| Error::judged(Stage::Begin, error))?;
         let statement = AssertSqlSafe(format!("begin; {settings}")).into_sql_str();
+
+        // The lease exists before BEGIN is sent, so that it rolls back if this future is dropped.
         let mut lease = Self {
-            connection: Shared(Arc::new(Mutex::new(pool.acquire().await.map_err(refused)?))),
+            connection: SharedConnection(Arc::new(Mutex::new(connection))),
             settings,
             is_in_use: true,
-            since: Instant::now(),
+            acquired_at: Instant::now(),
         };
-        let mut connection = lease.share().lend()?;
-        let begun = PgTransactionManager::begin(&mut connection, Some(statement)).await;
-        begun.map(|()| lease).map_err(refused)
+        let mut transaction = lease.transaction()?;
+        PgTransactionManager::begin(&mut transaction, Some(statement))
+            .await
+            .map_err(|error| Error::judged(Stage::Begin, error))?;
+        Ok(lease)
     }
 
-    pub(super) fn share(&mut self) -> Shared {
+    /// How long the connection has been out of the pool.
+    pub(super) fn age(&self) -> Duration {
+        self.acquired_at.elapsed()
+    }
+
+    /// Returns a handle with which the connection can be lent to handlers.
+    pub(super) fn share(&mut self) -> SharedConnection {
         self.is_in_use = true;
         self.connection.clone()
     }
 
+    /// Borrows the connection for the library's own statements.
+    pub(super) fn transaction(&mut self) -> Result<HandlerTransaction, Error> {
+        self.share().lend()
+    }
+
     pub(super) async fn commit(&mut self) -> Result<(), Error> {
         let statement = format!("{COMMIT}; {}", self.settings);
-        send_commit(&mut *self.share().lend()?, statement).await?;
+        let mut transaction = self.transaction()?;
+        send_commit(&mut transaction, statement).await?;
         self.is_in_use = false;
         Ok(())
     }
@@ -125,15 +161,18 @@ impl Lease {
     /// Rolls back after an error. If the connection turns out to be lost, the error becomes an
     /// outage, so that it does not count against the message.
     pub(super) async fn abort(mut self, mut error: Error) -> Error {
-        if let Ok(HandlerTransaction(mut connection)) = self.share().lend() {
-            error.is_connection_lost = !roll_back(&mut connection).await;
-            self.is_in_use = false;
-            match error.kind.blame() {
-                Blame::Message if error.is_connection_lost => error.kind = ErrorKind::Unavailable,
-                // A new connection may reach a new primary, and has no stale prepared statements.
-                _ if judge::needs_new_connection(&error) => connection.close_on_drop(),
-                _ => {}
-            }
+        let Ok(HandlerTransaction(mut connection)) = self.transaction() else {
+            // The handler still has the connection. Dropping the lease rolls back after it.
+            return error;
+        };
+        error.is_connection_lost = roll_back_or_close(&mut connection).await.is_err();
+        self.is_in_use = false;
+
+        if error.is_connection_lost && error.kind.blame() == Blame::Message {
+            error.kind = ErrorKind::Unavailable;
+        }
+        if error.needs_new_connection() {
+            connection.close_on_drop();
         }
         error
     }
@@ -141,41 +180,52 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let runtime = tokio::runtime::Handle::try_current();
-        match (self.connection.0.try_lock(), runtime) {
-            (Ok(mut connection), _) if !self.is_in_use => queue_rollback(&mut connection),
-            (_, Ok(runtime)) => {
-                let connection = Arc::clone(&self.connection.0);
-                runtime.spawn(async move { roll_back(&mut *connection.lock().await).await });
-            }
-            // Without a Tokio runtime no rollback is needed: the connection is closed, not reused.
-            _ => {}
+        if !self.is_in_use
+            && let Ok(mut connection) = self.connection.0.try_lock()
+        {
+            queue_rollback(&mut connection);
+            return;
+        }
+
+        // Without a Tokio runtime no rollback is needed: the connection is closed, not reused.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let shared = Arc::clone(&self.connection.0);
+            runtime.spawn(async move {
+                let mut connection = shared.lock().await;
+                roll_back_or_close(&mut connection).await
+            });
         }
     }
 }
 
+/// Makes sqlx send ROLLBACK before the next statement, for each savepoint and the transaction.
 fn queue_rollback(connection: &mut PgConnection) {
     while connection.is_in_transaction() {
         PgTransactionManager::start_rollback(connection);
     }
 }
 
-/// Returns whether the server has confirmed the rollback. If not, the connection will be closed.
-async fn roll_back(connection: &mut PoolConnection<Postgres>) -> bool {
-    let rollback = async {
-        if !connection.is_in_transaction() {
-            // If BEGIN was cancelled midway, the server may have a transaction that sqlx missed.
-            return connection.execute("rollback").await.map(drop);
-        }
-        queue_rollback(connection);
-        connection.ping().await
+/// Fails if the server does not confirm the rollback. The connection is then closed on drop.
+async fn roll_back_or_close(connection: &mut PoolConnection<Postgres>) -> sqlx::Result<()> {
+    let result = match timeout(ROLLBACK_TIMEOUT, roll_back(connection)).await {
+        Ok(result) => result,
+        Err(elapsed) => Err(sqlx::Error::Io(elapsed.into())),
     };
-    let answer = tokio::time::timeout(ROLLBACK_TIMEOUT, rollback).await;
-    let is_confirmed = matches!(answer, Ok(Ok(())));
-    if !is_confirmed {
+    if result.is_err() {
         connection.close_on_drop();
     }
-    is_confirmed
+    result
+}
+
+async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
+    if connection.is_in_transaction() {
+        queue_rollback(connection);
+        connection.ping().await?;
+    } else {
+        // If BEGIN was cancelled midway, the server may have a transaction that sqlx missed.
+        connection.execute("rollback").await?;
+    }
+    Ok(())
 }
 
 /// Commits a transaction from `pool.begin()`, and fails if the server rolls it back instead.

@@ -1,12 +1,16 @@
 //! Checks the inbox before the consumer subscribes, so that wrong settings cost no delivery, and
 //! keeps a consumer of another name from skipping this one's messages as duplicates.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use sqlx::PgConnection;
+use sqlx::{PgConnection, PgPool};
 use tokio::time::sleep;
 
-use super::{ANSWER_TIMEOUT, Consumer, attempt::in_time, health::Problem};
+use super::{
+    health::{Health, Problem},
+    settings::Settings,
+    timeouts::{self, ANSWER_TIMEOUT},
+};
 use crate::consumer::{Error, ErrorKind, backoff::Backoff, kind::Blame};
 
 const TAKE_INBOX: &str = include_str!("../../../sql/consumer/take_inbox.sql");
@@ -19,124 +23,170 @@ const STATEMENT_TIMEOUT: &str =
 /// How often a running consumer checks the database, and renews its mark on the inbox.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Consumer {
-    /// Waits until the database is reachable, and checks the inbox's key, columns and privileges.
-    pub(super) async fn wait_for_inbox(&mut self) -> Result<(), Error> {
-        for failures in 1.. {
-            let Err(error) = self.check_inbox().await else {
-                break;
-            };
-            if error.kind != ErrorKind::Unavailable && error.kind.blame() != Blame::Nobody {
-                return Err(error);
-            }
-            self.health.pause(Problem::Database, error);
-            sleep(Backoff::DEFAULT.after(failures)).await;
-        }
-        self.health.resume(Problem::Database);
-        Ok(())
-    }
+/// The column that stores the consumer's name, if the inbox has it in a key.
+const DEFAULT_NAME_COLUMN: &str = "consumer";
 
-    async fn check_inbox(&mut self) -> Result<(), Error> {
-        let mut lease = self.begin().await?;
-        let check = async {
-            let mut transaction = lease.share().lend()?;
-            let connection = &mut *transaction;
-            let table = self.inbox.read_table(connection).await?;
-            let mut names: Vec<_> = self.columns.iter().map(|(name, _)| &**name).collect();
-            let column = self.name_column.as_deref().unwrap_or("consumer");
-            let has_column = self.name_column.is_some() || table.has_in_key(column);
-            names.extend(has_column.then_some(column));
-            let insert = table.plan(&self.inbox, names)?;
-            let is_in_key = insert.takes_in_key(connection, column, &self.name).await?;
-            self.is_alone = !is_in_key && !self.has_own_ids;
-            self.name_column = has_column.then(|| column.to_owned());
-            // Lock waits must time out first, or they would look like the fault of a slow message.
-            let query = sqlx::query_scalar::<_, i32>(STATEMENT_TIMEOUT).persistent(false);
-            let limit = match query.fetch_one(&mut *connection).await?.unsigned_abs() {
-                0 => self.timeout,
-                milliseconds => Duration::from_millis(milliseconds.into()).min(self.timeout),
-            };
-            self.inbox.lock_timeout = self.inbox.lock_timeout.min(limit / 2);
-            self.register(connection).await?;
-            self.take_inbox(connection).await?;
-            drop(transaction);
-            lease.commit().await
-        };
-        match in_time(ANSWER_TIMEOUT, check).await {
-            // This closes a read-only connection, so that the next attempt can reach a primary.
-            Err(error) => Err(lease.abort(error).await),
-            passed => passed,
+/// Waits until the database is reachable, and checks the inbox's key, columns and privileges.
+/// Completes the settings with what it finds.
+pub(super) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> Result<(), Error> {
+    let mut failures = 0;
+    while let Err(error) = check_at_start(settings).await {
+        let can_pass = error.kind == ErrorKind::Unavailable || error.kind.blame() == Blame::Nobody;
+        if !can_pass {
+            return Err(error);
+        }
+        health.report(Problem::Database, error);
+        failures += 1;
+        sleep(Backoff::DEFAULT.after(failures)).await;
+    }
+    health.resolve(Problem::Database);
+    Ok(())
+}
+
+/// Checks the database for as long as the consumer runs, so that an idle one reports an outage too.
+/// Returns the error that must end the run.
+pub(super) async fn watch_database(settings: &Settings, health: &Health) -> Error {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        match check_while_running(settings).await {
+            Ok(()) => health.resolve(Problem::Database),
+            Err(error) if error.kind == ErrorKind::Misconfigured => return error,
+            // If the pool is full, the check has only waited behind handlers that work.
+            Err(_) if is_full(&settings.pool) => health.resolve(Problem::Database),
+            Err(error) => health.report(Problem::Database, error),
         }
     }
+}
 
-    /// Checks the database for as long as the consumer runs, so that an idle one reports an outage
-    /// too. Returns the error that must end the run.
-    pub(super) async fn watch_database(&self) -> Error {
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            let check = async {
-                let mut lease = self.begin().await?;
-                in_time(ANSWER_TIMEOUT, self.take_inbox(&mut *lease.share().lend()?)).await
-            };
-            match check.await {
-                Err(error) if error.kind == ErrorKind::Misconfigured => return error,
-                // If the pool is full, the check has only waited behind handlers that work.
-                Err(error) if self.pool.size() < self.pool.options().get_max_connections() => {
-                    self.health.pause(Problem::Database, error);
-                }
-                _ => self.health.resume(Problem::Database),
-            }
+async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
+    let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
+    let check = async {
+        let mut transaction = lease.transaction()?;
+        check_columns(settings, &mut transaction).await?;
+        limit_lock_timeout(settings, &mut transaction).await?;
+        register(settings, &mut transaction).await?;
+        take_inbox(settings, &mut transaction).await?;
+        drop(transaction);
+        lease.commit().await
+    };
+
+    match timeouts::await_database(ANSWER_TIMEOUT, check).await {
+        Ok(()) => Ok(()),
+        // This closes a read-only connection, so that the next attempt can reach a primary.
+        Err(error) => Err(lease.abort(error).await),
+    }
+}
+
+async fn check_while_running(settings: &Settings) -> Result<(), Error> {
+    let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
+    let mut transaction = lease.transaction()?;
+    timeouts::await_database(ANSWER_TIMEOUT, take_inbox(settings, &mut transaction)).await
+}
+
+/// Checks that the consumer's columns fit the inbox, and finds out where its name is stored.
+async fn check_columns(
+    settings: &mut Settings,
+    connection: &mut PgConnection,
+) -> Result<(), Error> {
+    let table = settings.inbox.read_table(connection).await?;
+    let name_column = match &settings.name_column {
+        Some(column) => Some(column.clone()),
+        None if table.has_in_key(DEFAULT_NAME_COLUMN) => Some(DEFAULT_NAME_COLUMN.to_owned()),
+        None => None,
+    };
+
+    let mut columns: BTreeSet<&str> = settings
+        .columns
+        .iter()
+        .map(|(column, _)| column.as_str())
+        .collect();
+    if let Some(column) = &name_column {
+        columns.insert(column);
+    }
+    let insert = table.plan(&settings.inbox.target, columns)?;
+
+    let is_name_in_key = match &name_column {
+        Some(column) => {
+            insert
+                .takes_in_key(connection, column, &settings.name)
+                .await?
         }
-    }
+        None => false,
+    };
+    settings.is_alone = !is_name_in_key && !settings.has_own_ids;
+    settings.name_column = name_column;
+    Ok(())
+}
 
-    /// Stores the name of an inbox's only consumer, and fails if another is stored already. That
-    /// needs the schema `inboxd`, so [`Consumer::take_inbox`] checks the sessions too.
-    async fn register(&self, connection: &mut PgConnection) -> Result<(), Error> {
-        let may_register = sqlx::query_scalar::<_, bool>(MAY_REGISTER).persistent(false);
-        if !self.is_alone || !may_register.fetch_one(&mut *connection).await? {
-            return Ok(());
+/// Makes lock waits time out first, or they would look like the fault of a slow message.
+async fn limit_lock_timeout(
+    settings: &mut Settings,
+    connection: &mut PgConnection,
+) -> Result<(), Error> {
+    let milliseconds: i32 = sqlx::query_scalar(STATEMENT_TIMEOUT)
+        .persistent(false)
+        .fetch_one(connection)
+        .await?;
+
+    let mut limit = settings.timeout;
+    if milliseconds > 0 {
+        let statement_timeout = Duration::from_millis(milliseconds.unsigned_abs().into());
+        limit = limit.min(statement_timeout);
+    }
+    settings.inbox.lock_timeout = settings.inbox.lock_timeout.min(limit / 2);
+    Ok(())
+}
+
+fn is_full(pool: &PgPool) -> bool {
+    pool.size() >= pool.options().get_max_connections()
+}
+
+/// Stores the name of an inbox's only consumer, and fails if another is stored already. That needs
+/// the schema `inboxd`, so [`take_inbox`] checks the sessions too.
+async fn register(settings: &Settings, connection: &mut PgConnection) -> Result<(), Error> {
+    let may_register = sqlx::query_scalar::<_, bool>(MAY_REGISTER).persistent(false);
+    if !settings.is_alone || !may_register.fetch_one(&mut *connection).await? {
+        return Ok(());
+    }
+    let query = |sql| {
+        sqlx::query_scalar::<_, String>(sql)
+            .bind(settings.inbox.target.name.to_string())
+            .bind(&settings.name)
+            .persistent(false)
+    };
+    query(REGISTER).fetch_optional(&mut *connection).await?;
+    match query(OTHER_NAME).fetch_optional(connection).await? {
+        Some(other) => {
+            let other = format!("{other:?} (to rename it, delete its row in inboxd.consumers)");
+            Err(refusal(settings, &other))
         }
-        let (inbox, name) = (&*self.inbox.label, &self.name);
-        let query = |sql| {
-            sqlx::query_scalar::<_, String>(sql)
-                .bind(inbox)
-                .bind(name)
-                .persistent(false)
-        };
-        query(REGISTER).fetch_optional(&mut *connection).await?;
-        query(OTHER_NAME)
-            .fetch_optional(connection)
-            .await?
-            .map_or(Ok(()), |other| {
-                Err(self.refusal(format!(
-                    "{other:?} (to rename it, delete its row in inboxd.consumers)"
-                )))
-            })
+        None => Ok(()),
     }
+}
 
-    /// Fails if the inbox cannot tell consumers apart, and one of another name is connected.
-    async fn take_inbox(&self, connection: &mut PgConnection) -> Result<(), Error> {
-        if !self.is_alone {
-            return Ok(());
-        }
-        let query = sqlx::query_scalar::<_, Option<i32>>(TAKE_INBOX).persistent(false);
-        let session = query
-            .bind(&*self.inbox.label)
-            .bind(&self.name)
-            .fetch_one(connection)
-            .await?;
-        session.map_or(Ok(()), |session| {
-            Err(self.refusal(format!("in session {session}")))
-        })
+/// Fails if the inbox cannot tell consumers apart, and one of another name is connected.
+async fn take_inbox(settings: &Settings, connection: &mut PgConnection) -> Result<(), Error> {
+    if !settings.is_alone {
+        return Ok(());
     }
+    let session: Option<i32> = sqlx::query_scalar(TAKE_INBOX)
+        .persistent(false)
+        .bind(settings.inbox.target.name.to_string())
+        .bind(&settings.name)
+        .fetch_one(connection)
+        .await?;
+    match session {
+        Some(session) => Err(refusal(settings, &format!("in session {session}"))),
+        None => Ok(()),
+    }
+}
 
-    fn refusal(&self, other: String) -> Error {
-        Error::misconfigured(format!(
-            "{:?} cannot share {} with the consumer {other}, because each would skip the other's \
-             messages as duplicates. Give the service that has not used this inbox before its own \
-             inbox, or Consumer::with_own_ids. An inbox with a column `consumer` in its key serves \
-             both. If they never get the same message, give both one name",
-            self.name, self.inbox.label
-        ))
-    }
+fn refusal(settings: &Settings, other: &str) -> Error {
+    Error::misconfigured(format!(
+        "{:?} cannot share {} with the consumer {other}, because each would skip the other's \
+         messages as duplicates. Give the service that has not used this inbox before its own \
+         inbox, or Consumer::with_own_ids. An inbox with a column `consumer` in its key serves \
+         both. If they never get the same message, give both one name",
+        settings.name, settings.inbox.target.name
+    ))
 }

@@ -1,48 +1,34 @@
-//! [`Consumer`] and the builder methods that configure it.
+//! [`Consumer`]: its settings, and the beginning and end of its run.
 
-use std::{
-    fmt,
-    sync::atomic::{AtomicBool, AtomicUsize},
-    time::Duration,
-};
+use std::{fmt, time::Duration};
 
+use futures_util::TryFutureExt;
 use sqlx::PgPool;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
-use super::{Delivery, Demand, Health, IdSource, Status, queue::LONGEST_WAIT};
-use crate::consumer::{BoxError, Inbox, backoff::Backoff};
-
-type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
-type FindValue = dyn Fn(&Delivery) -> Result<Option<Vec<u8>>, BoxError> + Send + Sync;
-type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
+use super::{
+    check,
+    delivery::Delivery,
+    dispatcher::Dispatcher,
+    health::{Health, Status},
+    id_source::IdSource,
+    progress::Progress,
+    queue::LONGEST_WAIT,
+    receiver::Receiver,
+    settings::Settings,
+    source::Source,
+    timeouts::ANSWER_TIMEOUT,
+    worker::Worker,
+};
+use crate::consumer::{BoxError, Error, HandlerTransaction, Inbox, backoff::Backoff};
 
 /// Processes the messages of a broker. [The module](super) has an example and the rules.
 #[must_use = "a consumer does nothing until it runs"]
 pub struct Consumer {
-    pub(super) name: String,
-    /// The column that stores the name. The check at the start finds the default one.
-    pub(super) name_column: Option<String>,
-    pub(super) has_own_ids: bool,
-    /// True if neither the key nor the ids have the name, so no other consumer may use the inbox.
-    pub(super) is_alone: bool,
-    pub(super) inbox: Inbox,
-    pub(super) pool: PgPool,
-    pub(super) id_source: IdSource,
-    pub(super) find_key: Option<Box<FindKey>>,
-    pub(super) columns: Vec<(String, Box<FindValue>)>,
-    pub(super) span_hook: Option<Box<SpanHook>>,
-    pub(super) concurrency: usize,
-    pub(super) demand: Demand,
-    pub(super) batch_size: usize,
-    pub(super) batch_wait: Duration,
-    pub(super) attempts: u32,
-    pub(super) backoff: Backoff,
-    pub(super) timeout: Duration,
-    pub(super) patience: Duration,
-    pub(super) shutdown_timeout: Duration,
-    pub(super) health: Health,
-    pub(super) processed: AtomicUsize,
-    pub(super) has_met_new_message: AtomicBool,
+    settings: Settings,
+    health: Health,
 }
 
 impl Consumer {
@@ -59,34 +45,14 @@ impl Consumer {
     /// refused only while the first is connected, and at other times skips the first's messages.**
     pub fn new(name: impl Into<String>, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
-            name: name.into(),
-            name_column: None,
-            has_own_ids: false,
-            is_alone: true,
-            concurrency: (pool.options().get_max_connections() as usize / 2).clamp(1, 10),
-            inbox,
-            pool,
-            id_source,
-            find_key: None,
-            columns: Vec::new(),
-            span_hook: None,
-            demand: Demand::default(),
-            batch_size: 1,
-            batch_wait: Duration::ZERO,
-            attempts: 8,
-            backoff: Backoff::DEFAULT,
-            timeout: Duration::from_secs(300),
-            patience: Duration::from_secs(600),
-            shutdown_timeout: Duration::from_secs(20),
+            settings: Settings::new(name.into(), inbox, pool, id_source),
             health: Health::default(),
-            processed: AtomicUsize::new(0),
-            has_met_new_message: AtomicBool::new(false),
         }
     }
 
     /// Stores the consumer's name in this column of the inbox's key, in place of `consumer`.
     pub fn with_name_column(mut self, column: impl Into<String>) -> Self {
-        self.name_column = Some(column.into());
+        self.settings.name_column = Some(column.into());
         self
     }
 
@@ -94,7 +60,7 @@ impl Consumer {
     /// id and the consumer's name. Of the services that share an inbox whose key is the id alone,
     /// all but one need this. Messages that were stored without it count as new.
     pub fn with_own_ids(mut self) -> Self {
-        self.has_own_ids = true;
+        self.settings.has_own_ids = true;
         self
     }
 
@@ -114,8 +80,8 @@ impl Consumer {
         mut self,
         key: impl Fn(&Delivery) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
-        self.find_key = Some(Box::new(key));
-        self.demand.is_ordered = true;
+        self.settings.find_key = Some(Box::new(key));
+        self.settings.demand.is_ordered = true;
         self
     }
 
@@ -135,7 +101,7 @@ impl Consumer {
         value: impl Fn(&Delivery) -> Result<Option<V>, BoxError> + Send + Sync + 'static,
     ) -> Self {
         let find = move |delivery: &Delivery| Ok(value(delivery)?.map(Into::into));
-        self.columns.push((column.into(), Box::new(find)));
+        self.settings.columns.push((column.into(), Box::new(find)));
         self
     }
 
@@ -148,16 +114,16 @@ impl Consumer {
     /// Batches that update the same rows can deadlock, which costs time. To avoid that, pass the
     /// key of those rows to [`Consumer::ordered_by`], or use a concurrency of 1.
     pub fn with_batches(mut self, size: usize, wait: Duration) -> Self {
-        self.batch_size = size.clamp(1, Inbox::MAX_BATCH);
-        self.batch_wait = wait.min(LONGEST_WAIT);
+        self.settings.batch_size = size.clamp(1, Inbox::MAX_BATCH);
+        self.settings.batch_wait = wait.min(LONGEST_WAIT);
         self
     }
 
     /// Sets how many transactions run at once, up to the size of the pool. The default is half of
     /// the pool and at most 10, which leaves a second connection for each handler.
     pub fn with_concurrency(mut self, concurrency: usize) -> Self {
-        let connections = self.pool.options().get_max_connections() as usize;
-        self.concurrency = concurrency.min(connections).max(1);
+        let connections = self.settings.pool.options().get_max_connections() as usize;
+        self.settings.concurrency = concurrency.min(connections).max(1);
         self
     }
 
@@ -166,14 +132,14 @@ impl Consumer {
     /// Messages that wait for a retry count too, as do those queued behind them. If they reach the
     /// limit, all keys wait. Lower the limit if several processes share slow work.
     pub fn with_prefetch(mut self, messages: usize) -> Self {
-        self.demand.prefetch = messages.max(1);
+        self.settings.demand.prefetch = messages.max(1);
         self
     }
 
     /// Limits the prefetch by the size of the payloads too. The default is 64 MiB. The broker's
     /// client can buffer about as much again.
     pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
-        self.demand.prefetch_bytes = bytes.max(1);
+        self.settings.demand.prefetch_bytes = bytes.max(1);
         self
     }
 
@@ -183,7 +149,7 @@ impl Consumer {
     /// A message may itself crash its database session. If it loses its connection 8 times in a row
     /// while the database answers other connections, further losses count as failures.
     pub fn with_attempts(mut self, attempts: u32) -> Self {
-        self.attempts = attempts.max(1);
+        self.settings.retry.attempts = attempts.max(1);
         self
     }
 
@@ -192,14 +158,14 @@ impl Consumer {
     /// is 10 minutes, because RabbitMQ takes a message back after 30, which starts the count again.
     /// Outages that stop all messages, lock waits and deadlocks never count.
     pub fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+        self.settings.retry.patience = patience;
         self
     }
 
     /// Sets the pause before a retry. It doubles from `first` up to `longest`, and is shortened at
     /// random by up to half. The default is 200 ms to 10 seconds.
     pub fn with_backoff(mut self, first: Duration, longest: Duration) -> Self {
-        self.backoff = Backoff { first, longest };
+        self.settings.retry.backoff = Backoff { first, longest };
         self
     }
 
@@ -208,14 +174,14 @@ impl Consumer {
     /// If a statement is still running 5 seconds after the limit, the connection is closed. That
     /// counts as a [lost connection](Consumer::with_attempts), not as a failure of the handler.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.settings.timeout = timeout;
         self
     }
 
     /// Sets how long transactions may take to finish at shutdown. The default is 20 seconds,
     /// because Kubernetes kills a pod after 30.
     pub fn with_shutdown_timeout(mut self, timeout: Duration) -> Self {
-        self.shutdown_timeout = timeout;
+        self.settings.shutdown_timeout = timeout;
         self
     }
 
@@ -236,7 +202,7 @@ impl Consumer {
         mut self,
         hook: impl Fn(&Span, &Delivery) + Send + Sync + 'static,
     ) -> Self {
-        self.span_hook = Some(Box::new(hook));
+        self.settings.span_hook = Some(Box::new(hook));
         self
     }
 
@@ -244,6 +210,84 @@ impl Consumer {
     #[must_use]
     pub fn health(&self) -> Health {
         self.health.clone()
+    }
+
+    /// Processes messages until `shutdown` completes or the source ends. Transactions in progress
+    /// then have time to finish, and all other messages are handed back to the broker.
+    ///
+    /// The handler is an `async fn` or a closure. It is cloned for each message, so it should
+    /// borrow shared state or own an `Arc` of it. Its error is any error type or `anyhow::Error`. A
+    /// closure that uses `?` must name that type, as `anyhow::Ok(())` or `Ok::<_, MyError>(())` do.
+    ///
+    /// All handlers share the task that awaits this method, so they must not block.
+    ///
+    /// # Errors
+    /// Fails if retrying cannot help: a password is wrong, the queue or dead-letter queue does not
+    /// exist, the columns do not match the inbox, the inbox is missing at startup or belongs to
+    /// another consumer, or the broker's client cannot parse a message.
+    pub async fn run<S, F, E>(
+        mut self,
+        mut source: S,
+        shutdown: impl Future,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<(), Error>
+    where
+        S: Source,
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
+    {
+        let handler = move |transaction, delivery| handler(transaction, delivery).err_into();
+        let stopping = CancellationToken::new();
+        let shutdown_timeout = self.settings.shutdown_timeout;
+        let shutdown_is_overdue = async {
+            shutdown.await;
+            stopping.cancel();
+            sleep(shutdown_timeout).await;
+            tracing::warn!("the shutdown took too long; transactions in progress are rolled back");
+        };
+
+        let result = tokio::select! {
+            result = self.consume(&mut source, &stopping, handler) => result,
+            () = shutdown_is_overdue => Ok(()),
+        };
+
+        if timeout(ANSWER_TIMEOUT, source.close()).await.is_err() {
+            tracing::warn!("timed out while disconnecting from the broker");
+        }
+        result
+    }
+
+    /// Checks the inbox, and then processes messages until `stopping` is cancelled.
+    async fn consume<S, F>(
+        &mut self,
+        source: &mut S,
+        stopping: &CancellationToken,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<(), Error>
+    where
+        S: Source,
+        F: Future<Output = Result<(), BoxError>>,
+    {
+        let check = check::wait_for_inbox(&mut self.settings, &self.health);
+        match stopping.run_until_cancelled(check).await {
+            Some(result) => result?,
+            None => return Ok(()),
+        }
+
+        let progress = Progress::default();
+        let receiver = Receiver::new(source, self.settings.demand, &self.health, &progress);
+        let worker = Worker {
+            settings: &self.settings,
+            health: &self.health,
+            progress: &progress,
+            stopping,
+            system: S::SYSTEM,
+            has_met_new_message: Default::default(),
+        };
+        tokio::select! {
+            result = Dispatcher::new(&worker).run(receiver.into_stream(), handler) => result,
+            error = check::watch_database(&self.settings, &self.health) => Err(error),
+        }
     }
 }
 
@@ -256,7 +300,7 @@ impl Drop for Consumer {
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer")
-            .field("name", &self.name)
+            .field("name", &self.settings.name)
             .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::lock;
+use crate::consumer::lock;
 
 /// A problem must last this long to change the status, so that a readiness probe does not flap.
 pub(super) const GRACE: Duration = Duration::from_secs(2);
@@ -32,9 +32,17 @@ pub struct Health(Arc<Mutex<State>>);
 struct State {
     /// The status when there is no problem.
     phase: Status,
-    problems: BTreeMap<Problem, (Instant, String)>,
+    problems: BTreeMap<Problem, Report>,
+    /// The status at the last update. Only a change is logged.
     logged: Status,
-    waiting: (usize, Duration),
+    waiting_messages: usize,
+    oldest_waiting: Duration,
+}
+
+#[derive(Debug)]
+struct Report {
+    since: Instant,
+    reason: String,
 }
 
 /// The status of a consumer.
@@ -66,10 +74,16 @@ pub(super) enum Problem {
 
 impl State {
     fn status(&self) -> Status {
-        let mut problems = self.problems.values();
-        match problems.find(|(since, _)| since.elapsed() >= GRACE) {
-            Some((_, reason)) if self.phase != Status::Stopped => Status::Paused(reason.clone()),
-            _ => self.phase.clone(),
+        if self.phase == Status::Stopped {
+            return Status::Stopped;
+        }
+        let lasting = self
+            .problems
+            .values()
+            .find(|report| report.since.elapsed() >= GRACE);
+        match lasting {
+            Some(report) => Status::Paused(report.reason.clone()),
+            None => self.phase.clone(),
         }
     }
 }
@@ -85,39 +99,54 @@ impl Health {
     /// has waited. Both are [metrics](crate::consumer::describe_metrics) too.
     #[must_use]
     pub fn waiting(&self) -> (usize, Duration) {
-        lock(&self.0).waiting
+        let state = lock(&self.0);
+        (state.waiting_messages, state.oldest_waiting)
     }
 
-    pub(super) fn set_waiting(&self, waiting: (usize, Duration)) {
-        self.update(|state| state.waiting = waiting);
+    pub(super) fn set_waiting(&self, messages: usize, oldest: Duration) {
+        self.update(|state| {
+            state.waiting_messages = messages;
+            state.oldest_waiting = oldest;
+        });
     }
 
     pub(super) fn set_phase(&self, phase: Status) {
         self.update(|state| state.phase = phase);
     }
 
-    pub(super) fn pause(&self, problem: Problem, reason: impl fmt::Display) {
-        let (now, reason) = (Instant::now(), reason.to_string());
+    /// Records a problem. If it is known already, only its reason changes.
+    pub(super) fn report(&self, problem: Problem, reason: impl fmt::Display) {
+        let reason = reason.to_string();
         self.update(|state| {
-            let since = state.problems.get(&problem).map_or(now, |old| old.0);
-            state.problems.insert(problem, (since, reason));
+            let since = match state.problems.get(&problem) {
+                Some(known) => known.since,
+                None => Instant::now(),
+            };
+            state.problems.insert(problem, Report { since, reason });
         });
     }
 
-    pub(super) fn resume(&self, problem: Problem) {
-        self.update(|state| drop(state.problems.remove(&problem)));
+    pub(super) fn resolve(&self, problem: Problem) {
+        self.update(|state| {
+            state.problems.remove(&problem);
+        });
     }
 
+    /// Changes the state, and logs it if the consumer has paused or begun to work.
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = lock(&self.0);
         change(&mut state);
         let status = state.status();
         let before = std::mem::replace(&mut state.logged, status.clone());
         drop(state);
-        match (before, status) {
-            (Status::Paused(_), Status::Paused(_)) | (Status::Working, Status::Working) => {}
-            (_, Status::Paused(reason)) => tracing::warn!(reason, "the consumer is paused"),
-            (_, Status::Working) => tracing::info!("the consumer is working"),
+
+        match status {
+            Status::Paused(reason) if !matches!(before, Status::Paused(_)) => {
+                tracing::warn!(reason, "the consumer is paused");
+            }
+            Status::Working if before != Status::Working => {
+                tracing::info!("the consumer is working");
+            }
             _ => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use super::Delivery;
+use super::delivery::Delivery;
 use crate::consumer::MessageId;
 
 type Find = dyn Fn(&Delivery) -> Option<MessageId> + Send + Sync;

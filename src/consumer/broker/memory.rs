@@ -5,7 +5,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
+use super::{
+    delivery::Delivery,
+    source::{Demand, Receipt, Source, SourceError},
+};
+use crate::consumer::{BoxError, lock};
 
 /// An in-memory source for testing handlers. The consumer stops when all deliveries are processed
 /// or dead-lettered. Clones of the source share the deliveries and the results.
@@ -53,11 +57,11 @@ pub struct MemoryReceipt(Arc<Mutex<State>>);
 impl MemorySource {
     /// Creates a source that delivers each of these messages once, in order.
     pub fn new(deliveries: impl IntoIterator<Item = Delivery>) -> Self {
-        let waiting = deliveries.into_iter().collect();
-        Self(Arc::new(Mutex::new(State {
-            waiting,
+        let state = State {
+            waiting: deliveries.into_iter().collect(),
             ..State::default()
-        })))
+        };
+        Self(Arc::new(Mutex::new(state)))
     }
 
     /// The number of deliveries that were processed, were duplicates, or were dead-lettered.

@@ -67,11 +67,12 @@
 //! [`Failure::reject`]: super::Failure::reject
 //! [`Failure::retry_after`]: super::Failure::retry_after
 
-mod attempt;
+mod admission;
 mod check;
 mod consumer;
 mod dead_letter;
 mod delivery;
+mod dispatcher;
 mod health;
 mod id_source;
 #[cfg(feature = "kafka")]
@@ -79,14 +80,18 @@ mod kafka;
 mod memory;
 #[cfg(feature = "nats")]
 mod nats;
+mod panics;
+mod progress;
 mod queue;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
+mod receiver;
 mod retry;
-mod run;
+mod settings;
 mod source;
-
-use std::time::Duration;
+mod span;
+mod timeouts;
+mod worker;
 
 #[cfg(feature = "nats")]
 pub use async_nats;
@@ -107,10 +112,3 @@ pub use rabbitmq::RabbitSource;
 #[cfg(feature = "kafka")]
 pub use rdkafka;
 pub use source::{Demand, Receipt, Source, SourceError};
-
-use super::{BoxError, lock};
-
-/// The timeout for short requests to the broker or the database, such as an ack or a BEGIN.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);

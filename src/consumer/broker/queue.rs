@@ -3,14 +3,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
-    mem::take,
+    mem,
     sync::Arc,
     time::Duration,
 };
 
 use tokio::time::Instant;
 
-use super::{Delivery, Receipt, retry::History};
+use super::{delivery::Delivery, retry::History, source::Receipt};
 use crate::consumer::{Error, Message};
 
 /// Pauses are capped at one year, so that adding one to the current time cannot overflow.
@@ -21,6 +21,15 @@ enum Lane {
     Key(Arc<[u8]>),
     /// A message without an ordering key gets its own lane, so it never waits for another message.
     Own(u64),
+}
+
+/// A message that is about to enter the queue.
+pub(super) struct Arrival<R> {
+    pub(super) delivery: Delivery,
+    pub(super) receipt: R,
+    pub(super) ordering_key: Option<Vec<u8>>,
+    /// The row to insert into the inbox, or the error for which the message must be dead-lettered.
+    pub(super) message: Result<Message, Error>,
 }
 
 /// A message that was received but is not yet processed or dead-lettered.
@@ -35,6 +44,7 @@ pub(super) struct Held<R> {
     /// When the message may be processed: its arrival time, or the end of its pause before a retry.
     due: Instant,
     lane: Lane,
+    /// The place of the message in the order of arrival.
     number: u64,
 }
 
@@ -46,19 +56,30 @@ impl<R> Held<R> {
     pub(super) fn delay(&mut self, pause: Duration) {
         self.due = Instant::now() + pause.min(LONGEST_WAIT);
     }
+
+    pub(super) fn is_revoked(&self) -> bool
+    where
+        R: Receipt,
+    {
+        self.receipt.is_revoked()
+    }
 }
 
+/// Each lane is either ready, asleep, or blocked by a batch that is being processed.
 pub(super) struct Queue<R> {
     lanes: HashMap<Lane, VecDeque<Held<R>>>,
+    /// The lanes whose first message is due, in the order in which they are served.
     ready: VecDeque<Lane>,
+    /// The lanes whose first message waits for a retry, with the time of that retry.
     asleep: BTreeSet<(Instant, Lane)>,
     batch_size: usize,
     /// The number of messages in the lanes, without those that are being processed.
     waiting: usize,
     /// The arrival time of each message by its number, including those that are being processed.
     arrivals: BTreeMap<u64, Instant>,
-    pub(super) bytes: usize,
-    pub(super) last_arrival: Instant,
+    /// The size of all payloads, including those that are being processed.
+    bytes: usize,
+    last_arrival: Instant,
     received: u64,
 }
 
@@ -77,111 +98,110 @@ impl<R: Receipt> Queue<R> {
         }
     }
 
+    /// The number of messages, including those that are being processed.
     pub(super) fn len(&self) -> usize {
         self.arrivals.len()
     }
 
-    pub(super) fn age_of_oldest(&self) -> Duration {
-        self.arrivals
-            .values()
-            .next()
-            .map_or(Duration::ZERO, Instant::elapsed)
+    pub(super) fn is_empty(&self) -> bool {
+        self.arrivals.is_empty()
     }
 
-    pub(super) fn push(
-        &mut self,
-        key: Option<Vec<u8>>,
-        delivery: Delivery,
-        receipt: R,
-        message: Result<Message, Error>,
-    ) {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn age_of_oldest(&self) -> Duration {
+        match self.arrivals.first_key_value() {
+            Some((_, arrived_at)) => arrived_at.elapsed(),
+            None => Duration::ZERO,
+        }
+    }
+
+    pub(super) fn time_since_last_arrival(&self) -> Duration {
+        self.last_arrival.elapsed()
+    }
+
+    pub(super) fn push(&mut self, arrival: Arrival<R>) {
+        let now = Instant::now();
         self.received += 1;
         self.waiting += 1;
-        self.bytes += delivery.payload.len();
-        self.last_arrival = Instant::now();
-        self.arrivals.insert(self.received, self.last_arrival);
-        let lane = key.map_or(Lane::Own(self.received), |key| Lane::Key(key.into()));
-        let messages = self.lanes.entry(lane.clone()).or_insert_with(|| {
-            self.ready.push_back(lane.clone());
-            VecDeque::with_capacity(1)
-        });
-        messages.push_back(Held {
-            max_batch: if message.is_ok() { self.batch_size } else { 1 },
-            delivery,
-            receipt,
-            message,
+        self.bytes += arrival.delivery.payload.len();
+        self.last_arrival = now;
+        self.arrivals.insert(self.received, now);
+
+        let lane = match arrival.ordering_key {
+            Some(key) => Lane::Key(key.into()),
+            None => Lane::Own(self.received),
+        };
+        // A message that must be dead-lettered joins no batch.
+        let max_batch = match arrival.message {
+            Ok(_) => self.batch_size,
+            Err(_) => 1,
+        };
+        let held = Held {
+            delivery: arrival.delivery,
+            receipt: arrival.receipt,
+            message: arrival.message,
+            max_batch,
             history: History::default(),
-            due: self.last_arrival,
-            lane,
+            due: now,
+            lane: lane.clone(),
             number: self.received,
-        });
+        };
+
+        if let Some(messages) = self.lanes.get_mut(&lane) {
+            messages.push_back(held);
+        } else {
+            self.lanes.insert(lane.clone(), VecDeque::from([held]));
+            self.ready.push_back(lane);
+        }
     }
 
     /// Returns when the next batch can be ready, because a retry is due or `batch_wait` is over.
     pub(super) fn next_deadline(&self, batch_wait: Duration) -> Option<Instant> {
-        let waking = self.asleep.first().map(|(due, _)| *due);
-        waking
-            .into_iter()
-            .chain(self.batch_deadline(batch_wait))
-            .min()
-    }
-
-    fn batch_deadline(&self, batch_wait: Duration) -> Option<Instant> {
-        let first = self.lanes.get(self.ready.front()?)?.front()?;
-        let is_complete = self.waiting >= first.max_batch || first.max_batch < self.batch_size;
-        match is_complete {
-            true => Some(first.due),
-            false => Some(first.due + batch_wait),
-        }
+        let next_retry = self.asleep.first().map(|(due, _)| *due);
+        let next_batch = self.batch_deadline(batch_wait);
+        [next_retry, next_batch].into_iter().flatten().min()
     }
 
     /// Returns the next batch, if it is full or has waited long enough. Later messages with the
     /// same keys are blocked until [`Queue::release`] or [`Queue::put_back`].
     pub(super) fn take(&mut self, batch_wait: Duration) -> Option<Vec<Held<R>>> {
         let now = Instant::now();
-        while self.asleep.first().is_some_and(|(due, _)| *due <= now) {
-            self.ready
-                .extend(self.asleep.pop_first().map(|(_, lane)| lane));
+        self.wake_due_lanes(now);
+        if self.batch_deadline(batch_wait)? > now {
+            return None;
         }
-        self.batch_deadline(batch_wait).filter(|due| *due <= now)?;
-        let (mut batch, mut limit) = (Vec::new(), self.batch_size);
-        while let Some(messages) = self.ready.front().and_then(|lane| self.lanes.get_mut(lane)) {
-            let before = batch.len();
-            while let Some(held) = messages
-                .pop_front_if(|held| held.due <= now && batch.len() < limit.min(held.max_batch))
-            {
-                limit = limit.min(held.max_batch);
-                batch.push(held);
-            }
-            if batch.len() == before {
-                break;
-            }
-            self.ready.pop_front();
-        }
+        let batch = self.fill_batch(self.batch_size, now);
         self.waiting -= batch.len();
         Some(batch)
     }
 
     /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
     pub(super) fn release(&mut self, batch: &[Held<R>]) {
-        batch.iter().for_each(|held| self.forget(held));
-        lanes_of(batch)
-            .into_iter()
-            .for_each(|lane| self.schedule(lane));
+        for held in batch {
+            self.forget(held);
+        }
+        for lane in lanes_of(batch) {
+            self.schedule(lane);
+        }
     }
 
     /// Returns a failed batch to the queue, ahead of later messages with the same ordering keys.
     pub(super) fn put_back(&mut self, batch: Vec<Held<R>>) {
-        self.waiting += batch.len();
         let lanes = lanes_of(&batch);
-        let has_revoked = batch.iter().any(|held| held.receipt.is_revoked());
+        let has_revoked = batch.iter().any(Held::is_revoked);
+
+        self.waiting += batch.len();
         for held in batch.into_iter().rev() {
-            self.lanes
-                .entry(held.lane.clone())
-                .or_default()
-                .push_front(held);
+            let messages = self.lanes.entry(held.lane.clone()).or_default();
+            messages.push_front(held);
         }
-        lanes.into_iter().for_each(|lane| self.schedule(lane));
+        for lane in lanes {
+            self.schedule(lane);
+        }
+
         if has_revoked {
             self.drop_revoked();
         }
@@ -191,21 +211,63 @@ impl<R: Receipt> Queue<R> {
     pub(super) fn drop_revoked(&mut self) {
         let mut revoked = Vec::new();
         for messages in self.lanes.values_mut() {
-            if messages.iter().any(|held| held.receipt.is_revoked()) {
-                let gone: VecDeque<_>;
-                (gone, *messages) = messages
-                    .drain(..)
-                    .partition(|held| held.receipt.is_revoked());
+            if messages.iter().any(Held::is_revoked) {
+                let (gone, kept): (VecDeque<_>, _) = messages.drain(..).partition(Held::is_revoked);
+                *messages = kept;
                 revoked.extend(gone);
             }
         }
-        if !revoked.is_empty() {
-            self.waiting -= revoked.len();
-            revoked.iter().for_each(|held| self.forget(held));
-            let asleep = take(&mut self.asleep).into_iter().map(|(_, lane)| lane);
-            let lanes = take(&mut self.ready).into_iter().chain(asleep);
-            lanes.for_each(|lane| self.schedule(lane));
+        if revoked.is_empty() {
+            return;
         }
+
+        self.waiting -= revoked.len();
+        for held in &revoked {
+            self.forget(held);
+        }
+        self.schedule_again();
+    }
+
+    /// When the batch that begins with the first ready lane may start.
+    fn batch_deadline(&self, batch_wait: Duration) -> Option<Instant> {
+        let lane = self.ready.front()?;
+        let first = self.lanes.get(lane)?.front()?;
+        let is_full = self.waiting >= first.max_batch;
+        let is_retry = first.max_batch < self.batch_size;
+        if is_full || is_retry {
+            Some(first.due)
+        } else {
+            Some(first.due + batch_wait)
+        }
+    }
+
+    fn wake_due_lanes(&mut self, now: Instant) {
+        while self.asleep.first().is_some_and(|(due, _)| *due <= now)
+            && let Some((_, lane)) = self.asleep.pop_first()
+        {
+            self.ready.push_back(lane);
+        }
+    }
+
+    /// Takes messages from the ready lanes in turn, until the next one does not fit in the batch.
+    fn fill_batch(&mut self, mut limit: usize, now: Instant) -> Vec<Held<R>> {
+        let mut batch = Vec::new();
+        while let Some(lane) = self.ready.front()
+            && let Some(messages) = self.lanes.get_mut(lane)
+        {
+            let length_before = batch.len();
+            while let Some(held) = messages
+                .pop_front_if(|held| held.due <= now && batch.len() < limit.min(held.max_batch))
+            {
+                limit = limit.min(held.max_batch);
+                batch.push(held);
+            }
+            if batch.len() == length_before {
+                break;
+            }
+            self.ready.pop_front();
+        }
+        batch
     }
 
     fn forget(&mut self, held: &Held<R>) {
@@ -213,16 +275,35 @@ impl<R: Receipt> Queue<R> {
         self.bytes -= held.delivery.payload.len();
     }
 
+    /// Makes a lane ready or lets it sleep, as its first message requires. Removes an empty lane.
     fn schedule(&mut self, lane: Lane) {
-        match self.lanes.get(&lane).and_then(VecDeque::front) {
-            Some(held) if held.due <= Instant::now() => self.ready.push_back(lane),
-            Some(held) => drop(self.asleep.insert((held.due, lane))),
-            None => drop(self.lanes.remove(&lane)),
+        let Some(first) = self.lanes.get(&lane).and_then(VecDeque::front) else {
+            self.lanes.remove(&lane);
+            return;
+        };
+        if first.due <= Instant::now() {
+            self.ready.push_back(lane);
+        } else {
+            self.asleep.insert((first.due, lane));
+        }
+    }
+
+    /// Schedules every lane that is not blocked, because its first message may have changed.
+    fn schedule_again(&mut self) {
+        let ready = mem::take(&mut self.ready);
+        let asleep = mem::take(&mut self.asleep);
+        for lane in ready {
+            self.schedule(lane);
+        }
+        for (_, lane) in asleep {
+            self.schedule(lane);
         }
     }
 }
 
+/// The lanes of a batch, each once. The messages of one lane are next to each other.
 fn lanes_of<R>(batch: &[Held<R>]) -> Vec<Lane> {
-    let runs = batch.chunk_by(|a, b| a.lane == b.lane);
-    runs.map(|run| run[0].lane.clone()).collect()
+    let mut lanes: Vec<Lane> = batch.iter().map(|held| held.lane.clone()).collect();
+    lanes.dedup();
+    lanes
 }

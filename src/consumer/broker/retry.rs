@@ -1,23 +1,66 @@
-//! After a failure, chooses a smaller batch, a pause or a dead letter. Outages never dead-letter.
+//! Decides what becomes of a message whose attempt has failed. Outages never dead-letter it.
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use super::{Consumer, health::Problem, queue::Held};
-use crate::consumer::{Error, ErrorKind, kind::Blame, metrics, process::split};
+use crate::consumer::{Error, ErrorKind, backoff::Backoff, kind::Blame};
 
 /// A message may lose its database connection this many times in a row without using up attempts.
 /// More losses suggest that its handler crashes the session, which must not repeat for ever.
 const FREE_DISCONNECTS: u32 = 8;
 
+/// The user's limits for retries.
+pub(super) struct RetryPolicy {
+    pub(super) attempts: u32,
+    pub(super) backoff: Backoff,
+    pub(super) patience: Duration,
+}
+
+/// What becomes of a message after a failure.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    RetryAfter(Duration),
+    DeadLetter,
+}
+
+impl Default for RetryPolicy {
+    fn default() -> Self {
+        Self {
+            attempts: 8,
+            backoff: Backoff::DEFAULT,
+            patience: Duration::from_secs(600),
+        }
+    }
+}
+
+impl RetryPolicy {
+    /// Decides about a message whose history already includes this error:
+    ///
+    /// 1. A rejected message is dead-lettered.
+    /// 2. So is a message that has used up its attempts.
+    /// 3. So is a message that has been blocked for too long while others passed.
+    /// 4. A postponed message waits as long as the handler has requested.
+    /// 5. In every other case the message is retried after the backoff.
+    pub(super) fn decide(&self, history: &History, error: &Error) -> Decision {
+        if error.kind == ErrorKind::Rejected
+            || history.used_attempts >= self.attempts
+            || history.blocked_alone > self.patience
+        {
+            return Decision::DeadLetter;
+        }
+        match error.retry_after() {
+            Some(pause) => Decision::RetryAfter(pause),
+            None => Decision::RetryAfter(self.backoff.after(history.retries)),
+        }
+    }
+}
+
+/// The failures of one message since the broker delivered it.
 #[derive(Default)]
 pub(super) struct History {
     /// The number of retries for any reason, including outages. It determines the backoff.
     pub(super) retries: u32,
     /// The number of failures that count towards dead-lettering the message. Outages do not.
-    failures: u32,
+    pub(super) used_attempts: u32,
     /// The number of consecutive attempts at this message that lost their database connection.
     disconnects: u32,
     /// The sum of the times between two blocked attempts in which other messages were processed.
@@ -33,96 +76,40 @@ struct LastFailure {
     processed: usize,
 }
 
-impl Consumer {
-    /// Decides how the messages of a failed transaction are retried:
-    ///
-    /// 1. A failed batch is [`split`], and uses up no attempts.
-    /// 2. A rejected message is dead-lettered.
-    /// 3. A postponed message waits as long as the handler has requested.
-    /// 4. A failure caused by the message uses up an attempt. After the last, it is dead-lettered.
-    /// 5. A message that has been blocked for too long while others passed is dead-lettered.
-    /// 6. In every other case the message is retried after the backoff.
-    pub(super) fn plan_retry<R>(
-        &self,
-        batch: &mut [Held<R>],
-        error: Error,
-        culprit: Option<usize>,
-    ) {
-        // A retry that is still blocked is no news, and says nothing about other messages.
-        let is_news = batch[0]
-            .history
-            .last_failure
-            .is_none_or(|last| last.kind != error.kind);
-        match error.kind.blame() {
-            Blame::Outage => self.health.pause(Problem::Processing, &error),
-            // A lock timeout may mean that a migration has locked a whole table.
-            blame if blame == Blame::Unclear || error.kind == ErrorKind::Locked => {
-                if is_news {
-                    self.health.pause(Problem::Processing, &error);
-                }
-            }
-            _ => self.health.resume(Problem::Processing),
+impl History {
+    /// Records a failure. `processed` is the number of messages that the consumer has processed.
+    pub(super) fn record(&mut self, error: &Error, processed: usize) {
+        self.retries += 1;
+
+        // A lock wait keeps the count: the lost connection's session may still hold the lock.
+        if error.is_connection_lost {
+            self.disconnects += 1;
+        } else if error.kind != ErrorKind::Locked {
+            self.disconnects = 0;
         }
-        if let [held] = batch {
-            return self.plan_for_one(held, error);
+
+        let now = Instant::now();
+        if let Some(last) = self.last_failure
+            && error.kind.blame() == Blame::Unclear
+            && error.kind == last.kind
+            && processed != last.processed
+        {
+            self.blocked_alone += now - last.at;
         }
-        tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
-        for part in split(batch.len(), culprit) {
-            let size = part.len();
-            batch[part]
-                .iter_mut()
-                .for_each(|held| held.max_batch = size);
-        }
-        if let Some(culprit) = culprit.filter(|_| error.kind == ErrorKind::Postponed) {
-            self.plan_for_one(&mut batch[culprit], error);
-        }
+        self.last_failure = Some(LastFailure {
+            kind: error.kind,
+            at: now,
+            processed,
+        });
     }
 
-    fn plan_for_one<R>(&self, held: &mut Held<R>, error: Error) {
-        let history = &mut held.history;
-        let kind = error.kind();
-        metrics::failed(&self.inbox, kind);
-        held.max_batch = 1;
-        history.retries += 1;
-        history.disconnects = match kind {
-            _ if error.is_connection_lost => history.disconnects + 1,
-            // Keep the count: the lost connection's session may still hold this message's lock.
-            ErrorKind::Locked => history.disconnects,
-            _ => 0,
-        };
-        let (at, processed) = (Instant::now(), self.processed.load(Ordering::Relaxed));
-        let failure = LastFailure {
-            kind,
-            at,
-            processed,
-        };
-        if let Some(last) = history.last_failure.replace(failure)
-            && kind.blame() == Blame::Unclear
-            && last.kind == kind
-            && last.processed != processed
-        {
-            history.blocked_alone += at - last.at;
-        }
-        let counts = kind.blame() == Blame::Message
-            || error.is_connection_lost && history.disconnects > FREE_DISCONNECTS;
-        history.failures += u32::from(counts);
-        if kind == ErrorKind::Rejected
-            || history.failures >= self.attempts
-            || history.blocked_alone > self.patience
-        {
-            held.message = Err(error);
-            return;
-        }
-        let pause = error
-            .retry_after()
-            .unwrap_or(self.backoff.after(history.retries));
-        held.delay(pause);
-        metrics::retried(&self.inbox, kind);
-        if counts {
-            tracing::warn!(%error, "a message has failed and is tried again later");
-        } else {
-            tracing::debug!(%error, "a message will be retried without using up an attempt");
-        }
-        held.delivery.attempt += u32::from(counts || kind == ErrorKind::Postponed);
+    /// Whether this error, which has been recorded, points to the message or its handler.
+    pub(super) fn is_to_blame_for(&self, error: &Error) -> bool {
+        let crashes_its_session = error.is_connection_lost && self.disconnects > FREE_DISCONNECTS;
+        error.kind.blame() == Blame::Message || crashes_its_session
+    }
+
+    pub(super) fn last_kind(&self) -> Option<ErrorKind> {
+        self.last_failure.map(|last| last.kind)
     }
 }

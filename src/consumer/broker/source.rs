@@ -1,6 +1,7 @@
 //! The interface between the consumer and a broker.
 
-use super::{BoxError, Delivery};
+use super::delivery::Delivery;
+use crate::consumer::BoxError;
 
 /// A connection to a broker that delivers messages. Implement it to support another broker.
 pub trait Source: Send {
@@ -39,7 +40,7 @@ impl Default for Demand {
     fn default() -> Self {
         Self {
             prefetch: 1_000,
-            prefetch_bytes: 64 << 20,
+            prefetch_bytes: 64 * 1024 * 1024,
             is_ordered: false,
         }
     }
@@ -53,6 +54,13 @@ pub enum SourceError {
     Transient(BoxError),
     /// Retrying cannot help, so [`Consumer::run`](super::Consumer::run) returns this error.
     Permanent(BoxError),
+}
+
+#[cfg(any(feature = "kafka", feature = "nats", feature = "rabbitmq"))]
+impl SourceError {
+    pub(super) fn permanent(reason: impl Into<BoxError>) -> Self {
+        Self::Permanent(reason.into())
+    }
 }
 
 impl<E: Into<BoxError>> From<E> for SourceError {

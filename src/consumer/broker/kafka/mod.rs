@@ -1,30 +1,37 @@
 //! Consumes from Kafka. An offset is committed only when all earlier messages are processed or
 //! dead-lettered, so a partition's next owner receives every unfinished message again, in order.
 
+mod buffer;
+mod group;
 mod member;
 mod offsets;
+mod record;
 
 use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use chrono::DateTime;
 use rdkafka::{
     ClientConfig,
     config::RDKafkaLogLevel,
-    consumer::{BaseConsumer, Consumer},
+    consumer::Consumer,
     error::{KafkaError, RDKafkaErrorCode as Code},
-    message::{Header, Headers, Message, OwnedHeaders, OwnedMessage},
+    message::Message,
     producer::{FutureProducer, FutureRecord},
 };
+use tokio::task::spawn_blocking;
 
 use self::{
-    member::{Group, Member},
-    offsets::Offsets,
+    buffer::Record,
+    group::{Client, Group},
+    member::Member,
 };
-use super::{BoxError, Delivery, Demand, Receipt, Source, SourceError, lock};
+use super::{
+    delivery::Delivery,
+    source::{Demand, Receipt, Source, SourceError},
+};
+use crate::consumer::{BoxError, lock};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -53,22 +60,15 @@ pub struct KafkaSource {
     config: ClientConfig,
     topics: Vec<String>,
     dead_letter_topic: Arc<str>,
-    open: Option<Open>,
+    clients: Option<Clients>,
     /// Once the topics were found, "unknown topic" is retried: a restarting broker can report it.
     has_found_topics: bool,
 }
 
-struct Open {
+struct Clients {
     member: Member,
+    /// The producer of dead letters.
     producer: FutureProducer,
-}
-
-/// Acknowledges or dead-letters one Kafka record. An ack is ignored once its partition is revoked.
-pub struct KafkaReceipt {
-    message: OwnedMessage,
-    offsets: Arc<Offsets>,
-    producer: FutureProducer,
-    dead_letter_topic: Arc<str>,
 }
 
 impl KafkaSource {
@@ -92,19 +92,21 @@ impl KafkaSource {
         for (key, value) in settings {
             config.set(key, value);
         }
+
         // Make librdkafka commit only the offsets that we store, not those it has merely fetched.
         config.set("enable.auto.commit", "true");
         config.set("enable.auto.offset.store", "false");
+
         Self {
             config,
             topics: topics.into_iter().map(Into::into).collect(),
-            dead_letter_topic: dead_letter_topic.into().into(),
-            open: None,
+            dead_letter_topic: Arc::from(dead_letter_topic.into()),
+            clients: None,
             has_found_topics: false,
         }
     }
 
-    fn join(&self) -> Result<Open, BoxError> {
+    fn check_settings(&self) -> Result<(), BoxError> {
         let topic = self.dead_letter_topic.to_string();
         if self.topics.contains(&topic) {
             return Err(format!("dead letters need another topic than {topic:?}").into());
@@ -117,49 +119,31 @@ impl KafkaSource {
                 return Err(format!("the setting {required} is missing").into());
             }
         }
+        Ok(())
+    }
+
+    /// Creates the clients, which connect in the background.
+    fn create_clients(&self) -> Result<Clients, BoxError> {
+        self.check_settings()?;
+        let producer = self.producer_config().create().map_err(describe_refusal)?;
+        let client = self
+            .config
+            .create_with_context(Group::default())
+            .map_err(describe_refusal)?;
+        let member = Member::join(client, &self.topics)?;
+        Ok(Clients { member, producer })
+    }
+
+    fn producer_config(&self) -> ClientConfig {
         let mut config = self.config.clone();
         // Log only errors: the dead-letter producer would warn about every consumer-only setting.
-        config
-            .set("log_level", "3")
-            .set_log_level(RDKafkaLogLevel::Error);
+        config.set("log_level", "3");
+        config.set_log_level(RDKafkaLogLevel::Error);
         // Time out before our own 10-second retry, and leave the message size limit to the broker.
         config.set("message.timeout.ms", "9000");
         config.set("message.max.bytes", "100000000");
-        let producer = config.create().map_err(refused)?;
-        let member = Member::join(&self.config, &self.topics)?;
-        Ok(Open { member, producer })
+        config
     }
-}
-
-/// Describes a setting that librdkafka refuses, without its value, which may be a password.
-fn refused(error: KafkaError) -> String {
-    let reason = match error {
-        KafkaError::ClientConfig(_, reason, key, _) => format!("the setting {key}: {reason}"),
-        error => error.to_string(),
-    };
-    match !cfg!(feature = "kafka-tls") && (reason.contains("SSL") || reason.contains("SASL")) {
-        true => format!("{reason}; TLS and SCRAM need the feature `kafka-tls` of inboxd"),
-        false => reason,
-    }
-}
-
-/// Blocks until a broker has confirmed that the topics exist.
-fn find_topics(client: &Weak<BaseConsumer<Group>>, topics: &[String]) -> Result<(), SourceError> {
-    let client = client.upgrade().ok_or("the Kafka client has failed")?;
-    for topic in topics {
-        let metadata = client.fetch_metadata(Some(topic), METADATA_TIMEOUT)?;
-        let error = metadata.topics().iter().find_map(|topic| topic.error());
-        if let Some(
-            code @ (Code::UnknownTopicOrPartition
-            | Code::InvalidTopic
-            | Code::TopicAuthorizationFailed),
-        ) = error.map(Code::from)
-        {
-            let reason = format!("the topic {topic:?} must exist and be accessible: {code}");
-            return Err(SourceError::Permanent(reason.into()));
-        }
-    }
-    Ok(())
 }
 
 impl Source for KafkaSource {
@@ -169,57 +153,59 @@ impl Source for KafkaSource {
 
     async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
         // Keep a live group member: it reconnects by itself, and may keep its partitions.
-        let is_useful =
-            |member: &Member| !member.messages.is_closed() || !member.problems.is_empty();
-        let open = match self.open.take() {
-            Some(open) if is_useful(&open.member) => open,
-            _ => self.join().map_err(SourceError::Permanent)?,
+        let clients = match self.clients.take() {
+            Some(clients) if !clients.member.has_ended() => clients,
+            _ => self.create_clients().map_err(SourceError::Permanent)?,
         };
-        let member = &mut self.open.insert(open).member;
-        let (client, mut topics) = (member.client.clone(), self.topics.clone());
+        let clients = self.clients.insert(clients);
+
+        let client = clients.member.client.clone();
+        let mut topics = self.topics.clone();
         topics.push(self.dead_letter_topic.to_string());
-        let mut found = tokio::task::spawn_blocking(move || find_topics(&client, &topics)).await?;
-        while let Ok(problem) = member.problems.try_recv() {
-            if let SourceError::Permanent(_) = problem {
-                return Err(problem);
+        let found = spawn_blocking(move || find_topics(&client, &topics)).await?;
+        clients.member.clear_transient_errors()?;
+
+        match found {
+            Ok(()) => {
+                self.has_found_topics = true;
+                Ok(())
             }
+            Err(SourceError::Permanent(error)) if self.has_found_topics => {
+                Err(SourceError::Transient(error))
+            }
+            Err(error) => Err(error),
         }
-        if self.has_found_topics
-            && let Err(SourceError::Permanent(error)) = found
-        {
-            found = Err(SourceError::Transient(error));
-        }
-        self.has_found_topics |= found.is_ok();
-        found
     }
 
     async fn next(&mut self) -> Result<Option<(Delivery, KafkaReceipt)>, SourceError> {
-        let open = self.open.as_mut().ok_or("not connected")?;
-        let ((message, offsets), _room) = tokio::select! {
-            biased;
-            Some(problem) = open.member.problems.recv() => return Err(problem),
-            next = open.member.messages.recv() => next.ok_or("the Kafka client has failed")?,
-        };
+        let clients = self.clients.as_mut().ok_or("not connected")?;
+        let record = clients.member.next().await?;
+        let delivery = record::delivery(&record.message);
         let receipt = KafkaReceipt {
-            message,
-            offsets,
-            producer: open.producer.clone(),
+            record,
+            producer: clients.producer.clone(),
             dead_letter_topic: Arc::clone(&self.dead_letter_topic),
         };
-        Ok(Some((delivery(&receipt.message), receipt)))
+        Ok(Some((delivery, receipt)))
     }
 
     async fn close(self) {
-        if let Some(Open { member, .. }) = self.open {
-            drop((member.messages, member.problems));
-            let _ = member.ended.await;
+        if let Some(Clients { member, .. }) = self.clients {
+            member.leave().await;
         }
     }
 }
 
+/// Acknowledges or dead-letters one Kafka record. An ack is ignored once its partition is revoked.
+pub struct KafkaReceipt {
+    record: Record,
+    producer: FutureProducer,
+    dead_letter_topic: Arc<str>,
+}
+
 impl Receipt for KafkaReceipt {
     async fn ack(self) -> Result<(), BoxError> {
-        lock(&self.offsets).unsettled.remove(&self.message.offset());
+        lock(&self.record.segment).settle(self.record.message.offset());
         Ok(())
     }
 
@@ -228,51 +214,54 @@ impl Receipt for KafkaReceipt {
         _: &Delivery,
         further: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
-        let mut headers = headers(&self.message)
-            .filter(|header| further.iter().all(|(name, _)| *name != header.key))
-            .fold(OwnedHeaders::new(), OwnedHeaders::insert);
-        for (key, value) in further {
-            let value = Some(value);
-            headers = headers.insert(Header { key, value });
-        }
-        let (producer, topic) = (&self.producer, &*self.dead_letter_topic);
-        let record = FutureRecord::<[u8], [u8]> {
-            key: self.message.key(),
-            payload: self.message.payload(),
-            headers: Some(headers),
-            ..FutureRecord::to(topic)
+        let message = &self.record.message;
+        let copy = FutureRecord::<[u8], [u8]> {
+            key: message.key(),
+            payload: message.payload(),
+            headers: Some(record::dead_letter_headers(message, further)),
+            ..FutureRecord::to(&self.dead_letter_topic)
         };
-        let sent = producer.send(record, Duration::ZERO).await;
-        sent.map(drop).map_err(|(error, _)| error.into())
+        match self.producer.send(copy, Duration::ZERO).await {
+            Ok(_) => Ok(()),
+            Err((error, _unsent)) => Err(error.into()),
+        }
     }
 
     fn is_revoked(&self) -> bool {
-        lock(&self.offsets).is_revoked
+        lock(&self.record.segment).is_revoked()
     }
 }
 
-/// Returns a record's headers. Those whose name is not UTF-8 make rdkafka panic, and are skipped.
-fn headers(message: &OwnedMessage) -> impl Iterator<Item = Header<'_, &[u8]>> {
-    message.headers().into_iter().flat_map(|headers| {
-        let get = move |index| catch_unwind(AssertUnwindSafe(|| headers.try_get(index))).ok()?;
-        (0..headers.count()).filter_map(get)
-    })
-}
-
-fn delivery(message: &OwnedMessage) -> Delivery {
-    let own = |header: Header<'_, &[u8]>| {
-        (
-            header.key.to_owned(),
-            header.value.unwrap_or_default().to_vec(),
-        )
+/// Describes a setting that librdkafka refuses, without its value, which may be a password.
+fn describe_refusal(error: KafkaError) -> String {
+    let reason = match error {
+        KafkaError::ClientConfig(_, reason, key, _) => format!("the setting {key}: {reason}"),
+        error => error.to_string(),
     };
-    let (topic, partition, offset) = (message.topic(), message.partition(), message.offset());
-    let millis = message.timestamp().to_millis();
-    Delivery {
-        key: message.key().map(<[u8]>::to_vec),
-        headers: headers(message).map(own).collect(),
-        timestamp: millis.and_then(DateTime::from_timestamp_millis),
-        position: Some(format!("kafka:{topic}:{partition}:{offset}")),
-        ..Delivery::new(topic, message.payload().unwrap_or_default())
+    let is_about_tls = reason.contains("SSL") || reason.contains("SASL");
+    if is_about_tls && !cfg!(feature = "kafka-tls") {
+        return format!("{reason}; TLS and SCRAM need the feature `kafka-tls` of inboxd");
     }
+    reason
+}
+
+/// Blocks until a broker has confirmed that the topics exist.
+fn find_topics(client: &Weak<Client>, topics: &[String]) -> Result<(), SourceError> {
+    let client = client.upgrade().ok_or("the Kafka client has failed")?;
+    for topic in topics {
+        let metadata = client.fetch_metadata(Some(topic), METADATA_TIMEOUT)?;
+        let Some(error) = metadata.topics().iter().find_map(|topic| topic.error()) else {
+            continue;
+        };
+
+        let code = Code::from(error);
+        if matches!(
+            code,
+            Code::UnknownTopicOrPartition | Code::InvalidTopic | Code::TopicAuthorizationFailed
+        ) {
+            let reason = format!("the topic {topic:?} must exist and be accessible: {code}");
+            return Err(SourceError::permanent(reason));
+        }
+    }
+    Ok(())
 }

@@ -7,87 +7,126 @@ use std::{
 
 use crate::consumer::lock;
 
-type Partition = (String, i32);
-
-/// The offsets of each Kafka partition that is assigned to this member and has delivered a message.
-#[derive(Default)]
-pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Offsets>>>);
-
-pub(super) type Offsets = Mutex<Segment>;
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Partition {
+    pub(super) topic: String,
+    pub(super) number: i32,
+}
 
 /// The offsets received from one Kafka partition since it was assigned or its log was truncated.
 pub(super) struct Segment {
     /// The previous segment, if this one began because Kafka truncated the log at `start`.
-    earlier: Option<Arc<Offsets>>,
+    earlier: Option<Arc<Mutex<Segment>>>,
     start: i64,
     /// The offsets of the messages that were received but are not acknowledged yet.
-    pub(super) unsettled: BTreeSet<i64>,
+    unsettled: BTreeSet<i64>,
     /// The offset after the last message that was received.
     end: i64,
     /// The offset that was last passed to librdkafka to be committed.
     stored: i64,
-    pub(super) is_revoked: bool,
+    is_revoked: bool,
 }
 
 impl Segment {
+    fn new(start: i64, earlier: Option<Arc<Mutex<Segment>>>) -> Self {
+        let mut segment = Self {
+            earlier,
+            start,
+            unsettled: BTreeSet::new(),
+            end: start,
+            stored: start,
+            is_revoked: false,
+        };
+        segment.stored = segment.position();
+        segment
+    }
+
+    /// The offset to commit: the first unacknowledged one still in the log, or else `end`.
+    pub(super) fn position(&self) -> i64 {
+        if let Some(earlier) = &self.earlier {
+            let position = lock(earlier).position();
+            if position < self.start {
+                return position;
+            }
+        }
+        self.unsettled.first().copied().unwrap_or(self.end)
+    }
+
+    pub(super) fn settle(&mut self, offset: i64) {
+        self.unsettled.remove(&offset);
+    }
+
+    pub(super) fn is_revoked(&self) -> bool {
+        self.is_revoked
+    }
+
+    fn receive(&mut self, offset: i64) {
+        self.unsettled.insert(offset);
+        self.end = offset + 1;
+    }
+
     fn revoke(&mut self) {
         self.is_revoked = true;
         if let Some(earlier) = &self.earlier {
             lock(earlier).revoke();
         }
     }
+}
 
-    /// The offset to commit: the first unacknowledged one still in the log, or else `end`.
-    pub(super) fn position(&self) -> i64 {
-        let earlier = self.earlier.as_ref().map(|old| lock(old).position());
-        let own = self.unsettled.first().copied().unwrap_or(self.end);
-        earlier.filter(|offset| *offset < self.start).unwrap_or(own)
-    }
+/// The offsets of each Kafka partition that is assigned to this member and has delivered a message.
+#[derive(Default)]
+pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Mutex<Segment>>>>);
+
+/// Where a received offset is tracked.
+pub(super) struct Tracked {
+    pub(super) segment: Arc<Mutex<Segment>>,
+    /// Whether the offset is lower than an earlier one, so that the log was truncated there.
+    pub(super) was_truncated: bool,
 }
 
 impl Partitions {
-    /// Records a received message. Returns `true` if its offset is lower than an earlier one, which
-    /// means that the log was truncated there.
-    pub(super) fn receive(&self, partition: Partition, offset: i64) -> (Arc<Offsets>, bool) {
+    /// Records a received message.
+    pub(super) fn receive(&self, partition: &Partition, offset: i64) -> Tracked {
         let mut partitions = lock(&self.0);
-        let earlier = partitions.get(&partition).cloned();
-        let was_truncated = earlier.as_ref().is_some_and(|old| offset < lock(old).end);
-        if earlier.is_none() || was_truncated {
-            let mut segment = Segment {
-                earlier,
-                start: offset,
-                unsettled: BTreeSet::new(),
-                end: offset,
-                stored: offset,
-                is_revoked: false,
-            };
-            segment.stored = segment.position();
-            partitions.insert(partition.clone(), Arc::new(Mutex::new(segment)));
-        }
-        let offsets = Arc::clone(&partitions[&partition]);
-        let mut segment = lock(&offsets);
-        segment.unsettled.insert(offset);
-        segment.end = offset + 1;
-        drop(segment);
-        (offsets, was_truncated)
+        let current = partitions.get(partition).cloned();
+        let tracked = match current {
+            Some(segment) if offset >= lock(&segment).end => Tracked {
+                segment,
+                was_truncated: false,
+            },
+            earlier => {
+                let was_truncated = earlier.is_some();
+                let segment = Arc::new(Mutex::new(Segment::new(offset, earlier)));
+                partitions.insert(partition.clone(), Arc::clone(&segment));
+                Tracked {
+                    segment,
+                    was_truncated,
+                }
+            }
+        };
+        lock(&tracked.segment).receive(offset);
+        tracked
     }
 
     /// Returns the offset to commit for each partition in which it has changed since the last call.
-    pub(super) fn settled(&self) -> Vec<(Partition, i64)> {
-        let advance = |(partition, offsets): (&Partition, &Arc<Offsets>)| {
-            let mut segment = lock(offsets);
+    pub(super) fn take_changed_positions(&self) -> Vec<(Partition, i64)> {
+        let mut changed = Vec::new();
+        for (partition, segment) in lock(&self.0).iter() {
+            let mut segment = lock(segment);
             let position = segment.position();
-            let before = std::mem::replace(&mut segment.stored, position);
-            (position != before).then(|| (partition.clone(), position))
-        };
-        lock(&self.0).iter().filter_map(advance).collect()
+            if position != segment.stored {
+                segment.stored = position;
+                changed.push((partition.clone(), position));
+            }
+        }
+        changed
     }
 
     /// Stops tracking the partitions that Kafka has revoked, and marks their messages as revoked.
-    pub(super) fn revoke(&self, is_revoked: impl Fn(&str, i32) -> bool) {
+    pub(super) fn revoke(&self, is_revoked: impl Fn(&Partition) -> bool) {
         let mut partitions = lock(&self.0);
-        for (_, offsets) in partitions.extract_if(|(topic, number), _| is_revoked(topic, *number)) {
-            lock(&offsets).revoke();
+        for (_, segment) in partitions.extract_if(|partition, _| is_revoked(partition)) {
+            lock(&segment).revoke();
         }
     }
 }
@@ -97,37 +136,43 @@ mod tests {
     use super::*;
 
     fn orders() -> Partition {
-        ("orders".to_owned(), 0)
+        Partition {
+            topic: "orders".to_owned(),
+            number: 0,
+        }
+    }
+
+    /// The offsets that would be passed to librdkafka now.
+    fn changes(partitions: &Partitions) -> Vec<i64> {
+        let changed = partitions.take_changed_positions();
+        changed.into_iter().map(|(_, offset)| offset).collect()
     }
 
     #[test]
     fn an_offset_is_committed_once_everything_before_it_is_settled() {
-        let group = Partitions::default();
-        let [offsets, ..] = [4, 5, 6, 9].map(|offset| group.receive(orders(), offset).0);
-        for (settled, committed) in [(5, None), (9, None), (4, Some(6)), (6, Some(10))] {
-            lock(&offsets).unsettled.remove(&settled);
-            let expected: Vec<_> = committed
-                .map(|offset| (orders(), offset))
-                .into_iter()
-                .collect();
-            assert_eq!(group.settled(), expected, "after {settled}");
+        let partitions = Partitions::default();
+        let segment = partitions.receive(&orders(), 4).segment;
+        for offset in [5, 6, 9] {
+            partitions.receive(&orders(), offset);
+        }
+
+        for (settled, committed) in [(5, vec![]), (9, vec![]), (4, vec![6]), (6, vec![10])] {
+            lock(&segment).settle(settled);
+            assert_eq!(changes(&partitions), committed, "after {settled}");
         }
     }
 
     #[test]
     fn a_log_that_was_truncated_is_followed_from_there() {
-        let group = Partitions::default();
-        let (old, _) = group.receive(orders(), 5);
-        assert!(!group.receive(orders(), 100).1);
-        let (new, was_truncated) = group.receive(orders(), 7);
-        assert!(was_truncated);
-        lock(&new).unsettled.clear();
-        assert_eq!(
-            group.settled(),
-            [],
-            "5 is still in the log, and not settled"
-        );
-        lock(&old).unsettled.remove(&5);
-        assert_eq!(group.settled(), [(orders(), 8)]);
+        let partitions = Partitions::default();
+        let old = partitions.receive(&orders(), 5);
+        assert!(!partitions.receive(&orders(), 100).was_truncated);
+        let new = partitions.receive(&orders(), 7);
+        assert!(new.was_truncated);
+
+        lock(&new.segment).settle(7);
+        assert!(changes(&partitions).is_empty(), "5 is not settled");
+        lock(&old.segment).settle(5);
+        assert_eq!(changes(&partitions), [8]);
     }
 }

@@ -4,11 +4,15 @@
 
 use async_nats::jetstream::consumer::{DeliverPolicy, PullConsumer};
 
-use super::{Fetched, SourceError, permanent, pull::Puller, stored::Stored};
+use super::{
+    pull::{Fetched, Puller},
+    stored::StoredMessages,
+};
+use crate::consumer::broker::source::SourceError;
 
 pub(super) struct Order {
     consumer: PullConsumer,
-    stored: Stored,
+    stored: StoredMessages,
     /// All messages up to this stream sequence number were passed to the consumer or acknowledged.
     passed: u64,
     /// The consumer sequence number of the latest delivery. A jump in it reveals missed deliveries.
@@ -20,14 +24,14 @@ pub(super) struct Order {
 }
 
 impl Order {
-    pub(super) fn new(consumer: PullConsumer, stored: Stored) -> Result<Self, SourceError> {
+    pub(super) fn new(consumer: PullConsumer, stored: StoredMessages) -> Result<Self, SourceError> {
         let passed = match consumer.cached_info().config.deliver_policy {
             DeliverPolicy::All => 0,
             DeliverPolicy::ByStartSequence { start_sequence } => start_sequence.saturating_sub(1),
             // With other deliver policies, missed messages look like intentionally skipped ones.
             _ => {
                 let reason = "order needs the deliver policy `all` or `by_start_sequence`";
-                return Err(permanent(reason));
+                return Err(SourceError::permanent(reason));
             }
         };
         Ok(Self {
@@ -40,11 +44,13 @@ impl Order {
         })
     }
 
+    /// Returns the next message in the order of the stream.
     pub(super) async fn next(&mut self, puller: &mut Puller) -> Result<Fetched, SourceError> {
         let fetched = match self.waiting.take() {
             Some(fetched) => fetched,
             None => self.pull(puller).await?,
         };
+
         let sequence = fetched.message.sequence;
         if self.has_gap
             && let Some(message) = self.stored.first_in(self.passed + 1..sequence).await?
@@ -57,22 +63,29 @@ impl Order {
                 is_redelivery: true,
             });
         }
+
         self.passed = self.passed.max(sequence);
         // A redelivery does not close the gap: later messages may have gone to another process.
-        self.has_gap &= fetched.is_redelivery;
+        if !fetched.is_redelivery {
+            self.has_gap = false;
+        }
         Ok(fetched)
     }
 
+    /// Waits for the next delivery, and notes whether others were missed before it.
     async fn pull(&mut self, puller: &mut Puller) -> Result<Fetched, SourceError> {
         let fetched = puller.next().await?;
         if fetched.number != Some(self.number + 1) {
             self.has_gap = true;
             if fetched.message.sequence > self.passed + 1 {
+                // Acknowledged messages need not be read from the stream.
                 let info = self.consumer.get_info().await?;
                 self.passed = self.passed.max(info.ack_floor.stream_sequence);
             }
         }
-        self.number = fetched.number.unwrap_or(self.number);
+        if let Some(number) = fetched.number {
+            self.number = number;
+        }
         Ok(fetched)
     }
 }

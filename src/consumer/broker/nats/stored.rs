@@ -10,69 +10,49 @@ use async_nats::jetstream::{
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{SourceError, permanent};
+use crate::consumer::broker::source::SourceError;
 
 /// The search continues after the next lost connection if it takes longer than this.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Stored {
+/// The messages of a stream that match a consumer's filters.
+pub(super) struct StoredMessages {
     pub(super) context: Context,
     pub(super) stream: String,
     pub(super) filters: Vec<String>,
 }
 
+/// The request of JetStream's `STREAM.MSG.GET`.
 #[derive(Serialize)]
-struct Request<'a> {
+struct GetMessageRequest<'a> {
     seq: u64,
     next_by_subj: &'a str,
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct GetMessageResponse {
     message: RawMessage,
 }
 
-impl Stored {
+impl StoredMessages {
     /// Returns the first message with a sequence number in the range.
     pub(super) async fn first_in(
         &self,
         mut range: Range<u64>,
     ) -> Result<Option<StreamMessage>, SourceError> {
-        let (stream, seq, mut first) = (&self.stream, range.start, None);
-        for next_by_subj in &self.filters {
+        let mut first = None;
+        for filter in &self.filters {
             if range.is_empty() {
                 break;
             }
-            let (subject, request) = (
-                format!("STREAM.MSG.GET.{stream}"),
-                Request { seq, next_by_subj },
-            );
-            match self.context.request(subject, &request).await? {
-                Response::Ok(Answer { message }) if message.sequence < range.end => {
-                    range.end = message.sequence;
-                    first = Some(message);
-                }
-                Response::Err { error } if error.error_code() != ErrorCode::NO_MESSAGE_FOUND => {
-                    return Err(error.into());
-                }
-                _ => {}
-            }
-        }
-        match first.map(StreamMessage::try_from).transpose() {
-            // The server's JSON has this character in place of bytes that are not UTF-8.
-            Ok(first)
-                if first
-                    .iter()
-                    .all(|first| !first.subject.contains('\u{FFFD}')) =>
+            if let Some(message) = self.first_from(range.start, filter).await?
+                && message.sequence < range.end
             {
-                Ok(first)
+                range.end = message.sequence;
+                first = Some(message);
             }
-            _ => Err(permanent(format!(
-                "message {0} of the stream {stream:?} cannot be parsed, as when a header is not \
-                 UTF-8; remove it with `nats stream rmm {stream} {0}`",
-                range.end
-            ))),
         }
+        first.map(|message| self.parse(message)).transpose()
     }
 
     /// Fails if an unacknowledged message after `searched` cannot be parsed. Other errors are
@@ -83,18 +63,57 @@ impl Stored {
         searched: &mut u64,
     ) -> Result<(), SourceError> {
         *searched = consumer.ack_floor.stream_sequence.max(*searched);
+        if consumer.num_ack_pending == 0 {
+            return Ok(());
+        }
+
         let end = consumer.delivered.stream_sequence + 1;
         let search = async {
-            while consumer.num_ack_pending > 0
-                && let Some(message) = self.first_in(*searched + 1..end).await?
-            {
+            while let Some(message) = self.first_in(*searched + 1..end).await? {
                 *searched = message.sequence;
             }
             Ok(())
         };
+
         match timeout(SEARCH_TIMEOUT, search).await {
             Ok(Err(error @ SourceError::Permanent(_))) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the first message that matches the filter, from this sequence number on.
+    async fn first_from(
+        &self,
+        sequence: u64,
+        filter: &str,
+    ) -> Result<Option<RawMessage>, SourceError> {
+        let subject = format!("STREAM.MSG.GET.{}", self.stream);
+        let request = GetMessageRequest {
+            seq: sequence,
+            next_by_subj: filter,
+        };
+        match self.context.request(subject, &request).await? {
+            Response::Ok(GetMessageResponse { message }) => Ok(Some(message)),
+            Response::Err { error } if error.error_code() == ErrorCode::NO_MESSAGE_FOUND => {
+                Ok(None)
+            }
+            Response::Err { error } => Err(error.into()),
+        }
+    }
+
+    fn parse(&self, raw: RawMessage) -> Result<StreamMessage, SourceError> {
+        let sequence = raw.sequence;
+        // The server's JSON has the replacement character in place of bytes that are not UTF-8.
+        if !raw.subject.contains(char::REPLACEMENT_CHARACTER)
+            && let Ok(message) = StreamMessage::try_from(raw)
+        {
+            return Ok(message);
+        }
+
+        let stream = &self.stream;
+        Err(SourceError::permanent(format!(
+            "message {sequence} of the stream {stream:?} cannot be parsed, as when a header is not \
+             UTF-8; remove it with `nats stream rmm {stream} {sequence}`"
+        )))
     }
 }

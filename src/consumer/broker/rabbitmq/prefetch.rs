@@ -5,16 +5,20 @@
 
 use lapin::message::Delivery as AmqpMessage;
 
-use super::{Demand, properties};
+use super::properties;
+use crate::consumer::broker::source::Demand;
 
 /// An unparsable message is the first of the queue if this many connections in a row fail at once.
 const PARSE_FAILURES: u32 = 3;
+
+/// The size of a new message makes up one part in this many of the average size.
+const AVERAGE_OVER: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Prefetch {
     demand: Demand,
     /// The prefetch to subscribe with.
-    pub(super) window: usize,
+    window: usize,
     /// A moving average of the payloads' sizes, because RabbitMQ has no prefetch in bytes.
     average_bytes: Option<usize>,
     /// Whether large messages have lowered the window. Each change returns messages, so raising it
@@ -22,6 +26,7 @@ pub(super) struct Prefetch {
     has_shrunk: bool,
     /// How many more messages are fetched one at a time, to get past one that cannot be parsed.
     to_search: usize,
+    /// How many connections in a row have failed to parse their only message.
     parse_failures: u32,
 }
 
@@ -35,41 +40,33 @@ pub(super) struct Standing {
 }
 
 impl Prefetch {
+    pub(super) fn window(&self) -> usize {
+        self.window
+    }
+
     /// Starts with one message if it can, because that may be the one that crashed the last run.
     pub(super) fn start(&mut self, demand: Demand) {
         let is_constant = demand.is_ordered && self.to_search == 0;
         self.window = if is_constant { demand.prefetch } else { 1 };
-        (self.demand, self.has_shrunk) = (demand, false);
+        self.demand = demand;
+        self.has_shrunk = false;
     }
 
-    /// Returns `None` if the source must subscribe again with another prefetch. Small differences
-    /// are ignored, because each change returns the prefetched messages.
+    /// Returns `None` if the source must subscribe again with another prefetch.
     pub(super) fn admit(&mut self, message: &AmqpMessage, limit: u32) -> Option<Standing> {
-        let Demand {
-            prefetch,
-            prefetch_bytes,
-            is_ordered,
-        } = self.demand;
-        let (size, returns) = (message.data.len(), properties::returns(message));
-        let average = self
-            .average_bytes
-            .map_or(size, |old| old - old / 64 + size / 64);
-        self.average_bytes = Some(average);
-        (self.to_search, self.parse_failures) = (self.to_search.saturating_sub(1), 0);
-        let fitting = match is_ordered {
-            true => prefetch,
-            false => (prefetch_bytes / average.max(1)).min(prefetch).max(1),
-        };
-        let is_far_off =
-            fitting <= self.window / 2 || fitting / 4 >= self.window || fitting == prefetch;
+        self.record_parsed(message);
+
+        let returns = properties::returns(message);
         let is_suspect = returns >= limit / 4;
-        let may_grow = !(self.has_shrunk && message.redelivered);
-        let is_due = fitting < self.window || fitting > self.window && may_grow;
-        if is_far_off && is_due && !is_suspect && self.to_search == 0 {
-            self.has_shrunk |= fitting < self.window;
-            self.window = fitting;
+        if !is_suspect && let Some(window) = self.better_window(message) {
+            if window < self.window {
+                self.has_shrunk = true;
+            }
+            self.window = window;
             return None;
         }
+
+        let is_ordered = self.demand.is_ordered;
         let is_exhausted = returns >= limit / 4 * 3;
         let is_alone = is_ordered && is_suspect && !is_exhausted;
         Some(Standing {
@@ -81,10 +78,53 @@ impl Prefetch {
         })
     }
 
-    /// Records that a message could not be parsed, and returns whether no other comes before it.
-    pub(super) fn has_found_unparsable(&mut self) -> bool {
+    /// Begins or continues the search for a message that cannot be parsed.
+    pub(super) fn record_parse_failure(&mut self) {
         self.to_search = self.demand.prefetch.saturating_add(1);
-        self.parse_failures += u32::from(self.window == 1);
+        if self.window == 1 {
+            self.parse_failures += 1;
+        }
+    }
+
+    pub(super) fn is_unparsable_message_first(&self) -> bool {
         self.parse_failures >= PARSE_FAILURES
+    }
+
+    fn record_parsed(&mut self, message: &AmqpMessage) {
+        let bytes = message.data.len();
+        self.average_bytes = match self.average_bytes {
+            Some(average) => Some(average - average / AVERAGE_OVER + bytes / AVERAGE_OVER),
+            None => Some(bytes),
+        };
+        self.to_search = self.to_search.saturating_sub(1);
+        self.parse_failures = 0;
+    }
+
+    /// Returns a window that is worth a new subscription. Small differences are ignored, because
+    /// each change returns the prefetched messages.
+    fn better_window(&self, message: &AmqpMessage) -> Option<usize> {
+        let fitting = self.fitting_window();
+        if self.to_search > 0 || fitting == self.window {
+            return None;
+        }
+
+        let is_worthwhile = if fitting < self.window {
+            fitting <= self.window / 2
+        } else if self.has_shrunk && message.redelivered {
+            false
+        } else {
+            fitting / 4 >= self.window || fitting == self.demand.prefetch
+        };
+        is_worthwhile.then_some(fitting)
+    }
+
+    /// The number of messages of the average size that the consumer's limits allow.
+    fn fitting_window(&self) -> usize {
+        if self.demand.is_ordered {
+            return self.demand.prefetch;
+        }
+        let average_bytes = self.average_bytes.unwrap_or(0).max(1);
+        let by_size = self.demand.prefetch_bytes / average_bytes;
+        by_size.min(self.demand.prefetch).max(1)
     }
 }

@@ -1,86 +1,131 @@
 //! Translates the properties and headers of an AMQP message.
 
-use chrono::DateTime;
+use std::mem;
+
+use chrono::{DateTime, Utc};
 use lapin::{
     BasicProperties,
     message::Delivery as AmqpMessage,
     types::{AMQPValue, FieldTable, ShortString},
 };
 
-use super::Delivery;
+use crate::consumer::broker::delivery::Delivery;
 
 const DELIVERY_COUNT: &str = "x-delivery-count";
 
+/// The delivery mode of a message that survives a restart of the broker.
+const PERSISTENT: u8 = 2;
+
+/// A property that is text. A handler sees it as a header, and a copy of the message keeps it.
+struct TextProperty {
+    header: &'static str,
+    get: fn(&BasicProperties) -> &Option<ShortString>,
+    set: fn(BasicProperties, ShortString) -> BasicProperties,
+}
+
+const TEXT_PROPERTIES: [TextProperty; 6] = [
+    TextProperty {
+        header: "content-type",
+        get: BasicProperties::content_type,
+        set: BasicProperties::with_content_type,
+    },
+    TextProperty {
+        header: "content-encoding",
+        get: BasicProperties::content_encoding,
+        set: BasicProperties::with_content_encoding,
+    },
+    TextProperty {
+        header: "correlation-id",
+        get: BasicProperties::correlation_id,
+        set: BasicProperties::with_correlation_id,
+    },
+    TextProperty {
+        header: "reply-to",
+        get: BasicProperties::reply_to,
+        set: BasicProperties::with_reply_to,
+    },
+    TextProperty {
+        header: "type",
+        get: BasicProperties::kind,
+        set: BasicProperties::with_type,
+    },
+    TextProperty {
+        header: "app-id",
+        get: BasicProperties::app_id,
+        set: BasicProperties::with_app_id,
+    },
+];
+
 /// How often a quorum queue has taken this message back. Other queues do not count.
 pub(super) fn returns(message: &AmqpMessage) -> u32 {
-    let headers = message.properties.headers().as_ref();
-    match headers.and_then(|headers| headers.inner().get(DELIVERY_COUNT)) {
-        // On a first delivery, the header can only be left over from another queue.
-        Some(AMQPValue::LongLongInt(count)) if message.redelivered => {
-            u32::try_from(*count).unwrap_or(0)
-        }
-        _ => 0,
+    // On a first delivery, the header can only be left over from another queue.
+    if message.redelivered
+        && let Some(headers) = message.properties.headers()
+        && let Some(AMQPValue::LongLongInt(count)) = headers.inner().get(DELIVERY_COUNT)
+    {
+        return u32::try_from(*count).unwrap_or(0);
     }
+    0
 }
 
-type Setter = fn(BasicProperties, ShortString) -> BasicProperties;
-
-/// The properties that are text, each with the name of the header as which a handler sees it.
-fn texts(own: &BasicProperties) -> [(&'static str, &Option<ShortString>, Setter); 6] {
-    type P = BasicProperties;
-    [
-        ("content-type", own.content_type(), P::with_content_type),
-        (
-            "content-encoding",
-            own.content_encoding(),
-            P::with_content_encoding,
-        ),
-        (
-            "correlation-id",
-            own.correlation_id(),
-            P::with_correlation_id,
-        ),
-        ("reply-to", own.reply_to(), P::with_reply_to),
-        ("type", own.kind(), P::with_type),
-        ("app-id", own.app_id(), P::with_app_id),
-    ]
-}
-
-pub(super) fn delivery(message: &mut AmqpMessage) -> Delivery {
-    let properties = &message.properties;
-    let mut headers = Vec::new();
-    for (name, value, _) in texts(properties) {
-        headers.extend(value.iter().map(|text| (name.into(), text.as_str().into())));
-    }
-    for (name, value) in properties.headers().iter().flat_map(FieldTable::inner) {
-        flatten(name.to_string(), value, &mut headers);
-    }
+/// Builds the delivery of a message, and moves the payload into it.
+pub(super) fn take_delivery(message: &mut AmqpMessage) -> Delivery {
     // Without a routing key, as with a fanout exchange, the exchange's name serves as the topic.
     let topic = match message.routing_key.as_str() {
         "" => message.exchange.as_str(),
         routing_key => routing_key,
     };
-    let time = |seconds: u64| DateTime::from_timestamp(seconds.try_into().ok()?, 0);
-    Delivery {
-        headers,
-        timestamp: properties.timestamp().and_then(time),
-        id_property: properties.message_id().as_ref().map(ToString::to_string),
-        ..Delivery::new(topic, std::mem::take(&mut message.data))
+    let properties = &message.properties;
+
+    let mut delivery = Delivery::new(topic, mem::take(&mut message.data));
+    delivery.headers = headers(properties);
+    delivery.timestamp = timestamp(properties);
+    delivery.id_property = properties.message_id().as_ref().map(ToString::to_string);
+    delivery
+}
+
+fn timestamp(properties: &BasicProperties) -> Option<DateTime<Utc>> {
+    let seconds = (*properties.timestamp())?;
+    DateTime::from_timestamp(i64::try_from(seconds).ok()?, 0)
+}
+
+fn headers(properties: &BasicProperties) -> Vec<(String, Vec<u8>)> {
+    let mut headers = Vec::new();
+    for property in &TEXT_PROPERTIES {
+        if let Some(text) = (property.get)(properties) {
+            headers.push((property.header.to_owned(), text.as_str().into()));
+        }
+    }
+    if let Some(table) = properties.headers() {
+        for (name, value) in table.inner() {
+            flatten(name.to_string(), value, &mut headers);
+        }
+    }
+    headers
+}
+
+/// Adds a value to the headers. The items of an array or a table get names such as `x-death.0`.
+fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>) {
+    match value {
+        AMQPValue::FieldArray(array) => {
+            for (index, item) in array.as_slice().iter().enumerate() {
+                flatten(format!("{name}.{index}"), item, headers);
+            }
+        }
+        AMQPValue::FieldTable(table) => {
+            for (key, item) in table.inner() {
+                flatten(format!("{name}.{key}"), item, headers);
+            }
+        }
+        scalar => headers.push((name, to_bytes(scalar))),
     }
 }
 
-fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>) {
-    let text = match value {
-        AMQPValue::LongString(text) => return headers.push((name, text.as_bytes().to_vec())),
-        AMQPValue::ByteArray(bytes) => return headers.push((name, bytes.as_slice().to_vec())),
-        AMQPValue::FieldArray(array) => {
-            let items = array.as_slice().iter().enumerate();
-            return items.for_each(|(n, item)| flatten(format!("{name}.{n}"), item, headers));
-        }
-        AMQPValue::FieldTable(table) => {
-            let items = table.inner().iter();
-            return items.for_each(|(key, item)| flatten(format!("{name}.{key}"), item, headers));
-        }
+/// Returns strings as they are, and other scalar values as text.
+fn to_bytes(scalar: &AMQPValue) -> Vec<u8> {
+    let text = match scalar {
+        AMQPValue::LongString(text) => return text.as_bytes().to_vec(),
+        AMQPValue::ByteArray(bytes) => return bytes.as_slice().to_vec(),
         AMQPValue::ShortString(value) => value.to_string(),
         AMQPValue::Boolean(value) => value.to_string(),
         AMQPValue::ShortShortInt(value) => value.to_string(),
@@ -94,31 +139,42 @@ fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>
         AMQPValue::Double(value) => value.to_string(),
         AMQPValue::Timestamp(value) => value.to_string(),
         AMQPValue::DecimalValue(decimal) => format!("{}e-{}", decimal.value, decimal.scale),
-        AMQPValue::Void => String::new(),
+        AMQPValue::Void | AMQPValue::FieldArray(_) | AMQPValue::FieldTable(_) => String::new(),
     };
-    headers.push((name, text.into()));
+    text.into_bytes()
 }
 
 /// Copies a message's properties, except its delivery count, `expiration` (the copy would expire),
 /// `user-id` (RabbitMQ would refuse it), and `CC` and `BCC` (they would route it to other queues).
 pub(super) fn for_copy(own: &BasicProperties, further: &[(&str, String)]) -> BasicProperties {
-    let mut headers = own.headers().clone().unwrap_or_default().inner().clone();
-    headers.retain(|name, _| !["CC", "BCC", DELIVERY_COUNT].contains(&name.as_str()));
+    let mut copy = BasicProperties::default()
+        .with_headers(headers_for_copy(own, further))
+        .with_delivery_mode(PERSISTENT);
+    for property in &TEXT_PROPERTIES {
+        if let Some(text) = (property.get)(own) {
+            copy = (property.set)(copy, text.clone());
+        }
+    }
+    if let Some(id) = own.message_id() {
+        copy = copy.with_message_id(id.clone());
+    }
+    if let Some(timestamp) = own.timestamp() {
+        copy = copy.with_timestamp(*timestamp);
+    }
+    copy
+}
+
+fn headers_for_copy(own: &BasicProperties, further: &[(&str, String)]) -> FieldTable {
+    let mut headers = FieldTable::default();
+    if let Some(table) = own.headers() {
+        for (name, value) in table.inner() {
+            if !matches!(name.as_str(), "CC" | "BCC" | DELIVERY_COUNT) {
+                headers.insert(name.clone(), value.clone());
+            }
+        }
+    }
     for (name, value) in further {
         headers.insert((*name).into(), AMQPValue::LongString(value.as_str().into()));
     }
-    let persistent = 2;
-    let mut properties = BasicProperties::default()
-        .with_headers(headers.into())
-        .with_delivery_mode(persistent);
-    for (_, value, set) in texts(own) {
-        properties = value.iter().cloned().fold(properties, set);
-    }
-    if let Some(id) = own.message_id() {
-        properties = properties.with_message_id(id.clone());
-    }
-    match own.timestamp() {
-        Some(timestamp) => properties.with_timestamp(*timestamp),
-        None => properties,
-    }
+    headers
 }

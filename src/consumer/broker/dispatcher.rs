@@ -1,0 +1,221 @@
+//! The main loop for every broker: receive, queue, process, acknowledge. A message is acknowledged
+//! only after its transaction has committed or its dead letter is confirmed.
+
+use std::{pin::pin, time::Duration};
+
+use futures_util::{
+    Stream, StreamExt, TryStreamExt,
+    future::{OptionFuture, join_all},
+    stream::FuturesUnordered,
+};
+use tokio::time::{Instant, interval, sleep_until};
+
+use super::{
+    admission,
+    delivery::Delivery,
+    health::{GRACE, Health, Problem},
+    queue::{Held, Queue},
+    settings::Settings,
+    source::Receipt,
+    timeouts,
+    worker::{Ending, Worker},
+};
+use crate::consumer::{BoxError, Error, HandlerTransaction, transaction::Lease};
+
+/// A busy consumer returns its connection to the pool after this long, so others are not starved.
+const LEASE_TIME: Duration = Duration::from_millis(100);
+
+/// How often the health is updated, and messages that the broker has taken back are dropped.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Owns the messages that a run has received, and hands them to the worker in batches.
+pub(super) struct Dispatcher<'a, R> {
+    worker: &'a Worker<'a>,
+    settings: &'a Settings,
+    health: &'a Health,
+    queue: Queue<R>,
+    /// The most messages to hold: the prefetch, or the broker's own limit if that is lower.
+    window: usize,
+    /// The number of attempts in progress.
+    running: usize,
+    /// The connection of the batch that has just committed, for the next one.
+    spare_lease: Option<Lease>,
+    has_source_ended: bool,
+    is_stopping: bool,
+}
+
+impl<'a, R: Receipt> Dispatcher<'a, R> {
+    pub(super) fn new(worker: &'a Worker<'a>) -> Self {
+        let settings = worker.settings;
+        Self {
+            worker,
+            settings,
+            health: worker.health,
+            queue: Queue::new(settings.batch_size),
+            window: settings.demand.prefetch,
+            running: 0,
+            spare_lease: None,
+            has_source_ended: false,
+            is_stopping: false,
+        }
+    }
+
+    /// Processes the deliveries until they end, or until the worker is told to stop.
+    pub(super) async fn run<F>(
+        mut self,
+        deliveries: impl Stream<Item = Result<(Delivery, R), Error>>,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), BoxError>>,
+    {
+        let worker = self.worker;
+        let mut deliveries = pin!(deliveries);
+        let mut stop = pin!(worker.stopping.cancelled());
+        let mut sweep = interval(SWEEP_INTERVAL);
+        let mut attempts = FuturesUnordered::new();
+        let mut acks = FuturesUnordered::new();
+
+        loop {
+            while let Some(mut batch) = self.start_batch() {
+                let lease = self.spare_lease.take();
+                let handler = handler.clone();
+                attempts.push(async move {
+                    let ending = worker.attempt(&mut batch, lease, handler).await;
+                    (batch, ending)
+                });
+            }
+            // Release an unused connection, so that it does not sit idle in transaction.
+            self.spare_lease = None;
+            if self.is_done() && acks.is_empty() {
+                return Ok(());
+            }
+
+            let next_batch = OptionFuture::from(self.next_batch_at().map(sleep_until));
+            tokio::select! {
+                Some((batch, ending)) = attempts.next() => {
+                    if let Some(settled) = self.finish_batch(batch, ending)? {
+                        acks.push(acknowledge(settled));
+                    }
+                }
+                next = deliveries.try_next(), if self.has_room() && !self.is_stopping => {
+                    self.receive(next?);
+                }
+                Some(()) = acks.next() => {}
+                Some(()) = next_batch => {}
+                _ = sweep.tick() => self.sweep(),
+                () = &mut stop, if !self.is_stopping => self.is_stopping = true,
+            }
+        }
+    }
+
+    /// Queues a delivery. `None` is the end of the source.
+    fn receive(&mut self, next: Option<(Delivery, R)>) {
+        let Some((delivery, receipt)) = next else {
+            self.has_source_ended = true;
+            return;
+        };
+        self.window = self.settings.demand.prefetch.min(receipt.window());
+        let arrival = admission::admit(self.settings, delivery, receipt);
+        self.queue.push(arrival);
+    }
+
+    /// Takes the next batch from the queue, if one is ready and another attempt may begin.
+    fn start_batch(&mut self) -> Option<Vec<Held<R>>> {
+        if !self.has_free_slot() {
+            return None;
+        }
+        let batch = self.queue.take(self.batch_wait())?;
+        self.running += 1;
+        Some(batch)
+    }
+
+    /// Takes a batch back after its attempt. Returns it if it must be acknowledged.
+    fn finish_batch(
+        &mut self,
+        batch: Vec<Held<R>>,
+        ending: Ending,
+    ) -> Result<Option<Vec<Held<R>>>, Error> {
+        self.running -= 1;
+        match ending {
+            Ending::Settled(lease) => {
+                self.health.resolve(Problem::PrefetchFull);
+                self.spare_lease = lease.filter(|lease| lease.age() < LEASE_TIME);
+                self.queue.release(&batch);
+                Ok(Some(batch))
+            }
+            Ending::Again => {
+                self.queue.put_back(batch);
+                Ok(None)
+            }
+            Ending::Fatal(error) => Err(error),
+        }
+    }
+
+    /// When a batch can start without any further event. `None` if it takes one.
+    fn next_batch_at(&self) -> Option<Instant> {
+        if !self.has_free_slot() {
+            return None;
+        }
+        self.queue.next_deadline(self.batch_wait())
+    }
+
+    /// How long a batch may wait for more messages. It does not wait if none can arrive.
+    fn batch_wait(&self) -> Duration {
+        if self.has_room() {
+            self.settings.batch_wait
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    fn has_free_slot(&self) -> bool {
+        self.running < self.settings.concurrency && !self.worker.stopping.is_cancelled()
+    }
+
+    fn has_room(&self) -> bool {
+        !self.has_source_ended && !self.is_full()
+    }
+
+    fn is_full(&self) -> bool {
+        self.queue.len() >= self.window || self.queue.bytes() >= self.settings.demand.prefetch_bytes
+    }
+
+    fn is_done(&self) -> bool {
+        let is_drained = self.has_source_ended && self.queue.is_empty();
+        self.running == 0 && (self.is_stopping || is_drained)
+    }
+
+    /// Drops the messages that the broker has taken back, and updates the health and the metrics.
+    fn sweep(&mut self) {
+        let was_full = self.is_full();
+        self.queue.drop_revoked();
+
+        let messages = self.queue.len();
+        let oldest = self.queue.age_of_oldest();
+        let metrics = &self.settings.inbox.metrics;
+        metrics.waiting(&self.settings.name, messages, oldest);
+        self.health.set_waiting(messages, oldest);
+
+        if !was_full {
+            self.health.resolve(Problem::PrefetchFull);
+        } else if self.running == 0 {
+            let reason = "the prefetch is full of messages that wait for a retry";
+            self.health.report(Problem::PrefetchFull, reason);
+        }
+        if self.queue.is_empty() && self.queue.time_since_last_arrival() > GRACE {
+            // The messages that hit the outage are dead letters, or have gone back to the broker.
+            self.health.resolve(Problem::Processing);
+        }
+    }
+}
+
+async fn acknowledge<R: Receipt>(batch: Vec<Held<R>>) {
+    let acks = async {
+        let results = join_all(batch.into_iter().map(|held| held.receipt.ack())).await;
+        results.into_iter().collect::<Result<(), _>>()
+    };
+    if let Err(error) = timeouts::await_broker(acks).await {
+        tracing::warn!(%error, "an ack failed, so the broker will redeliver the message");
+    }
+}

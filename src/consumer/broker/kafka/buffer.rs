@@ -1,0 +1,115 @@
+//! The buffer between the thread that polls Kafka and the consumer. It is bounded by its bytes.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    thread,
+    time::{Duration, Instant},
+};
+
+use rdkafka::message::{Message, OwnedMessage};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::offsets::Segment;
+
+/// The size of the buffer. librdkafka buffers up to 64 MiB more.
+const CAPACITY_BYTES: usize = 16 * 1024 * 1024;
+
+/// A record counts as at least this large, so that the buffer holds at most a thousand.
+const MIN_RECORD_BYTES: usize = CAPACITY_BYTES / 1_000;
+
+/// How often a full buffer is checked for room.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A record, and the offsets in which its acknowledgement is noted.
+pub(super) struct Record {
+    pub(super) message: OwnedMessage,
+    pub(super) segment: Arc<Mutex<Segment>>,
+}
+
+/// A record in the buffer. Dropping it frees its room.
+struct Buffered {
+    record: Record,
+    _room: OwnedSemaphorePermit,
+}
+
+/// The polling thread's end of the buffer.
+pub(super) struct Writer {
+    sender: mpsc::UnboundedSender<Buffered>,
+    room: Arc<Semaphore>,
+    /// Records that do not fit yet. A new partition can deliver even while the others are paused.
+    overflow: VecDeque<Record>,
+}
+
+/// The consumer's end of the buffer.
+pub(super) struct Reader(mpsc::UnboundedReceiver<Buffered>);
+
+pub(super) fn new() -> (Writer, Reader) {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let writer = Writer {
+        sender,
+        room: Arc::new(Semaphore::new(CAPACITY_BYTES)),
+        overflow: VecDeque::new(),
+    };
+    (writer, Reader(receiver))
+}
+
+impl Writer {
+    /// Adds a record, which [`Writer::flush`] passes on.
+    pub(super) fn push(&mut self, record: Record) {
+        self.overflow.push_back(record);
+    }
+
+    /// Passes the records on to the reader. Returns `false` if some do not fit within `max_wait`.
+    pub(super) fn flush(&mut self, max_wait: Duration) -> bool {
+        let start = Instant::now();
+        loop {
+            self.send_what_fits();
+            if self.overflow.is_empty() {
+                return true;
+            }
+            if start.elapsed() >= max_wait || self.is_closed() {
+                return false;
+            }
+            thread::sleep(RETRY_INTERVAL);
+        }
+    }
+
+    pub(super) fn is_half_empty(&self) -> bool {
+        self.room.available_permits() >= CAPACITY_BYTES / 2
+    }
+
+    /// Whether the reader has been dropped.
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    fn send_what_fits(&mut self) {
+        while let Some(record) = self.overflow.pop_front() {
+            let bytes = record.message.payload().unwrap_or_default().len();
+            let bytes = bytes.clamp(MIN_RECORD_BYTES, CAPACITY_BYTES) as u32;
+            let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
+                self.overflow.push_front(record);
+                return;
+            };
+            // If the reader is gone, the record is not acknowledged, and Kafka delivers it again.
+            let _ = self.sender.send(Buffered {
+                record,
+                _room: room,
+            });
+        }
+    }
+}
+
+impl Reader {
+    /// Waits for the next record. Returns `None` once the polling thread has ended.
+    pub(super) async fn next(&mut self) -> Option<Record> {
+        let buffered = self.0.recv().await?;
+        Some(buffered.record)
+    }
+
+    /// Whether the writer has been dropped.
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+}

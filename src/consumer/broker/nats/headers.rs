@@ -1,0 +1,74 @@
+//! Translates a JetStream message into a delivery, and its headers into those of a dead letter.
+
+use std::time::SystemTime;
+
+use async_nats::{HeaderMap, HeaderValue, jetstream::message::StreamMessage};
+
+use crate::consumer::{BoxError, broker::delivery::Delivery};
+
+const ID_HEADER: &str = "Nats-Msg-Id";
+
+/// The server acts on headers whose name begins with this.
+const SERVER_PREFIX: &str = "Nats-";
+
+/// A dead letter's original `Nats-` headers are renamed with this prefix. Otherwise the server
+/// would act on them, and could refuse, drop or expire the dead letter.
+const ORIGINAL_PREFIX: &str = "inboxd-original-";
+
+/// The prefix of a dead letter's `Nats-Msg-Id`. The id lets NATS drop a copy that is sent twice.
+const DEAD_LETTER_ID_PREFIX: &str = "inboxd-dead-letter:";
+
+pub(super) fn delivery(message: StreamMessage, stream_id: &str) -> Delivery {
+    let mut delivery = Delivery::new(message.subject.as_str(), message.payload);
+    delivery.headers = restore(&message.headers);
+    delivery.id_property = delivery.header(ID_HEADER).map(str::to_owned);
+    delivery.timestamp = Some(SystemTime::from(message.time).into());
+    delivery.position = Some(format!("nats:{stream_id}:{}", message.sequence));
+    delivery
+}
+
+/// The headers of a delivery's dead letter. `id` is the same for each copy of that dead letter.
+pub(super) fn for_dead_letter(
+    delivery: &Delivery,
+    further: &[(&'static str, String)],
+    id: &str,
+) -> Result<HeaderMap, BoxError> {
+    let mut headers = HeaderMap::new();
+    for (name, value) in &delivery.headers {
+        let value: HeaderValue = String::from_utf8_lossy(value).parse()?;
+        if name.starts_with(SERVER_PREFIX) {
+            headers.append(format!("{ORIGINAL_PREFIX}{name}"), value);
+        } else {
+            headers.append(name.as_str(), value);
+        }
+    }
+
+    for (name, value) in further {
+        headers.insert(*name, value.parse::<HeaderValue>()?);
+    }
+    headers.insert(ID_HEADER, format!("{DEAD_LETTER_ID_PREFIX}{id}"));
+    Ok(headers)
+}
+
+/// Lists the headers of a message. Those of a replayed dead letter get their original names back.
+fn restore(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
+    let mut restored = Vec::new();
+    let mut originals = Vec::new();
+    for (name, values) in headers.iter() {
+        let name: &str = name.as_ref();
+        for value in values.iter().map(HeaderValue::as_str) {
+            let is_dead_letter_id = name == ID_HEADER && value.starts_with(DEAD_LETTER_ID_PREFIX);
+            if let Some(original) = name.strip_prefix(ORIGINAL_PREFIX)
+                && original.starts_with(SERVER_PREFIX)
+            {
+                originals.push((original.to_owned(), value.into()));
+            } else if !is_dead_letter_id {
+                restored.push((name.to_owned(), value.into()));
+            }
+        }
+    }
+
+    // Add the original headers last, so a replayed dead letter keeps its original `Nats-Msg-Id`.
+    restored.extend(originals);
+    restored
+}

@@ -1,0 +1,102 @@
+//! The JetStream messages that were fetched but are not acknowledged yet. They count towards the
+//! prefetch, are kept alive at the server, and are handed back at the end.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use async_nats::{Client, Subject, jetstream::AckKind};
+use tokio::{sync::Notify, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::consumer::{BoxError, broker::source::Demand, lock};
+
+/// How long to wait for acks to free prefetch space, before pulling a smaller batch than usual.
+const ROOM_TIMEOUT: Duration = Duration::from_millis(20);
+
+pub(super) struct Outstanding {
+    pub(super) client: Client,
+    /// Cancelled once these messages belong to the server again.
+    pub(super) revoked: CancellationToken,
+    /// The messages by their consumer sequence number.
+    messages: Mutex<BTreeMap<u64, Unacknowledged>>,
+    bytes: AtomicUsize,
+    has_room: Notify,
+    demand: Demand,
+}
+
+struct Unacknowledged {
+    /// The subject to which the ack is sent.
+    reply: Subject,
+    bytes: usize,
+}
+
+impl Outstanding {
+    pub(super) fn new(client: Client, demand: Demand) -> Self {
+        Self {
+            client,
+            revoked: CancellationToken::new(),
+            messages: Mutex::default(),
+            bytes: AtomicUsize::new(0),
+            has_room: Notify::new(),
+            demand,
+        }
+    }
+
+    pub(super) fn add(&self, number: u64, reply: Subject, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        lock(&self.messages).insert(number, Unacknowledged { reply, bytes });
+    }
+
+    pub(super) async fn ack(&self, number: u64) -> Result<(), BoxError> {
+        let Some(message) = lock(&self.messages).remove(&number) else {
+            return Err("it is acknowledged already".into());
+        };
+        self.bytes.fetch_sub(message.bytes, Ordering::Relaxed);
+        if self.room() >= self.usual_request() {
+            self.has_room.notify_waiters();
+        }
+
+        self.client
+            .publish(message.reply, AckKind::Ack.into())
+            .await?;
+        Ok(())
+    }
+
+    /// Sends the same reply for each message. If one is lost, the server redelivers that message.
+    pub(super) async fn reply_to_all(&self, kind: AckKind) {
+        let replies: Vec<Subject> = lock(&self.messages)
+            .values()
+            .map(|message| message.reply.clone())
+            .collect();
+        for reply in replies {
+            let _ = self.client.publish(reply, kind.into()).await;
+        }
+    }
+
+    /// Returns how many messages to pull next, after a short wait if there is little room.
+    pub(super) async fn wait_for_room(&self) -> usize {
+        if self.room() < self.usual_request() {
+            let _ = timeout(ROOM_TIMEOUT, self.has_room.notified()).await;
+        }
+        self.room().min(self.usual_request())
+    }
+
+    /// How many more messages the prefetch allows.
+    fn room(&self) -> usize {
+        if self.bytes.load(Ordering::Relaxed) >= self.demand.prefetch_bytes {
+            return 0;
+        }
+        let held = lock(&self.messages).len();
+        self.demand.prefetch.saturating_sub(held)
+    }
+
+    fn usual_request(&self) -> usize {
+        self.demand.prefetch.div_ceil(4)
+    }
+}

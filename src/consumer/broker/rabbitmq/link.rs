@@ -1,0 +1,163 @@
+//! The connections to RabbitMQ: one that consumes, and one that publishes copies of messages.
+
+use lapin::{
+    BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer,
+    options::{
+        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
+        ConfirmSelectOptions, QueueDeclareOptions,
+    },
+    tcp::OwnedTLSConfig,
+    types::{FieldTable, ShortString},
+    uri::AMQPUri,
+};
+use tokio::sync::Mutex;
+
+use crate::consumer::BoxError;
+
+/// AMQP's reply code for an orderly close.
+const SUCCESS: u16 = 200;
+
+/// The exchange that routes a message to the queue that its routing key names.
+const DEFAULT_EXCHANGE: &str = "";
+
+/// The broker and its two queues.
+#[derive(Clone)]
+pub(super) struct Address {
+    pub(super) uri: String,
+    pub(super) tls: OwnedTLSConfig,
+    pub(super) queue: String,
+    pub(super) dead_letter_queue: String,
+}
+
+impl Address {
+    /// Fails if no connection could ever work.
+    pub(super) fn check(&self) -> Result<(), BoxError> {
+        if self.queue == self.dead_letter_queue {
+            return Err(format!("dead letters need another queue than {:?}", self.queue).into());
+        }
+        // Discard the URI parser's error, because it may quote the password.
+        if self.uri.parse::<AMQPUri>().is_err() {
+            return Err("the URI is not valid; write amqp://user:password@host:5672/%2f".into());
+        }
+        ShortString::try_new(&self.queue)?;
+        ShortString::try_new(&self.dead_letter_queue)?;
+        Ok(())
+    }
+
+    async fn connect(&self) -> lapin::Result<Connection> {
+        let name = format!("inboxd {}", self.queue);
+        let properties = ConnectionProperties::default().with_connection_name(name.into());
+        let runtime = lapin::runtime::default_runtime()?;
+        Connection::connect_with_config(&self.uri, properties, self.tls.clone(), runtime).await
+    }
+}
+
+/// The connections of one subscription. The source and the receipts of its messages share them.
+pub(super) struct Link {
+    pub(super) address: Address,
+    connection: Connection,
+    channel: Channel,
+    /// A separate connection for copies. When RabbitMQ is short of memory it blocks connections
+    /// that publish, which would also block our acknowledgements.
+    publisher: Mutex<Option<Connection>>,
+}
+
+impl Link {
+    /// Connects, and checks that the dead-letter queue exists.
+    pub(super) async fn open(address: Address) -> lapin::Result<Self> {
+        let connection = address.connect().await?;
+        let channel = connection.create_channel().await?;
+
+        let dead_letter_queue = address.dead_letter_queue.as_str().into();
+        let only_check = QueueDeclareOptions {
+            passive: true,
+            ..QueueDeclareOptions::default()
+        };
+        channel
+            .queue_declare(dead_letter_queue, only_check, FieldTable::default())
+            .await?;
+
+        Ok(Self {
+            address,
+            connection,
+            channel,
+            publisher: Mutex::new(None),
+        })
+    }
+
+    pub(super) async fn subscribe(&self, prefetch: usize) -> lapin::Result<Consumer> {
+        let prefetch = u16::try_from(prefetch).unwrap_or(u16::MAX);
+        self.channel
+            .basic_qos(prefetch, BasicQosOptions::default())
+            .await?;
+
+        let queue = self.address.queue.as_str().into();
+        let generated_tag = ShortString::default();
+        let options = BasicConsumeOptions::default();
+        self.channel
+            .basic_consume(queue, generated_tag, options, FieldTable::default())
+            .await
+    }
+
+    /// False once the broker has taken back the messages of this subscription.
+    pub(super) fn is_connected(&self) -> bool {
+        self.channel.status().connected()
+    }
+
+    pub(super) async fn ack(&self, delivery_tag: u64) -> lapin::Result<()> {
+        self.channel
+            .basic_ack(delivery_tag, BasicAckOptions::default())
+            .await
+    }
+
+    /// Publishes a message to a queue, and waits for the broker's confirmation.
+    pub(super) async fn publish(
+        &self,
+        queue: &str,
+        payload: &[u8],
+        properties: BasicProperties,
+    ) -> Result<(), BoxError> {
+        // Use a new channel each time, because RabbitMQ closes it if it refuses the message.
+        let channel = self.open_publishing_channel().await?;
+        let options = BasicPublishOptions {
+            mandatory: true,
+            ..BasicPublishOptions::default()
+        };
+        let exchange = DEFAULT_EXCHANGE.into();
+        let sent = channel
+            .basic_publish(exchange, queue.into(), options, payload, properties)
+            .await?;
+        let confirmation = sent.await?;
+        channel.close(SUCCESS, "".into()).await?;
+
+        match confirmation {
+            Confirmation::Ack(None) => Ok(()),
+            Confirmation::Ack(Some(_returned)) => Err(format!("there is no queue {queue}").into()),
+            Confirmation::Nack(_) | Confirmation::NotRequested => {
+                Err("the broker did not store the message".into())
+            }
+        }
+    }
+
+    /// Returns the unacknowledged messages to the queue. A broken connection has done that already,
+    /// so errors are ignored.
+    pub(super) async fn close(&self) {
+        let _ = self.channel.close(SUCCESS, "".into()).await;
+        let _ = self.connection.close(SUCCESS, "".into()).await;
+    }
+
+    async fn open_publishing_channel(&self) -> lapin::Result<Channel> {
+        let mut publisher = self.publisher.lock().await;
+        let connection = match publisher.take() {
+            Some(connection) if connection.status().connected() => connection,
+            _ => self.address.connect().await?,
+        };
+        let channel = publisher.insert(connection).create_channel().await?;
+        drop(publisher);
+
+        channel
+            .confirm_select(ConfirmSelectOptions::default())
+            .await?;
+        Ok(channel)
+    }
+}

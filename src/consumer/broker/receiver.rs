@@ -1,0 +1,94 @@
+//! Receives the messages of a source, and connects again for as long as the broker is down.
+
+use futures_util::{Stream, stream};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    delivery::Delivery,
+    health::{Health, Problem, Status},
+    progress::Progress,
+    source::{Demand, Source, SourceError},
+    timeouts::CONNECT_TIMEOUT,
+};
+use crate::consumer::{Error, ErrorKind, backoff::Backoff};
+
+pub(super) struct Receiver<'a, S> {
+    source: &'a mut S,
+    demand: Demand,
+    health: &'a Health,
+    progress: &'a Progress,
+    is_connected: bool,
+    /// The number of failures since a message was last processed. It determines the backoff.
+    failures: u32,
+    /// How many messages had been processed at the last failure.
+    processed: usize,
+}
+
+impl<'a, S: Source> Receiver<'a, S> {
+    pub(super) fn new(
+        source: &'a mut S,
+        demand: Demand,
+        health: &'a Health,
+        progress: &'a Progress,
+    ) -> Self {
+        Self {
+            source,
+            demand,
+            health,
+            progress,
+            is_connected: false,
+            failures: 0,
+            processed: 0,
+        }
+    }
+
+    /// A stream keeps the call in progress, so that `select!` cannot cancel it and lose a message.
+    pub(super) fn into_stream(self) -> impl Stream<Item = Result<(Delivery, S::Receipt), Error>> {
+        stream::try_unfold(self, |mut receiver| async move {
+            let next = receiver.receive().await?;
+            Ok(next.map(|received| (received, receiver)))
+        })
+    }
+
+    /// Waits for the next delivery. Fails only if connecting again cannot help.
+    async fn receive(&mut self) -> Result<Option<(Delivery, S::Receipt)>, Error> {
+        loop {
+            match self.connect_and_receive().await {
+                Ok(next) => return Ok(next),
+                Err(SourceError::Permanent(error)) => {
+                    return Err(Error::new(ErrorKind::Broker, error));
+                }
+                Err(SourceError::Transient(error)) => {
+                    self.back_off(Error::new(ErrorKind::Broker, error)).await;
+                }
+            }
+        }
+    }
+
+    async fn connect_and_receive(&mut self) -> Result<Option<(Delivery, S::Receipt)>, SourceError> {
+        if !self.is_connected {
+            timeout(CONNECT_TIMEOUT, self.source.connect(self.demand)).await??;
+            self.is_connected = true;
+            self.health.resolve(Problem::Broker);
+            self.health.set_phase(Status::Working);
+        }
+        self.source.next().await
+    }
+
+    /// Reports the error and waits. The pauses keep growing until a message is processed again.
+    async fn back_off(&mut self, error: Error) {
+        if self.is_connected {
+            tracing::warn!(%error, "the consumer connects again");
+            self.is_connected = false;
+        }
+        self.health.report(Problem::Broker, error);
+
+        let processed = self.progress.processed();
+        if processed != self.processed {
+            self.processed = processed;
+            self.failures = 0;
+        }
+        self.failures += 1;
+        sleep(Backoff::DEFAULT.after(self.failures)).await;
+    }
+}

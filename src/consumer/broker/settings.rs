@@ -1,0 +1,61 @@
+//! The settings of a consumer. `Consumer` builds them, and the parts of a run read them.
+
+use std::time::Duration;
+
+use sqlx::PgPool;
+use tracing::Span;
+
+use super::{delivery::Delivery, id_source::IdSource, retry::RetryPolicy, source::Demand};
+use crate::consumer::{BoxError, Inbox};
+
+type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
+type FindValue = dyn Fn(&Delivery) -> Result<Option<Vec<u8>>, BoxError> + Send + Sync;
+pub(super) type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
+
+/// The methods of `Consumer` describe each setting.
+pub(super) struct Settings {
+    pub(super) name: String,
+    /// The column that stores the name. The check at the start finds the default one.
+    pub(super) name_column: Option<String>,
+    pub(super) has_own_ids: bool,
+    /// True if neither the key nor the ids have the name, so no other consumer may use the inbox.
+    pub(super) is_alone: bool,
+    pub(super) inbox: Inbox,
+    pub(super) pool: PgPool,
+    pub(super) id_source: IdSource,
+    pub(super) find_key: Option<Box<FindKey>>,
+    pub(super) columns: Vec<(String, Box<FindValue>)>,
+    pub(super) span_hook: Option<Box<SpanHook>>,
+    pub(super) concurrency: usize,
+    pub(super) demand: Demand,
+    pub(super) batch_size: usize,
+    pub(super) batch_wait: Duration,
+    pub(super) retry: RetryPolicy,
+    pub(super) timeout: Duration,
+    pub(super) shutdown_timeout: Duration,
+}
+
+impl Settings {
+    pub(super) fn new(name: String, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
+        let connections = pool.options().get_max_connections() as usize;
+        Self {
+            name,
+            name_column: None,
+            has_own_ids: false,
+            is_alone: true,
+            inbox,
+            pool,
+            id_source,
+            find_key: None,
+            columns: Vec::new(),
+            span_hook: None,
+            concurrency: (connections / 2).clamp(1, 10),
+            demand: Demand::default(),
+            batch_size: 1,
+            batch_wait: Duration::ZERO,
+            retry: RetryPolicy::default(),
+            timeout: Duration::from_secs(300),
+            shutdown_timeout: Duration::from_secs(20),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The span of one attempt at a message, with the field names of OpenTelemetry.
+
+use tracing::{Span, field::Empty};
+
+use super::{delivery::Delivery, panics, settings::SpanHook};
+use crate::consumer::ErrorKind;
+
+/// Creates the span, and passes it to the user's hook. `system` is the name of the broker.
+pub(super) fn create(system: &str, delivery: &Delivery, hook: Option<&SpanHook>) -> Span {
+    let span = tracing::info_span!(
+        parent: None,
+        "process",
+        otel.name = format!("process {}", delivery.topic),
+        otel.kind = "consumer",
+        otel.status_code = Empty,
+        messaging.system = system,
+        messaging.operation.name = "process",
+        "messaging.operation.type" = "process",
+        messaging.destination.name = delivery.topic,
+        messaging.message.id = delivery.id,
+        traceparent = delivery.header("traceparent"),
+        inboxd.attempt = delivery.attempt,
+        inboxd.duplicate = Empty,
+        "error.type" = Empty,
+    );
+    if let Some(hook) = hook {
+        // A panic in the user's tracing hook must not fail the message, so it is ignored.
+        let _ = panics::catch(|| hook(&span, delivery));
+    }
+    span
+}
+
+/// Records in each span of a batch whether its message is a duplicate. `new` is sorted.
+pub(super) fn record_duplicates(spans: &[Span], new: &[usize]) {
+    for (index, span) in spans.iter().enumerate() {
+        let is_duplicate = new.binary_search(&index).is_err();
+        span.record("inboxd.duplicate", is_duplicate);
+    }
+}
+
+pub(super) fn record_failure(spans: &[Span], kind: ErrorKind) {
+    for span in spans {
+        span.record("error.type", kind.label());
+        span.record("otel.status_code", "error");
+    }
+}

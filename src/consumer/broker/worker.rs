@@ -1,0 +1,383 @@
+//! One attempt to process a batch in a transaction, or to dead-letter a message. A message is
+//! "settled", and may be acknowledged, only once the commit or the dead letter is confirmed.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::{Duration, Instant},
+};
+
+use sqlx::Executor;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, Span};
+
+use super::{
+    admission::RETURNED_TOO_OFTEN,
+    dead_letter,
+    delivery::Delivery,
+    health::{Health, Problem},
+    panics,
+    progress::Progress,
+    queue::Held,
+    retry::{Decision, History},
+    settings::Settings,
+    source::Receipt,
+    span,
+    timeouts::{self, ANSWER_TIMEOUT},
+};
+use crate::consumer::{
+    BoxError, Error, ErrorKind, HandlerTransaction, Message,
+    backoff::Backoff,
+    batch,
+    kind::Blame,
+    transaction::{Lease, SharedConnection},
+};
+
+/// The pause after a database failure, so that waiting messages do not flood it with connections.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Makes the attempts of one run. Several of them are in progress at once.
+pub(super) struct Worker<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) health: &'a Health,
+    pub(super) progress: &'a Progress,
+    pub(super) stopping: &'a CancellationToken,
+    /// The broker's name in spans.
+    pub(super) system: &'static str,
+    pub(super) has_met_new_message: AtomicBool,
+}
+
+/// How an attempt has ended.
+pub(super) enum Ending {
+    /// The batch is done and can be acknowledged. The connection can be reused for the next batch.
+    Settled(Option<Lease>),
+    /// The batch returns to the consumer's in-memory queue, to be tried again.
+    Again,
+    /// The run must end with this error.
+    Fatal(Error),
+}
+
+/// A transaction that has failed.
+struct Failed {
+    error: Error,
+    /// The index of the message whose handler has failed, if it was a handler.
+    culprit: Option<usize>,
+}
+
+/// How far a transaction has come.
+#[derive(Default)]
+struct Reached {
+    has_claimed: bool,
+    /// The index of the message whose handler is running.
+    handling: Option<usize>,
+}
+
+impl From<Error> for Failed {
+    fn from(error: Error) -> Self {
+        Self {
+            error,
+            culprit: None,
+        }
+    }
+}
+
+impl Worker<'_> {
+    /// Processes a batch, or dead-letters its only message. Without a lease, it begins a new one.
+    pub(super) async fn attempt<R, F>(
+        &self,
+        batch: &mut [Held<R>],
+        lease: Option<Lease>,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Ending
+    where
+        R: Receipt,
+        F: Future<Output = Result<(), BoxError>>,
+    {
+        if let [held] = batch
+            && let Err(reason) = &held.message
+        {
+            let reason = reason.clone();
+            drop(lease);
+            return self.store_dead_letter(held, reason).await;
+        }
+
+        let lease = match lease {
+            Some(lease) => Ok(lease),
+            None => tokio::select! {
+                lease = timeouts::begin(&self.settings.inbox, &self.settings.pool) => lease,
+                () = self.stopping.cancelled() => return Ending::Again,
+            },
+        };
+        if batch.iter().any(Held::is_revoked) {
+            return Ending::Again;
+        }
+
+        let spans = self.create_spans(batch);
+        let result = match lease {
+            Ok(lease) => self.transact(lease, batch, &spans, handler).await,
+            Err(error) => Err(Failed::from(error)),
+        };
+        match result {
+            Ok(lease) => Ending::Settled(Some(lease)),
+            Err(failed) => self.handle_failure(batch, &spans, failed).await,
+        }
+    }
+
+    fn create_spans<R>(&self, batch: &[Held<R>]) -> Vec<Span> {
+        let hook = self.settings.span_hook.as_deref();
+        batch
+            .iter()
+            .map(|held| span::create(self.system, &held.delivery, hook))
+            .collect()
+    }
+
+    /// Runs the inbox's transaction with a time limit, and calls the handler for each new message.
+    async fn transact<R, F>(
+        &self,
+        lease: Lease,
+        batch: &[Held<R>],
+        spans: &[Span],
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<Lease, Failed>
+    where
+        R: Receipt,
+        F: Future<Output = Result<(), BoxError>>,
+    {
+        let messages = inbox_rows(batch)?;
+        let mut handlers = Handlers {
+            batch,
+            spans,
+            start: Instant::now(),
+            limit: self.settings.timeout,
+            has_met_new_message: &self.has_met_new_message,
+            reached: Reached::default(),
+        };
+        let handle = |connection, new| handlers.run(connection, new, handler);
+        let transaction = self.settings.inbox.transact(lease, &messages, handle);
+
+        let limit = self.settings.timeout.saturating_add(ANSWER_TIMEOUT);
+        let error = match timeout(limit, transaction).await {
+            Ok(Ok(committed)) => {
+                self.record_commit(committed.value);
+                return Ok(committed.lease);
+            }
+            Ok(Err(mut error)) => {
+                // A lost connection says something about the message only if the database is up.
+                error.is_connection_lost = error.is_connection_lost
+                    && handlers.reached.has_claimed
+                    && self.database_answers().await;
+                error
+            }
+            Err(_) => timeouts::silent_database(),
+        };
+        Err(Failed {
+            error,
+            culprit: handlers.reached.handling,
+        })
+    }
+
+    /// `processed` is the number of messages in the transaction that were not duplicates.
+    fn record_commit(&self, processed: usize) {
+        self.progress.add(processed);
+        self.health.resolve(Problem::Processing);
+        self.health.resolve(Problem::Database);
+    }
+
+    async fn database_answers(&self) -> bool {
+        let answer = timeout(ANSWER_TIMEOUT, self.settings.pool.execute("select")).await;
+        matches!(answer, Ok(Ok(_)))
+    }
+
+    /// Reports a failed transaction, and prepares its messages for their next attempt.
+    async fn handle_failure<R: Receipt>(
+        &self,
+        batch: &mut [Held<R>],
+        spans: &[Span],
+        failed: Failed,
+    ) -> Ending {
+        let kind = failed.error.kind;
+        span::record_failure(spans, kind);
+        if kind == ErrorKind::Misconfigured {
+            return Ending::Fatal(failed.error);
+        }
+
+        spans[failed.culprit.unwrap_or(0)].in_scope(|| {
+            self.report_outage(&batch[0].history, &failed.error);
+            match batch {
+                [held] => self.plan_retry(held, failed.error),
+                _ => self.split(batch, failed),
+            }
+        });
+
+        if kind.blame() == Blame::Outage {
+            sleep(RECONNECT_PAUSE).await;
+        }
+        match batch {
+            [held] => move_to_back(held).await,
+            _ => Ending::Again,
+        }
+    }
+
+    /// Updates the health with what this error shows about the database.
+    fn report_outage(&self, history: &History, error: &Error) {
+        let blame = error.kind.blame();
+        // A lock timeout may mean that a migration has locked a whole table.
+        let may_be_outage = blame == Blame::Unclear || error.kind == ErrorKind::Locked;
+        // A retry that is still blocked says nothing about other messages.
+        let is_repeated = history.last_kind() == Some(error.kind);
+
+        if blame == Blame::Outage || (may_be_outage && !is_repeated) {
+            self.health.report(Problem::Processing, error);
+        } else if !may_be_outage {
+            self.health.resolve(Problem::Processing);
+        }
+    }
+
+    /// Lets the messages of a failed batch be tried in smaller ones. That uses up no attempts.
+    fn split<R>(&self, batch: &mut [Held<R>], failed: Failed) {
+        let Failed { error, culprit } = failed;
+        tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
+        for part in batch::split(batch.len(), culprit) {
+            let size = part.len();
+            for held in &mut batch[part] {
+                held.max_batch = size;
+            }
+        }
+
+        if let Some(culprit) = culprit
+            && error.kind == ErrorKind::Postponed
+        {
+            self.plan_retry(&mut batch[culprit], error);
+        }
+    }
+
+    /// Delays a message that has failed, or marks it to be dead-lettered.
+    fn plan_retry<R>(&self, held: &mut Held<R>, error: Error) {
+        let metrics = &self.settings.inbox.metrics;
+        metrics.failed(error.kind);
+        held.max_batch = 1;
+        held.history.record(&error, self.progress.processed());
+        let uses_attempt = held.history.is_to_blame_for(&error);
+        if uses_attempt {
+            held.history.used_attempts += 1;
+        }
+
+        let Decision::RetryAfter(pause) = self.settings.retry.decide(&held.history, &error) else {
+            held.message = Err(error);
+            return;
+        };
+        held.delay(pause);
+        if uses_attempt || error.kind == ErrorKind::Postponed {
+            held.delivery.attempt += 1;
+        }
+
+        metrics.retried(error.kind);
+        if uses_attempt {
+            tracing::warn!(%error, "a message has failed and is tried again later");
+        } else {
+            tracing::debug!(%error, "a message will be retried without using up an attempt");
+        }
+    }
+
+    /// Publishes a dead letter. The message is settled once the broker has confirmed it.
+    async fn store_dead_letter<R: Receipt>(&self, held: &mut Held<R>, reason: Error) -> Ending {
+        if held.is_revoked() {
+            return Ending::Again;
+        }
+
+        let Delivery { id, topic, .. } = &held.delivery;
+        let headers = dead_letter::headers(&held.delivery, &reason);
+        let publish = held.receipt.dead_letter(&held.delivery, &headers);
+        if let Err(error) = timeouts::await_broker(publish).await {
+            let problem = format!("the dead letter of message {id:?} was not stored: {error}");
+            self.health.report(Problem::Processing, problem);
+            held.history.retries += 1;
+            held.delay(Backoff::DEFAULT.after(held.history.retries));
+            return Ending::Again;
+        }
+
+        tracing::error!(id, topic, %reason, "a message was dead-lettered");
+        self.settings.inbox.metrics.dead_lettered(reason.kind);
+        Ending::Settled(None)
+    }
+}
+
+/// Calls the handler for each new message of one transaction.
+struct Handlers<'a, R> {
+    batch: &'a [Held<R>],
+    spans: &'a [Span],
+    start: Instant,
+    /// The time that all handlers have together.
+    limit: Duration,
+    has_met_new_message: &'a AtomicBool,
+    reached: Reached,
+}
+
+impl<R: Receipt> Handlers<'_, R> {
+    /// `new` has the indexes of the new messages. Returns their number.
+    async fn run<F>(
+        &mut self,
+        connection: SharedConnection,
+        new: Vec<usize>,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Result<usize, Error>
+    where
+        F: Future<Output = Result<(), BoxError>>,
+    {
+        self.reached.has_claimed = true;
+        span::record_duplicates(self.spans, &new);
+
+        for &index in &new {
+            self.reached.handling = Some(index);
+            let is_first = !self.has_met_new_message.swap(true, Ordering::Relaxed);
+            if is_first && self.batch[index].receipt.may_have_crashed() {
+                return Err(Error::new(ErrorKind::Rejected, RETURNED_TOO_OFTEN));
+            }
+            let handler = handler.clone();
+            let delivery = self.batch[index].delivery.clone();
+            let time_left = self.limit.saturating_sub(self.start.elapsed());
+            connection
+                .clone()
+                .run_handler(move |transaction| {
+                    contain(
+                        time_left,
+                        async move { handler(transaction, delivery).await },
+                    )
+                })
+                .instrument(self.spans[index].clone())
+                .await?;
+        }
+
+        self.reached.handling = None;
+        Ok(new.len())
+    }
+}
+
+/// Turns a handler's panic, or the end of its time, into an error.
+async fn contain(
+    limit: Duration,
+    handling: impl Future<Output = Result<(), BoxError>>,
+) -> Result<(), BoxError> {
+    match timeout(limit, panics::catch_async(handling)).await {
+        Ok(result) => result.flatten(),
+        Err(_) => Err("it took too long".into()),
+    }
+}
+
+fn inbox_rows<R>(batch: &[Held<R>]) -> Result<Vec<Message>, Error> {
+    batch.iter().map(|held| held.message.clone()).collect()
+}
+
+/// Lets the source reset the delivery count of a message that has to wait, unless that would break
+/// its order. Its attempt has ended, so it is not a message that crashes the process.
+async fn move_to_back<R: Receipt>(held: &Held<R>) -> Ending {
+    if held.is_ordered() || held.message.is_err() {
+        return Ending::Again;
+    }
+    let headers = dead_letter::origin(&held.delivery);
+    let moved = held.receipt.move_to_back(&held.delivery, &headers);
+    match timeout(ANSWER_TIMEOUT, moved).await {
+        Ok(true) => Ending::Settled(None),
+        Ok(false) | Err(_) => Ending::Again,
+    }
+}

@@ -1,0 +1,142 @@
+//! A column of an inbox table, and the text in which a value is sent to it.
+
+use std::str::FromStr;
+
+use sqlx::{AssertSqlSafe, PgConnection, Row, postgres::PgRow};
+use uuid::Uuid;
+
+use crate::consumer::{error::Error, kind::ErrorKind, message_id::MessageId};
+
+#[derive(Debug)]
+pub(super) struct Column {
+    pub(super) name: String,
+    /// The SQL type without a length, because a cast to `varchar(n)` silently truncates a value.
+    pub(super) type_name: String,
+    /// The unique keys that include this column. These texts only tell the keys apart.
+    pub(super) keys: Vec<String>,
+    /// Whether an insert that does not set the column must fail.
+    pub(super) is_required: bool,
+    pub(super) may_insert: bool,
+    pub(super) may_select: bool,
+    /// The most characters that a `varchar(n)` or `char(n)` takes.
+    max_length: Option<usize>,
+    is_enum: bool,
+}
+
+impl Column {
+    /// Reads a row of `sql/consumer/columns.sql`.
+    pub(super) fn from_row(row: &PgRow) -> sqlx::Result<Self> {
+        // The length is negative if there is no limit.
+        let length: i32 = row.try_get("length")?;
+        Ok(Self {
+            name: row.try_get("name")?,
+            type_name: row.try_get("type")?,
+            keys: row.try_get("keys")?,
+            is_required: row.try_get("is_required")?,
+            may_insert: row.try_get("may_insert")?,
+            may_select: row.try_get("may_select")?,
+            max_length: usize::try_from(length).ok(),
+            is_enum: row.try_get("is_enum")?,
+        })
+    }
+
+    pub(super) fn is_in_key(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Whether `returning` yields exactly the text that was sent. Batch inserts need that for keys.
+    pub(super) fn is_returned_as_sent(&self) -> bool {
+        let has_one_form = matches!(
+            self.type_name.as_str(),
+            "uuid" | "text" | "character varying" | "smallint" | "integer" | "bigint"
+        );
+        self.may_select && (has_one_form || self.is_enum)
+    }
+
+    /// Fails if the column cannot store the value.
+    pub(super) async fn check_fits(
+        &self,
+        connection: &mut PgConnection,
+        value: &str,
+    ) -> Result<(), Error> {
+        if let Some(max_length) = self.max_length
+            && value.chars().count() > max_length
+        {
+            let reason = format!("{value:?} is too long for {:?}", self.name);
+            return Err(Error::misconfigured(reason));
+        }
+
+        let cast = format!("select $1::{}", self.type_name);
+        sqlx::query(AssertSqlSafe(cast))
+            .bind(value)
+            .persistent(false)
+            .execute(connection)
+            .await?;
+        Ok(())
+    }
+
+    /// Encodes a value as text. UUIDs and integers are normalised to match PostgreSQL's output.
+    pub(super) fn encode(&self, value: &[u8]) -> Result<String, Error> {
+        if self.type_name == "bytea" {
+            return Ok(encode_bytea(value));
+        }
+
+        let text = str::from_utf8(value).map_err(|_| self.rejection("is not UTF-8"))?;
+        match self.type_name.as_str() {
+            "smallint" => self.encode_integer::<i16>(text),
+            "integer" => self.encode_integer::<i32>(text),
+            "bigint" => self.encode_integer::<i64>(text),
+            "uuid" => match Uuid::try_parse(text) {
+                Ok(uuid) => Ok(uuid.to_string()),
+                // PostgreSQL accepts further forms, so let it decide.
+                Err(_) => Ok(text.to_owned()),
+            },
+            _ => Ok(text.to_owned()),
+        }
+    }
+
+    pub(super) fn encode_id(&self, id: &MessageId) -> Result<String, Error> {
+        if self.type_name == "uuid" {
+            return Ok(id.uuid().to_string());
+        }
+        self.encode(id.as_str().as_bytes())
+    }
+
+    /// Outside a key the topic is only a note, so it is made to fit and never rejects a message.
+    pub(super) fn encode_topic(&self, topic: &str) -> Result<String, Error> {
+        if self.is_in_key() {
+            return self.encode(topic.as_bytes());
+        }
+        let fitting: String = topic
+            .chars()
+            .filter(|character| *character != '\0')
+            .take(self.max_length.unwrap_or(usize::MAX))
+            .collect();
+        self.encode(fitting.as_bytes())
+    }
+
+    /// The error for a message whose value this column cannot store.
+    pub(super) fn rejection(&self, reason: &str) -> Error {
+        let reason = format!("the value for the column {:?} {reason}", self.name);
+        Error::new(ErrorKind::Rejected, reason)
+    }
+
+    fn encode_integer<T: FromStr + ToString>(&self, text: &str) -> Result<String, Error> {
+        match text.trim().parse::<T>() {
+            Ok(number) => Ok(number.to_string()),
+            Err(_) => Err(self.rejection("is no integer of its size")),
+        }
+    }
+}
+
+/// Encodes bytes in PostgreSQL's hex format, such as `\x00ff`.
+fn encode_bytea(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+
+    let mut text = String::from(r"\x");
+    for &byte in bytes {
+        text.push(char::from(DIGITS[usize::from(byte / 16)]));
+        text.push(char::from(DIGITS[usize::from(byte % 16)]));
+    }
+    text
+}

@@ -1,0 +1,239 @@
+//! The statements that insert messages into an inbox table, one at a time or as a batch.
+
+use std::collections::{HashMap, hash_map::Entry};
+
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row, postgres::PgArguments, query::Query};
+
+use super::column::Column;
+use crate::{
+    consumer::{error::Error, kind::ErrorKind, message::Message, outcome::Claim},
+    name::{QualifiedName, quote},
+};
+
+/// The text of each column of a row. `None` is null.
+type Values = Vec<Option<String>>;
+
+/// What the user has stated about an inbox table. Everything else is read from the database.
+#[derive(Debug, Clone)]
+pub(in crate::consumer) struct Target {
+    pub(in crate::consumer) name: QualifiedName,
+    pub(in crate::consumer) id_column: String,
+    pub(in crate::consumer) uses_prepared_statements: bool,
+}
+
+/// An insert statement for messages that all set the same columns.
+pub(in crate::consumer) struct Insert<'a> {
+    pub(super) target: &'a Target,
+    /// The columns to insert. The first `key_length` of them form the unique key.
+    pub(super) columns: Vec<&'a Column>,
+    pub(super) key_length: usize,
+    /// Whether the table has another unique key, which can refuse the row of a new message.
+    pub(super) has_other_key: bool,
+}
+
+impl Insert<'_> {
+    /// Returns whether the key has this column. Fails if `value` does not fit it, because every
+    /// message with that value would be rejected.
+    pub(in crate::consumer) async fn takes_in_key(
+        &self,
+        connection: &mut PgConnection,
+        name: &str,
+        value: &str,
+    ) -> Result<bool, Error> {
+        let Some(column) = self.key_column(name) else {
+            return Ok(false);
+        };
+        column.check_fits(connection, value).await?;
+        Ok(true)
+    }
+
+    /// Inserts the messages, and returns for each whether it is new or a duplicate.
+    pub(super) async fn execute(
+        &self,
+        connection: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        let can_batch = self.key().iter().all(|column| column.is_returned_as_sent());
+        let claims = if can_batch && messages.len() > 1 {
+            self.insert_together(connection, messages).await?
+        } else {
+            self.insert_each(connection, messages).await?
+        };
+
+        let can_confirm = self.key().iter().all(|column| column.may_select);
+        if self.has_other_key && can_confirm {
+            for (message, claim) in messages.iter().zip(&claims) {
+                if *claim == Claim::Duplicate {
+                    self.confirm_duplicate(connection, message).await?;
+                }
+            }
+        }
+        Ok(claims)
+    }
+
+    async fn insert_each(
+        &self,
+        connection: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        let mut claims = Vec::with_capacity(messages.len());
+        for message in messages {
+            let mut query = self.query(self.single_statement());
+            for value in self.values(message)? {
+                query = query.bind(value);
+            }
+            let result = query.execute(&mut *connection).await?;
+            claims.push(match result.rows_affected() {
+                0 => Claim::Duplicate,
+                _ => Claim::New,
+            });
+        }
+        Ok(claims)
+    }
+
+    async fn insert_together(
+        &self,
+        connection: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        // If several messages of the batch have the same key, only the first one can be new.
+        let mut first_with_key = HashMap::new();
+        let mut arrays = vec![Vec::new(); self.columns.len()];
+        for (index, message) in messages.iter().enumerate() {
+            let values = self.values(message)?;
+            let key = values[..self.key_length].to_vec();
+            if let Entry::Vacant(entry) = first_with_key.entry(key) {
+                entry.insert(index);
+                for (array, value) in arrays.iter_mut().zip(values) {
+                    array.push(value);
+                }
+            }
+        }
+
+        let mut query = self.query(self.batch_statement());
+        for array in arrays {
+            query = query.bind(array);
+        }
+        let inserted = query.fetch_all(connection).await?;
+
+        let mut claims = vec![Claim::Duplicate; messages.len()];
+        for row in inserted {
+            let key: Values = row.try_get(0)?;
+            let Some(&index) = first_with_key.get(&key) else {
+                return Err(Error::new(ErrorKind::Database, "the insert altered a key"));
+            };
+            claims[index] = Claim::New;
+        }
+        Ok(claims)
+    }
+
+    /// Checks that a skipped message is really stored. `on conflict do nothing` also skips a new
+    /// message that violates another unique key, and that message would be lost.
+    async fn confirm_duplicate(
+        &self,
+        connection: &mut PgConnection,
+        message: &Message,
+    ) -> Result<(), Error> {
+        let mut query = self.query(format!(
+            "select from {} where ({}) = ({}) limit 1",
+            self.target.name.quoted(),
+            names(self.key()),
+            casts("$", self.key()),
+        ));
+        for column in self.key() {
+            query = query.bind(self.value(column, message)?);
+        }
+
+        if query.fetch_optional(connection).await?.is_none() {
+            let reason = "the message is new, but another unique key of the inbox refuses its row";
+            return Err(Error::new(ErrorKind::Database, reason));
+        }
+        Ok(())
+    }
+
+    fn single_statement(&self) -> String {
+        format!(
+            "insert into {} ({}) values ({}) on conflict do nothing",
+            self.target.name.quoted(),
+            names(&self.columns),
+            casts("$", &self.columns),
+        )
+    }
+
+    /// Builds the batch insert. Rows are sorted by key, so that two batches cannot deadlock. New
+    /// rows are identified by `returning`, because Citus's row count includes duplicates.
+    fn batch_statement(&self) -> String {
+        let table = self.target.name.quoted();
+        let columns = names(&self.columns);
+        let values = casts("c", &self.columns);
+        let arrays = list(&self.columns, |number, _| format!("${number}::text[]"));
+        let aliases = list(&self.columns, |number, _| format!("c{number}"));
+        let key_positions = list(self.key(), |number, _| number.to_string());
+        let key_texts = list(self.key(), |_, column| {
+            format!(r#"{}::text collate "C""#, quote(&column.name))
+        });
+        format!(
+            "insert into {table} ({columns}) \
+             select {values} from unnest({arrays}) as batch ({aliases}) order by {key_positions} \
+             on conflict do nothing returning array[{key_texts}]"
+        )
+    }
+
+    fn query(&self, statement: String) -> Query<'static, Postgres, PgArguments> {
+        sqlx::query(AssertSqlSafe(statement)).persistent(self.target.uses_prepared_statements)
+    }
+
+    fn values(&self, message: &Message) -> Result<Values, Error> {
+        self.columns
+            .iter()
+            .map(|column| self.value(column, message))
+            .collect()
+    }
+
+    /// The message's text for a column. A column that it does not set is the id or the topic.
+    fn value(&self, column: &Column, message: &Message) -> Result<Option<String>, Error> {
+        let text = match message.columns.get(&column.name) {
+            Some(Some(value)) => column.encode(value)?,
+            // Nulls never conflict, so a duplicate would go undetected.
+            Some(None) if self.key_column(&column.name).is_some() => {
+                return Err(column.rejection("is null"));
+            }
+            Some(None) => return Ok(None),
+            None if column.name == self.target.id_column => column.encode_id(&message.id)?,
+            None => column.encode_topic(&message.topic)?,
+        };
+        Ok(Some(text))
+    }
+
+    fn key(&self) -> &[&Column] {
+        &self.columns[..self.key_length]
+    }
+
+    fn key_column(&self, name: &str) -> Option<&Column> {
+        self.key()
+            .iter()
+            .copied()
+            .find(|column| column.name == name)
+    }
+}
+
+/// Joins an item for each column with commas. The columns are numbered from 1.
+fn list(columns: &[&Column], item: impl Fn(usize, &Column) -> String) -> String {
+    let items: Vec<String> = columns
+        .iter()
+        .enumerate()
+        .map(|(index, column)| item(index + 1, column))
+        .collect();
+    items.join(", ")
+}
+
+fn names(columns: &[&Column]) -> String {
+    list(columns, |_, column| quote(&column.name))
+}
+
+/// Builds numbered placeholders cast to the columns' types, such as `$1::uuid, $2::text`.
+fn casts(prefix: &str, columns: &[&Column]) -> String {
+    list(columns, |number, column| {
+        format!("{prefix}{number}::{}", column.type_name)
+    })
+}

@@ -1,0 +1,160 @@
+//! Reads the columns and keys of an inbox table, and plans its inserts. An insert must set every
+//! column of a unique key, or duplicates would go undetected.
+
+mod column;
+mod insert;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlx::PgConnection;
+
+pub(super) use self::insert::Target;
+use self::{column::Column, insert::Insert};
+use super::{error::Error, kind::ErrorKind, message::Message, outcome::Claim};
+
+const COLUMNS: &str = include_str!("../../../sql/consumer/columns.sql");
+const TOPIC: &str = "topic";
+
+/// The columns and unique keys of an inbox table.
+#[derive(Debug)]
+pub(super) struct Table {
+    columns: BTreeMap<String, Column>,
+    /// The column names of each unique key.
+    keys: Vec<Vec<String>>,
+}
+
+impl Table {
+    pub(super) async fn read(
+        target: &Target,
+        connection: &mut PgConnection,
+    ) -> Result<Self, Error> {
+        let rows = sqlx::query(COLUMNS)
+            .bind(target.name.quoted())
+            .persistent(target.uses_prepared_statements)
+            .fetch_all(connection)
+            .await?;
+
+        let mut columns = BTreeMap::new();
+        let mut keys: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for row in &rows {
+            let column = Column::from_row(row)?;
+            for key in &column.keys {
+                let names = keys.entry(key.clone()).or_default();
+                names.push(column.name.clone());
+            }
+            columns.insert(column.name.clone(), column);
+        }
+        Ok(Self {
+            columns,
+            keys: keys.into_values().collect(),
+        })
+    }
+
+    pub(super) fn has_in_key(&self, name: &str) -> bool {
+        self.columns.get(name).is_some_and(Column::is_in_key)
+    }
+
+    /// Inserts messages into the inbox, and returns for each whether it is new or a duplicate.
+    pub(super) async fn insert(
+        &self,
+        target: &Target,
+        connection: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        let mut claims = Vec::with_capacity(messages.len());
+        for group in messages.chunk_by(set_same_columns) {
+            let names = group[0].columns.keys().map(String::as_str).collect();
+            let insert = self.plan(target, names)?;
+            claims.extend(insert.execute(connection, group).await?);
+        }
+        Ok(claims)
+    }
+
+    /// Plans an insert of the id, the topic and the columns in `names`. They must cover a key.
+    pub(super) fn plan<'a>(
+        &'a self,
+        target: &'a Target,
+        mut names: BTreeSet<&'a str>,
+    ) -> Result<Insert<'a>, Error> {
+        names.insert(&target.id_column);
+        if self.columns.contains_key(TOPIC) {
+            names.insert(TOPIC);
+        }
+        let key = self.choose_key(target, &names)?;
+        self.check_required_columns(target, &names)?;
+
+        let (in_key, others): (Vec<&str>, Vec<&str>) = names
+            .into_iter()
+            .partition(|name| key.iter().any(|column| column == name));
+        let mut columns = Vec::new();
+        for name in in_key.into_iter().chain(others) {
+            columns.push(self.insertable_column(target, name)?);
+        }
+        Ok(Insert {
+            target,
+            columns,
+            key_length: key.len(),
+            has_other_key: self.has_other_key(key),
+        })
+    }
+
+    /// Returns the shortest unique key that has the id, and whose columns are all in `names`.
+    fn choose_key(&self, target: &Target, names: &BTreeSet<&str>) -> Result<&[String], Error> {
+        let table = &target.name;
+        let id = &target.id_column;
+        let keys_with_id: Vec<_> = self.keys.iter().filter(|key| key.contains(id)).collect();
+        let Some(first) = keys_with_id.first() else {
+            return Err(Error::misconfigured(format!(
+                "{table} has no unique key with a column {id:?}; add one, or name the id's column \
+                 with Inbox::with_id_column"
+            )));
+        };
+
+        let shortest = keys_with_id
+            .iter()
+            .filter(|key| key.iter().all(|name| names.contains(name.as_str())))
+            .min_by_key(|key| key.len());
+        match shortest {
+            Some(key) => Ok(key),
+            None => Err(Error::misconfigured(format!(
+                "the key of {table} is ({}); set all of its columns with Message::with or \
+                 Consumer::with_column",
+                first.join(", ")
+            ))),
+        }
+    }
+
+    /// Whether a row can violate a unique key of the table without violating `key`.
+    fn has_other_key(&self, key: &[String]) -> bool {
+        self.keys
+            .iter()
+            .any(|other| key.iter().any(|name| !other.contains(name)))
+    }
+
+    fn check_required_columns(&self, target: &Target, names: &BTreeSet<&str>) -> Result<(), Error> {
+        for (name, column) in &self.columns {
+            if column.is_required && !names.contains(name.as_str()) {
+                let reason = format!("the column {name:?} of {} needs a value", target.name);
+                return Err(Error::misconfigured(reason));
+            }
+        }
+        Ok(())
+    }
+
+    fn insertable_column(&self, target: &Target, name: &str) -> Result<&Column, Error> {
+        let table = &target.name;
+        let Some(column) = self.columns.get(name) else {
+            let reason = format!("{table} has no column {name:?}");
+            return Err(Error::misconfigured(reason));
+        };
+        if !column.may_insert {
+            let reason = format!("the role lacks the privilege insert on {table} ({name})");
+            return Err(Error::new(ErrorKind::Blocked, reason));
+        }
+        Ok(column)
+    }
+}
+
+fn set_same_columns(a: &Message, b: &Message) -> bool {
+    a.columns.keys().eq(b.columns.keys())
+}
