@@ -6,9 +6,11 @@
 
 -- The inboxes that maintenance runs have seen, so that inboxd notices when one is dropped.
 create table if not exists inboxd.inboxes (
-  id       uuid primary key,
-  policy   jsonb not null,  -- a backup, in case a migration overwrites the comment with the policy
-  exact_at timestamptz      -- when a run last saw the inbox refuse all duplicates
+  id               uuid primary key,
+  policy           jsonb not null,  -- a backup, in case a migration overwrites the policy's comment
+  exact_at         timestamptz,     -- when a run last saw the inbox refuse all duplicates
+  is_count_due     boolean not null default false,  -- from an exposure until its count
+  doubled_messages bigint not null default 0        -- from a count until its acknowledgement
 );
 
 -- The partitions that maintenance runs have seen, so that inboxd notices when one is dropped.

@@ -156,6 +156,7 @@ impl Facts {
         let remembered = Remembered {
             inboxes: self.copy.iter().cloned().collect(),
             partitions: [(stored_policy().id, self.rows.clone())].into(),
+            ..Remembered::default()
         };
         inspect::discover(candidates, remembered, named, self.conditions.now)
     }

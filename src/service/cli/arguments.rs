@@ -117,7 +117,7 @@ pub(super) enum Command {
     Hold(OnDay),
     /// End the hold on a day, so that its partition is removed when it expires.
     Release(OnDay),
-    /// Accept the loss of a day's messages, or dismiss the warning about a publication.
+    /// Accept lost or doubled messages, or dismiss the warning about a publication.
     ///
     /// If a lost message is delivered again, it is processed a second time.
     ///
@@ -125,6 +125,7 @@ pub(super) enum Command {
     /// as Debezium, needs the steps in docs/replication.md, or its events end in silence.
     #[command(after_help = "Examples:
   inboxd acknowledge 2026-12-21 --reason \"dropped by mistake, no backup\"
+  inboxd acknowledge --doubled --reason \"refunded the double payments\"
   inboxd acknowledge --publication search --reason \"it reads only the table products\"")]
     Acknowledge(Acknowledge),
     /// Reinstall the guard trigger and rebuild the duplicate filter, while consumers keep working.
@@ -310,8 +311,12 @@ pub(super) struct OnDay {
 #[derive(Args)]
 pub(super) struct Acknowledge {
     /// The UTC days whose messages are lost.
-    #[arg(value_name = "YYYY-MM-DD", required_unless_present = "publication")]
+    #[arg(value_name = "YYYY-MM-DD", required_unless_present_any = ["doubled", "publication"])]
     pub(super) days: Vec<Day>,
+
+    /// Stop warning about doubled messages, or about a count of them that has failed.
+    #[arg(long, conflicts_with_all = ["days", "publication"])]
+    pub(super) doubled: bool,
 
     /// Stop warning about this publication, because all of its readers ignore the inbox.
     #[arg(long, value_name = "NAME", conflicts_with = "days")]

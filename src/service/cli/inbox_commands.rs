@@ -130,6 +130,12 @@ async fn release(context: &Context, day: Day) -> Result<Output> {
 }
 
 async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output> {
+    if options.doubled {
+        let inbox = acknowledge::doubled_messages(context).await?;
+        let text = format!("The doubled messages of {inbox} are no longer a warning.");
+        return Output::new(&json!({ "inbox": inbox, "doubled": true }), text);
+    }
+
     if let Some(name) = &options.publication {
         let publication = Identifier(name.clone());
         let inbox = acknowledge::publication(context, &publication).await?;

@@ -1,12 +1,17 @@
-//! `inboxd acknowledge`: an operator accepts that a day's messages are lost, or confirms that a
+//! `inboxd acknowledge`: an operator accepts that messages are lost or doubled, or confirms that a
 //! publication's readers ignore the inbox. Health checks then stop reporting the problem.
 
 use crate::service::{
     change_policy,
     error::{Error, Result},
+    format,
     inbox::{Day, Identifier, Partition, QualifiedName, Stage},
     inspect::Inbox,
-    postgres::{Role, Script, Sql, catalog, ddl::comments, store::partitions},
+    postgres::{
+        Role, Script, Sql, Store, catalog,
+        ddl::comments,
+        store::{doubled, partitions},
+    },
     run::Context,
 };
 
@@ -86,4 +91,32 @@ pub(crate) async fn publication(
     ];
     session.execute_as(&parent.owner, statements).await?;
     Ok(parent.name)
+}
+
+/// Ends the warning about doubled messages, or about a count of them that has failed. No row of the
+/// inbox changes. Returns the inbox's name.
+pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName> {
+    let (mut session, inbox) = context.open_inbox().await?;
+    let name = inbox.name();
+    let mut store = Store::open(&mut session).await?;
+    let last_run = store.last_finished_run().await?;
+
+    let mut statements = Vec::new();
+    if inbox.doubled.messages > 0 {
+        let messages = format::count(inbox.doubled.messages, "doubled message");
+        statements.push(doubled::acknowledge(&inbox));
+        statements.push(context.event(Some(name), format!("acknowledge {messages} of {name}")));
+    }
+    if last_run.is_some_and(|run| run.error_of_count(&inbox).is_some()) {
+        let text = format!("acknowledge that the doubled messages of {name} were not counted");
+        statements.push(doubled::cancel_count(&inbox));
+        statements.push(context.event(Some(name), text));
+    }
+    if statements.is_empty() {
+        let text = format!("{name} has no warning about doubled messages");
+        return Err(Error::not_found(text));
+    }
+
+    store.write(statements).await?;
+    Ok(name.clone())
 }

@@ -59,6 +59,8 @@ pub(crate) struct InboxView {
     pub(crate) dead_rows: Option<i64>,
     /// The total number of vacuums of the inbox's current partitions.
     pub(crate) vacuums: Option<i64>,
+    /// The messages that an exposure has doubled, until an operator acknowledges them.
+    pub(crate) doubled_messages: i64,
     /// The days that an operator has protected from removal with a hold, each with its reason.
     #[schema(value_type = Object)]
     pub(crate) holds: BTreeMap<Day, String>,
@@ -123,6 +125,7 @@ impl InboxView {
             bytes: total_bytes(inbox, &attached, statistics),
             dead_rows: attached.iter().map(|day| day.dead_rows).sum(),
             vacuums: attached.iter().map(|day| day.vacuums).sum(),
+            doubled_messages: inbox.doubled.messages,
             holds: markers.flat_map(|marker| marker.holds).collect(),
             partitions: attached,
             ..Self::default()

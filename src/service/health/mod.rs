@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 mod command;
+mod doubled;
 mod due_steps;
 mod inbox_view;
 mod lock_table;

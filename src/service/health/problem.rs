@@ -53,6 +53,8 @@ pub(crate) enum ProblemKind {
     Database,
     DefaultPartition,
     DetachedPartition,
+    DoubledMessages,
+    FailedCount,
     Filter,
     ForeignConstraint,
     ForeignIndex,

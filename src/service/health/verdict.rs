@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
-    Problem, ProblemKind, command::Command, due_steps::DueSteps, lock_table, lost_days, remedies,
-    retention, stall::Stalls,
+    Problem, ProblemKind, command::Command, doubled, due_steps::DueSteps, lock_table, lost_days,
+    remedies, retention, stall::Stalls,
 };
 use crate::service::{
     error::{Error, ErrorKind},
@@ -43,6 +43,7 @@ pub(super) struct Evidence {
 /// 5. The table has a defect, but each message is still processed once.
 /// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
 /// 7. An undo has begun and is not complete.
+/// 8. An exposure has doubled messages or their count has failed, until that is acknowledged.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
@@ -69,11 +70,13 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
 /// Returns the problems of one inbox. Defects of the table come first, as they can block runs.
 fn of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
-    let due = DueSteps::new(inbox, observation, evidence.last_run.as_ref(), inboxd);
+    let last_run = evidence.last_run.as_ref();
+    let due = DueSteps::new(inbox, observation, last_run, inboxd);
 
     let mut problems = of_defects(inbox, &due, inboxd);
     problems.extend(due.problems());
     problems.extend(lost_days::problems(inbox, observation, &due, inboxd));
+    problems.extend(doubled::problems(inbox, last_run, inboxd));
     problems.extend(waiting_consumers(inbox, evidence));
     for (name, risk) in risky_publications(inbox) {
         problems.push(remedies::of_publication(inbox, name, risk, inboxd));

@@ -3,9 +3,9 @@
 use chrono::{DateTime, Utc};
 
 use super::{
-    Bound, Column, DAY_COLUMN, Day, Defect, Filter, GuardDefect, GuardState, Identifier, Key,
-    ObjectNames, Owner, Parent, Partition, PartitionBy, Policy, QualifiedName, ReplicaIdentity,
-    Settings, Stage, StoredPolicy, marker,
+    Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, GuardDefect, GuardState, Identifier,
+    Key, ObjectNames, Owner, Parent, Partition, PartitionBy, Policy, QualifiedName,
+    ReplicaIdentity, Settings, Stage, StoredPolicy, marker,
 };
 
 /// Everything that the planner and the health checks know about one inbox.
@@ -22,6 +22,7 @@ pub(crate) struct Inbox {
     pub(crate) abandoned_days: Vec<QualifiedName>,
     pub(crate) guard: Option<GuardState>,
     pub(crate) defects: Vec<Defect>,
+    pub(crate) doubled: Doubled,
 }
 
 impl Inbox {
@@ -49,6 +50,7 @@ impl Inbox {
             abandoned_days: Vec::new(),
             guard: None,
             defects: Vec::new(),
+            doubled: Doubled::default(),
         }
     }
 
@@ -154,6 +156,27 @@ impl Inbox {
                 day.name
             ),
         })
+    }
+
+    /// Whether an exposure could leave a message in two days. A day that was dropped or truncated
+    /// cannot, because its rows are gone. A UUIDv7 id belongs to one day only.
+    pub(crate) fn can_store_twice(&self, now: DateTime<Utc>) -> bool {
+        let has_defect = self.defects.iter().any(Defect::can_double_messages);
+        let has_detached_day = self
+            .lost(now)
+            .any(|day| matches!(day.stage, Stage::Detached(_) | Stage::Detaching(_)));
+        self.partition_by == PartitionBy::InboxDay && (has_defect || has_detached_day)
+    }
+
+    /// The first day after an adopted table that has no unique key, because it is itself
+    /// partitioned. `None` if the inbox has no such table.
+    pub(crate) fn first_day_after_keyless_table(&self) -> Option<Day> {
+        let table = self
+            .parent
+            .attached()
+            .find(|day| day.is_adopted() && day.is_partitioned)?;
+        let end = table.range()?.to.instant()?;
+        Some(Day::containing(end))
     }
 
     /// Starts each partition's retention when it was closed to inserts. While inboxd is down, the

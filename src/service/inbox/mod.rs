@@ -3,6 +3,7 @@
 
 mod day;
 mod defect;
+mod doubled;
 mod facts;
 mod guard_state;
 #[expect(clippy::module_inception, reason = "a type is in the file of its name")]
@@ -20,6 +21,7 @@ mod wraparound;
 pub(crate) use self::{
     day::Day,
     defect::{Defect, GuardDefect, MissingAccess},
+    doubled::Doubled,
     facts::{
         Citus, Column, DAY_COLUMN, Descendant, Function, Grant, Index, OwnObjects, Owner, Parent,
         Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,

@@ -8,8 +8,8 @@ use uuid::Uuid;
 
 use super::{access, defects, fit, partitions};
 use crate::service::inbox::{
-    Defect, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation, Stage,
-    StoredPolicy,
+    Defect, Doubled, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation,
+    Stage, StoredPolicy,
 };
 
 /// The catalog facts about all tables that are inboxes, or are expected to be.
@@ -27,6 +27,7 @@ pub(crate) struct Remembered {
     /// A copy of each policy, as the last run saw it.
     pub(crate) inboxes: Vec<StoredPolicy>,
     pub(crate) partitions: HashMap<Uuid, Vec<PartitionRow>>,
+    pub(crate) doubled: HashMap<Uuid, Doubled>,
 }
 
 impl Remembered {
@@ -102,8 +103,9 @@ pub(crate) fn discover(
         }
         remembered.inboxes.retain(|copy| copy.id != stored.id);
         let seen = remembered.partitions.remove(&stored.id).unwrap_or_default();
+        let doubled = remembered.doubled.remove(&stored.id).unwrap_or_default();
         match assemble(table, stored, &detached, seen, now) {
-            Ok(inbox) => found.inboxes.push(inbox),
+            Ok(inbox) => found.inboxes.push(Inbox { doubled, ..inbox }),
             Err(defect) => found.unusable_tables.push(UnusableTable { name, defect }),
         }
     }
@@ -200,6 +202,7 @@ fn assemble(
     let mut inbox = Inbox {
         partitions: partitions::list(&table, detached, seen),
         abandoned_days,
+        doubled: Doubled::default(),
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),
         partition_by: table.partition_by().unwrap_or_default(),

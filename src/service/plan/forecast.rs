@@ -64,6 +64,7 @@ fn simulate(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
             }
         }
         Action::Close { until } => simulate_closing(inbox, *until, now),
+        Action::CountDoubled => inbox.doubled.is_count_due = false,
         Action::StorePolicy => {
             inbox.parent.policy_comment = Some(inbox.stored.to_comment(None));
         }

@@ -1,6 +1,6 @@
 //! The rules by which a run is planned. They are listed on [`plan`].
 
-use super::{Action, Conditions, Phase, Step, create, expire, freeze, guard, repair};
+use super::{Action, Conditions, Phase, Step, count, create, expire, freeze, guard, repair};
 use crate::service::inbox::{Inbox, Stage};
 
 /// Decides what a run does with one inbox, by these rules.
@@ -9,7 +9,7 @@ use crate::service::inbox::{Inbox, Stage};
 ///    from its copy. A stored policy that cannot be parsed is left alone.
 /// 2. A detached partition that has not expired, or is on hold, is attached again. A removal that
 ///    is no longer due is undone. During a pause, only unfinished removals are undone, and the plan
-///    ends here, except for a filter that `inboxd repair` has asked for.
+///    ends here, except for a filter that `inboxd repair` has asked for, and for rule 11.
 /// 3. inboxd's objects get the inbox's read privileges, row-level security and replica identity.
 /// 4. Partitions cover today and the next `ahead` days without a gap. For UUIDv7 ids they also
 ///    reach back by `retention`, but a partition that was removed is never created again.
@@ -22,6 +22,7 @@ use crate::service::inbox::{Inbox, Stage};
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
+/// 11. After an exposure, the doubled messages are counted as soon as the guard has a filter again.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
@@ -46,13 +47,14 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps.extend(repair::guard(inbox));
     steps.extend(repair::triggers_and_keys(inbox));
     steps.extend(repair::properties(inbox));
+    steps.extend(count::count_doubled(inbox, conditions.now));
 
     steps.sort_by_key(|step| step.phase);
     steps
 }
 
 /// A pause may protect a replication that any DDL would break, even a new comment. So this plans
-/// only what an operator has asked for, and the undoing of unfinished removals.
+/// only what an operator has asked for, the undoing of unfinished removals, and a count.
 fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
 
@@ -69,6 +71,7 @@ fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         steps.extend(guard::reset(inbox, conditions.now));
         steps.extend(guard::close(inbox, conditions.now));
     }
+    steps.extend(count::count_doubled(inbox, conditions.now));
     steps
 }
 

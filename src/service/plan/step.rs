@@ -75,7 +75,8 @@ impl Step {
             | Action::RepairGuard
             | Action::ResetGuard { .. }
             | Action::RepairChangeTrigger
-            | Action::RepairCtidCheck => None,
+            | Action::RepairCtidCheck
+            | Action::CountDoubled => None,
         }
     }
 
@@ -146,6 +147,8 @@ pub(crate) enum Action {
     RepairCtidCheck,
     /// Rebuild a partition's unique index on the message key.
     RestoreKey(Target),
+    /// Count the keys that are stored in two days.
+    CountDoubled,
 }
 
 impl Action {
@@ -169,6 +172,7 @@ impl Action {
             Self::RepairChangeTrigger => "repair the change trigger of",
             Self::RepairCtidCheck => "repair the ctid check of",
             Self::RestoreKey(_) => "restore the key of",
+            Self::CountDoubled => "count the doubled messages of",
         }
     }
 }
@@ -206,6 +210,8 @@ pub(crate) enum Phase {
     Remove,
     /// Close the past days, and build their filter. It comes late, because it reads whole days.
     Close,
+    /// Count the messages that an exposure has doubled.
+    Count,
     Freeze,
 }
 

@@ -60,6 +60,7 @@ impl Metadata {
         let mut remembered = Remembered {
             inboxes: store.inboxes().await?,
             partitions: store.partitions().await?,
+            doubled: store.doubled().await?,
         };
         let wraparound = store.wraparound().await?;
 

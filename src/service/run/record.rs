@@ -10,7 +10,7 @@ use crate::service::{
     plan::Step,
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
-        store::{events, inboxes, partitions},
+        store::{doubled, events, inboxes, partitions},
     },
 };
 
@@ -101,6 +101,10 @@ fn statements(observation: &Observation) -> Vec<Sql> {
         }
         if inbox.exposure(now).is_none() {
             exact_inboxes.push(inbox.stored.id);
+        }
+        // This is stored before the repair, so that not even a run that is killed can lose it.
+        if inbox.can_store_twice(now) {
+            statements.push(doubled::request_count(inbox));
         }
     }
 

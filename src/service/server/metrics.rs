@@ -43,6 +43,10 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
         "inboxd_vacuums",
         "Vacuums of the days that an inbox has now.",
     ),
+    (
+        "inboxd_doubled_messages",
+        "Messages that an exposure has doubled, until they are acknowledged.",
+    ),
     ("inboxd_partitions", "Partitions by state."),
     (
         "inboxd_messages_total",
@@ -115,6 +119,7 @@ fn record_inbox(labels: &Labels, inbox: &InboxView) {
         ("inboxd_size_bytes", inbox.bytes),
         ("inboxd_dead_rows", inbox.dead_rows),
         ("inboxd_vacuums", inbox.vacuums),
+        ("inboxd_doubled_messages", Some(inbox.doubled_messages)),
     ];
     for (metric, figure) in figures {
         if let Some(value) = figure {

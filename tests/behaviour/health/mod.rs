@@ -1,5 +1,6 @@
 //! The verdict, its remedies, the history and the numbers.
 
+mod doubled;
 mod history;
 mod incidents;
 mod numbers;

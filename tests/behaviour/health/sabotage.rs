@@ -138,6 +138,24 @@ impl<'a> Victim<'a> {
         Ok(())
     }
 
+    async fn has_doubled_messages(&self) -> bool {
+        let doubled = "select from inbox group by message_id having count(*) > 1";
+        execute(&self.database, doubled).await.unwrap() > 0
+    }
+
+    /// Whatever the consumer has doubled must have been reported. Returns the status afterwards.
+    async fn acknowledge_doubled_messages(&mut self) -> Result<Value, String> {
+        let mut status = self.inboxd(&["run", "--json"]).await.json()["status"].take();
+        if status["problems"][0]["kind"] == "doubled_messages" {
+            self.follow_remedies(&status).await?;
+            status = self.inboxd(&["status", "--json"]).await.json();
+        }
+        if !self.acknowledged.contains("--doubled") {
+            return Err(format!("doubled messages were not reported: {status}"));
+        }
+        Ok(status)
+    }
+
     async fn suffer(&mut self, change: &str) -> Result<(), String> {
         let (change, undo) = change.split_once("-- undo:").unwrap_or((change, ""));
         let service = self.scenario.serve_on(&self.database).await;
@@ -176,6 +194,9 @@ impl<'a> Victim<'a> {
             self.follow_remedies(&status).await?;
             execute(&self.database, undo).await.unwrap();
             status = self.inboxd(&["status", "--json"]).await.json();
+        }
+        if self.has_doubled_messages().await {
+            status = self.acknowledge_doubled_messages().await?;
         }
         match (self.consume().await, &status["problems"]) {
             (Ok(()), _) if status["status"] == "healthy" => Ok(()),

@@ -43,6 +43,19 @@ impl Receiver {
         }
         message
     }
+
+    /// Skips messages until one has a problem of this kind, and returns that problem.
+    pub(crate) async fn problem_of_kind(&mut self, kind: &str) -> Value {
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        loop {
+            let message = tokio::time::timeout_at(deadline, self.messages.recv()).await;
+            let message = message.expect(kind).unwrap();
+            let problems = message["problems"].as_array().unwrap();
+            if let Some(problem) = problems.iter().find(|problem| problem["kind"] == kind) {
+                return problem.clone();
+            }
+        }
+    }
 }
 
 async fn wait_until_stored(scenario: &Scenario, verdict: &str) {

@@ -164,6 +164,8 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
         Ok(0)
     );
     assert_eq!(new.problems().await, [""; 0]);
+    let [count] = new.events("count").await.try_into().unwrap();
+    assert!(count.to_string().contains("has 0 doubled"), "{count}");
 }
 
 #[tokio::test]

@@ -63,6 +63,8 @@ async fn assert_restored(subject: &Subject<'_>, context: &str) {
         subject.follow_remedies(&subject.problems().await).await;
         subject.assert_goes_on(context).await;
         assert_eq!(subject.problems().await, [Value::Null; 0], "{context}");
+        let history = subject.inboxd(&["history"]).await.stdout;
+        assert!(!history.contains("acknowledge"), "{context}: {history}");
     }
     traffic.assert_exact(&subject.admin).await;
 }

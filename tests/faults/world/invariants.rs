@@ -51,6 +51,18 @@ impl World {
         }
     }
 
+    /// A day that a person has detached lets duplicates in, and the warning about them outlasts
+    /// them. It must not count more than the messages that were in fact processed twice.
+    async fn acknowledge_doubled_messages(&self, processed_twice: usize) {
+        let status = self.command(&["status", "--json"]).await.json();
+        let reported = status["inboxes"][0]["doubled_messages"].as_u64().unwrap();
+        assert!(reported <= processed_twice as u64, "{status}");
+        if reported > 0 {
+            self.note(format!("{reported} doubled messages are acknowledged"));
+            self.command(&["acknowledge", "--doubled"]).await.success();
+        }
+    }
+
     /// Each message was processed once, expired days are gone, and the inbox is healthy.
     pub(super) async fn finish(mut self) {
         self.messages.lock().unwrap().ended = true;
@@ -93,6 +105,7 @@ impl World {
             first >= expected,
             "a partition that ended on {first} was not removed"
         );
+        self.acknowledge_doubled_messages(twice.len()).await;
         let status = self.command(&["status"]).await;
         assert_eq!(status.code, Some(0), "{}{}", status.stdout, status.stderr);
         self.note(format!("{created} messages, {acknowledged} deliveries"));

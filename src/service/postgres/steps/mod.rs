@@ -16,6 +16,7 @@ mod days {
 }
 mod repairs {
     pub(super) mod adjust;
+    pub(super) mod count_doubled;
     pub(super) mod repair_guard;
     pub(super) mod repair_triggers;
     pub(super) mod reset_guard;
@@ -25,14 +26,20 @@ mod repairs {
 
 use self::{
     days::{attach, close, create, detach, drop_or_keep, freeze, open},
-    repairs::{adjust, repair_guard, repair_triggers, reset_guard, restore_key, set_privileges},
+    repairs::{
+        adjust, count_doubled, repair_guard, repair_triggers, reset_guard, restore_key,
+        set_privileges,
+    },
 };
 use super::{Session, retries};
 use crate::service::{error::Result, inspect::Inbox, plan::Action};
 
 pub(crate) use self::{
     kind::{History, Kind},
-    repairs::{repair_guard::guard_repair_script, reset_guard::request_filter},
+    repairs::{
+        count_doubled::doubled_messages, repair_guard::guard_repair_script,
+        reset_guard::request_filter,
+    },
 };
 
 pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
@@ -53,6 +60,7 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
         Action::ResetGuard { .. } => reset_guard::KIND,
         Action::RepairChangeTrigger | Action::RepairCtidCheck => repair_triggers::KIND,
         Action::RestoreKey(_) => restore_key::KIND,
+        Action::CountDoubled => count_doubled::KIND,
     }
 }
 
@@ -92,5 +100,6 @@ async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Resul
         Action::RepairChangeTrigger => repair_triggers::on_days(session, inbox).await,
         Action::RepairCtidCheck => repair_triggers::on_parent(session, inbox).await,
         Action::RestoreKey(day) => restore_key::apply(session, inbox, day).await,
+        Action::CountDoubled => count_doubled::apply(session, inbox).await,
     }
 }

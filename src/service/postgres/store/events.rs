@@ -45,6 +45,8 @@ pub(crate) enum EventKind {
     Repair,
     /// The end of a period in which messages may have been processed twice.
     Exposure,
+    /// The number of doubled messages that a run has found after an exposure.
+    Count,
     Run,
     Policy,
     #[default]

@@ -3,6 +3,7 @@
 //!
 //! Its rows are untrusted: a name read from them is compared with the catalog, never used in DDL.
 
+pub(crate) mod doubled;
 pub(crate) mod events;
 pub(crate) mod inboxes;
 pub(crate) mod partitions;
@@ -28,7 +29,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Identifier, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
+    inbox::{Doubled, Identifier, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
     inspect::Parent,
 };
 
@@ -124,6 +125,12 @@ impl<'a> Store<'a> {
             by_inbox.entry(row.inbox).or_default().push(row.partition);
         }
         Ok(by_inbox)
+    }
+
+    /// Returns the count of each inbox's doubled messages, by the id of the inbox.
+    pub(crate) async fn doubled(&mut self) -> Result<HashMap<Uuid, Doubled>> {
+        let rows: Vec<doubled::Row> = self.read(doubled::select()).await?;
+        Ok(rows.into_iter().map(|row| (row.id, row.doubled)).collect())
     }
 
     pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {

@@ -6,7 +6,8 @@ use utoipa::ToSchema;
 
 use crate::service::{
     error::Error,
-    plan::Step,
+    inbox::Inbox,
+    plan::{Action, Step},
     postgres::{Sql, sql},
 };
 
@@ -58,6 +59,20 @@ pub(crate) enum StepOutcome {
     Failed(Error),
     /// The day was not removed, because a row matches `keep_while`. A later run checks again.
     Kept(Error),
+}
+
+impl RunRecord {
+    /// Why this run could not count the doubled messages of an inbox, if that count is still due.
+    pub(crate) fn error_of_count(&self, inbox: &Inbox) -> Option<&Error> {
+        if !inbox.doubled.is_count_due {
+            return None;
+        }
+        self.steps
+            .iter()
+            .filter(|record| record.step.inbox == *inbox.name())
+            .filter(|record| record.step.action == Action::CountDoubled)
+            .find_map(StepRecord::error)
+    }
 }
 
 impl StepRecord {

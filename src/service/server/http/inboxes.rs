@@ -144,6 +144,23 @@ pub(super) async fn acknowledge_day(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Ends the warning about doubled messages, or about a count of them that has failed.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/doubled/acknowledge", params(("name" = String, Path)),
+    request_body = Reason, responses((status = 204))
+)]
+pub(super) async fn acknowledge_doubled(
+    database: Authorized,
+    Path(name): Path<QualifiedName>,
+    Body(body): Body<Reason>,
+) -> ApiResult<StatusCode> {
+    let context = database.command_context(Some(name), body.reason);
+    database
+        .change(acknowledge::doubled_messages(&context))
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 /// Ends the warning about a publication, by confirming that its readers ignore the inbox.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",

@@ -56,6 +56,7 @@ fn endpoints() -> OpenApiRouter {
         .routes(routes!(inboxes::read, inboxes::unmanage_inbox))
         .routes(routes!(inboxes::change_policy))
         .routes(routes!(inboxes::acknowledge_day))
+        .routes(routes!(inboxes::acknowledge_doubled))
         .routes(routes!(inboxes::acknowledge_publication))
         .routes(routes!(runs::repair))
         .routes(routes!(runs::events))

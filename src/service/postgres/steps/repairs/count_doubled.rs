@@ -1,0 +1,76 @@
+//! Step: counts the messages that an exposure has doubled, and records their number.
+//!
+//! The step reads the keys of all days and changes no row of the inbox. It blocks no insert, and
+//! is cancelled if a migration waits for it.
+
+use crate::service::{
+    error::Result,
+    format,
+    inbox::Inbox,
+    postgres::{
+        Event, EventKind, History, Kind, Level, Queue, Role, Session, Sql, WaitsFor,
+        script::SCAN_TIMEOUT,
+        sql,
+        store::{self, doubled},
+    },
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Users,
+    reads_whole_days: true,
+    // The step writes an event of its own, which has the number.
+    history: History::Routine,
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    let role = Role::owner(&inbox.parent.owner);
+    let query = sql!(
+        "select to_json(count(*)) from ({messages}) as doubled",
+        messages = doubled_messages(inbox)
+    );
+
+    let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
+    let messages: i64 = session.fetch_json(&role, query, SCAN_TIMEOUT).await?;
+
+    let statements = vec![
+        doubled::save_count(inbox, messages),
+        event(inbox, messages).insert(),
+    ];
+    store::write(session, statements).await
+}
+
+/// Returns the query that lists each key that is stored in two days, with its first and last day.
+///
+/// A key with a null is always new, so it is left out. So are the rows of an adopted table that had
+/// no unique key, because that table may have had a message twice before inboxd came.
+pub(crate) fn doubled_messages(inbox: &Inbox) -> Sql {
+    let key = inbox.key.names();
+    let mut conditions = vec![sql!("row({key}) is not null", key)];
+    if let Some(day) = inbox.first_day_after_keyless_table() {
+        conditions.push(sql!("inbox_day >= {day}", day));
+    }
+
+    sql!(
+        "select {key}, min(inbox_day), max(inbox_day) from {inbox} where {conditions} \
+         group by {key} having min(inbox_day) < max(inbox_day)",
+        key,
+        inbox = inbox.name(),
+        conditions = Sql::join(conditions, " and "),
+    )
+}
+
+fn event(inbox: &Inbox, messages: i64) -> Event {
+    let name = inbox.name();
+    let description = format!(
+        "Counted after an exposure: {} has {}",
+        name.short(),
+        format::count(messages, "doubled message")
+    );
+
+    let mut event = Event::new(EventKind::Count, Some(name), description);
+    if messages > 0 {
+        event.level = Level::Warning;
+    }
+    event
+}

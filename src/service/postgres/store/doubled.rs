@@ -1,0 +1,54 @@
+//! The columns of `inboxd.inboxes` that hold the count of doubled messages. Only their number is
+//! stored, and never their keys.
+
+use serde::Deserialize;
+use uuid::Uuid;
+
+use crate::service::{
+    inbox::{Doubled, Inbox},
+    postgres::{Sql, sql},
+};
+
+#[derive(Deserialize)]
+pub(super) struct Row {
+    pub(super) id: Uuid,
+    #[serde(flatten)]
+    pub(super) doubled: Doubled,
+}
+
+pub(super) fn select() -> Sql {
+    sql!("select id, is_count_due, doubled_messages as messages from inboxd.inboxes")
+}
+
+pub(crate) fn request_count(inbox: &Inbox) -> Sql {
+    sql!(
+        "update inboxd.inboxes set is_count_due = true where id = {id}",
+        id = inbox.stored.id
+    )
+}
+
+/// Gives up a count that is due.
+pub(crate) fn cancel_count(inbox: &Inbox) -> Sql {
+    sql!(
+        "update inboxd.inboxes set is_count_due = false where id = {id}",
+        id = inbox.stored.id
+    )
+}
+
+/// Stores the result of a count. It replaces the result of an earlier one.
+pub(crate) fn save_count(inbox: &Inbox, messages: i64) -> Sql {
+    sql!(
+        "update inboxd.inboxes set is_count_due = false, doubled_messages = {messages}
+         where id = {id}",
+        messages,
+        id = inbox.stored.id,
+    )
+}
+
+/// Forgets the result of the last count. A count that is due stays due.
+pub(crate) fn acknowledge(inbox: &Inbox) -> Sql {
+    sql!(
+        "update inboxd.inboxes set doubled_messages = 0 where id = {id}",
+        id = inbox.stored.id
+    )
+}
