@@ -13,6 +13,8 @@ writer as (
 select
   inbox::bigint,
   id,
+  coalesce(writer.pid, 0) as pid,
+  coalesce(blockers, '{}') as blockers,
   -- Flag a writer that may or may not be stuck. Without pg_read_all_stats, the state of another
   -- role's session is hidden. A session that waits for I/O may just be reading a lot.
   (writer.pid is not null and state is null or wait_event_type in ('IO', 'LWLock')) is true
@@ -42,6 +44,18 @@ select
     when wait_event = 'SyncRep'
       then format('Session %s waits for a synchronous standby (SyncRep).', writer.pid)
   end as wait,
+  -- Most locks can pass from one transaction to the next during a wait. So the wait was for the
+  -- present blockers only if it is for a transaction's end, or since they have been idle.
+  greatest(0, 1000 * extract(epoch from clock_timestamp() - case
+    when awaited.waitstart is null then null
+    when awaited.locktype = 'transactionid' then awaited.waitstart
+    else (
+      select greatest(awaited.waitstart, max(blocker.state_change))
+      from pg_stat_activity as blocker
+      where blocker.pid = any (blockers)
+      having every(blocker.state is not distinct from 'idle in transaction')
+    )
+  end))::bigint as waited_ms,
   (
     select coalesce(sum(pg_stat_get_live_tuples(inhrelid)), 0) from pg_inherits
     where inhparent = inbox

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::{
     InboxView, Problem, ProblemKind, Snapshot, Status,
     command::Command,
+    queues::Queues,
     stall,
     test_inserts::TestInserts,
     verdict::{Evidence, judge},
@@ -36,6 +37,7 @@ pub(crate) struct Checker {
     pub(crate) statistics: StatisticsByTable,
     cache: Option<Cache>,
     test_inserts: TestInserts,
+    queues: Queues,
 }
 
 /// The result of a health check, with the facts from which the service decides to start a run.
@@ -80,6 +82,7 @@ impl Checker {
             statistics: HashMap::new(),
             cache: None,
             test_inserts: TestInserts::new(time_for_tests),
+            queues: Queues::default(),
         }
     }
 
@@ -177,7 +180,7 @@ impl Checker {
             .map(|inbox| &inbox.parent)
             .collect();
         let blockers = blockers::of_inserts(&mut self.session, &tables).await?;
-        let stalls = stall::find(&mut self.session, &observation).await?;
+        let stalls = stall::find(&mut self.session, &observation, &mut self.queues).await?;
 
         Ok(Evidence {
             observation,

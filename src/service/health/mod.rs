@@ -9,6 +9,7 @@ mod lock_table;
 mod lost_days;
 mod partition_view;
 mod problem;
+mod queues;
 mod remedies;
 mod retention;
 mod snapshot;

@@ -1,11 +1,14 @@
 //! Detects a stalled inbox, whatever the cause: the transactions that write to it have been waiting
-//! for seconds, and none of them has committed.
+//! for seconds, and none of them has committed. `queues.rs` decides which waits count.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::{Problem, ProblemKind};
+use super::{Problem, ProblemKind, queues::Queues};
 use crate::service::{
     error::Result,
     postgres::{
@@ -32,17 +35,31 @@ const SUMMARY: &str = "consumers wait, and nothing commits";
 /// The problem to report for each stalled inbox, by the oid of the inbox table.
 pub(super) type Stalls = BTreeMap<u32, Problem>;
 
+/// What one poll has found in one inbox.
+#[derive(Default)]
+struct Poll {
+    writers: Vec<Writer>,
+    /// The descriptions of the waits that are not normal.
+    waits: Vec<String>,
+}
+
 /// An inbox that may be stalled: no commit has been seen in it since polling began.
 struct Suspect {
-    committed_rows: i64,
-    /// The inbox's writing transactions, from the last poll in which one seemed to be waiting.
-    writers: Vec<Writer>,
+    previous: Poll,
+    /// The waits of the last poll in which a transaction seemed to be stuck.
+    waits: Vec<String>,
     /// The number of polls since then.
     polls_without_wait: u32,
+    /// The inbox's rows when a poll first saw a writer.
+    committed_rows: Option<i64>,
 }
 
 /// Finds the stalled inboxes. It polls for two seconds only if a transaction seems to be waiting.
-pub(super) async fn find(session: &mut Session, observation: &Observation) -> Result<Stalls> {
+pub(super) async fn find(
+    session: &mut Session,
+    observation: &Observation,
+    queues: &mut Queues,
+) -> Result<Stalls> {
     let inboxes: Vec<u32> = observation
         .inboxes
         .iter()
@@ -51,16 +68,11 @@ pub(super) async fn find(session: &mut Session, observation: &Observation) -> Re
 
     let mut stalls = Stalls::new();
     let mut in_doubt = Vec::new();
-    for (inbox, suspect) in watch(session, &inboxes).await? {
-        let waits: Vec<String> = suspect
-            .writers
-            .into_iter()
-            .filter_map(|writer| writer.wait)
-            .collect();
-        if waits.is_empty() {
+    for (inbox, suspect) in watch(session, &inboxes, queues).await? {
+        if suspect.waits.is_empty() {
             in_doubt.push(inbox);
         } else {
-            stalls.insert(inbox, of_waits(&waits));
+            stalls.insert(inbox, of_waits(&suspect.waits));
         }
     }
     if observation.server.lacks_standby {
@@ -77,69 +89,98 @@ pub(super) async fn find(session: &mut Session, observation: &Observation) -> Re
 }
 
 /// Polls for two seconds, and returns the inboxes in which writers kept waiting and none committed.
-async fn watch(session: &mut Session, inboxes: &[u32]) -> Result<BTreeMap<u32, Suspect>> {
+async fn watch(
+    session: &mut Session,
+    inboxes: &[u32],
+    queues: &mut Queues,
+) -> Result<BTreeMap<u32, Suspect>> {
     let start = Instant::now();
-    let mut previous = stalls::writers(session, inboxes).await?;
-    let mut suspects: BTreeMap<u32, Suspect> = previous
-        .iter()
-        .filter(|writer| writer.may_be_waiting())
-        .map(|writer| (writer.inbox, Suspect::new(writer.committed_rows)))
-        .collect();
+    let mut suspects = BTreeMap::new();
+    for (inbox, first) in poll(session, inboxes, queues).await? {
+        if first.seems_stuck() {
+            suspects.insert(inbox, Suspect::new(first));
+        }
+    }
 
     while !suspects.is_empty() && start.elapsed() < PATIENCE {
         sleep(POLL_INTERVAL).await;
-        let current = stalls::writers(session, inboxes).await?;
+        let mut polls = poll(session, inboxes, queues).await?;
         suspects.retain(|inbox, suspect| {
-            suspect.is_still_stalled(
-                &writers_of(*inbox, &previous),
-                &writers_of(*inbox, &current),
-            )
+            let current = polls.remove(inbox).unwrap_or_default();
+            suspect.is_still_stalled(current)
         });
-        previous = current;
     }
     Ok(suspects)
 }
 
+/// Reads the writers of all inboxes once.
+async fn poll(
+    session: &mut Session,
+    inboxes: &[u32],
+    queues: &mut Queues,
+) -> Result<BTreeMap<u32, Poll>> {
+    let writers = stalls::writers(session, inboxes).await?;
+
+    let mut polls: BTreeMap<u32, Poll> = BTreeMap::new();
+    for (inbox, waits) in queues.abnormal_waits(&writers, Instant::now()) {
+        polls.entry(inbox).or_default().waits = waits;
+    }
+    for writer in writers {
+        polls.entry(writer.inbox).or_default().writers.push(writer);
+    }
+    Ok(polls)
+}
+
+impl Poll {
+    fn seems_stuck(&self) -> bool {
+        !self.waits.is_empty() || self.writers.iter().any(|writer| writer.is_in_doubt)
+    }
+
+    fn committed_rows(&self) -> Option<i64> {
+        Some(self.writers.first()?.committed_rows)
+    }
+
+    /// Whether a writer of the previous poll seems to have committed since. A transaction that ends
+    /// while it waits for a lock has probably timed out instead.
+    fn has_commit_since(&self, previous: &Self) -> bool {
+        previous.writers.iter().any(|writer| {
+            let has_ended = self.writers.iter().all(|other| other.id != writer.id);
+            has_ended && (writer.wait.is_none() || writer.is_committing)
+        })
+    }
+}
+
 impl Suspect {
-    fn new(committed_rows: i64) -> Self {
+    fn new(first: Poll) -> Self {
         Self {
-            committed_rows,
-            writers: Vec::new(),
+            waits: first.waits.clone(),
             polls_without_wait: 0,
+            committed_rows: first.committed_rows(),
+            previous: first,
         }
     }
 
-    /// Takes in the writers of one more poll.
-    fn is_still_stalled(&mut self, previous: &[Writer], current: &[Writer]) -> bool {
-        if current.iter().any(Writer::may_be_waiting) {
-            self.writers = current.to_vec();
+    /// Takes in one more poll.
+    fn is_still_stalled(&mut self, current: Poll) -> bool {
+        if current.has_commit_since(&self.previous) {
+            return false;
+        }
+        // Short transactions can begin and commit between two polls. The row count reveals them.
+        if let Some(rows) = current.committed_rows()
+            && rows != *self.committed_rows.get_or_insert(rows)
+        {
+            return false;
+        }
+
+        if current.seems_stuck() {
+            self.waits = current.waits.clone();
             self.polls_without_wait = 0;
         } else {
             self.polls_without_wait += 1;
         }
-
-        let has_commit = previous.iter().any(|writer| has_committed(writer, current));
-        // Short transactions can begin and commit between two polls. The row count reveals them.
-        let has_new_rows = current
-            .iter()
-            .any(|writer| writer.committed_rows != self.committed_rows);
-        !has_commit && !has_new_rows && self.polls_without_wait <= MAX_GAP
+        self.previous = current;
+        self.polls_without_wait <= MAX_GAP
     }
-}
-
-fn writers_of(inbox: u32, writers: &[Writer]) -> Vec<Writer> {
-    writers
-        .iter()
-        .filter(|writer| writer.inbox == inbox)
-        .cloned()
-        .collect()
-}
-
-/// Whether a writer of the previous poll seems to have committed since. A transaction that ends
-/// while it waits for a lock has probably timed out instead.
-fn has_committed(writer: &Writer, current: &[Writer]) -> bool {
-    let has_ended = current.iter().all(|other| other.id != writer.id);
-    has_ended && (writer.wait.is_none() || writer.is_committing)
 }
 
 fn of_waits(waits: &[String]) -> Problem {

@@ -1,5 +1,8 @@
 //! The verdict watches outcomes: consumers that wait while nothing commits are a failure.
 
+use std::time::{Duration, Instant};
+
+use chrono::TimeDelta;
 use tokio::task::JoinHandle;
 
 use crate::support::{
@@ -78,19 +81,11 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
 #[tokio::test]
 async fn consumers_that_wait_for_another_table_are_failing_unless_others_commit() {
     let (scenario, worker) = with_worker(&[]).await;
-    let (update, lock) = (
-        "update accounts set balance = 1",
-        "select pg_advisory_xact_lock(1)",
-    );
-    let in_consumer = |sql| format!("{}; {sql}", insert(9));
-    let cases = [
-        ("lock accounts".into(), update),
-        (update.into(), update),
-        (in_consumer(update), update),
-        (in_consumer(lock), lock),
-    ];
+    let update = "update accounts set balance = 1";
+    let lock = "select pg_advisory_xact_lock(1)";
+    let cases = [("lock accounts", update), (update, update), (lock, lock)];
     for (number, (blocker, work)) in (2..).zip(cases) {
-        let blocker = scenario.open_transaction(&blocker).await;
+        let blocker = scenario.open_transaction(blocker).await;
         let consumer = spawn(&worker, format!("{}; {work}", insert(number)));
         scenario
             .wait_for("select from pg_locks where not granted")
@@ -147,4 +142,49 @@ async fn a_slow_handler_and_the_duplicate_that_waits_for_it_are_no_failure() {
         commit(first).await;
         assert_eq!(duplicate.await.unwrap(), Ok(0));
     }
+}
+
+#[tokio::test]
+async fn consumers_that_wait_for_another_consumer_are_failing_only_after_30_seconds() {
+    let (scenario, worker) = with_worker(&[]).await;
+    let update = "update accounts set balance = 1";
+    let lock = "select pg_advisory_xact_lock(1)";
+    for (number, work) in [(10, update), (20, lock)] {
+        let slow_handler = format!("{}; {work}", insert(number));
+        let slow_handler = scenario.open_transaction(&slow_handler).await;
+        let queue = [1, 2].map(|next| spawn(&worker, format!("{}; {work}", insert(number + next))));
+        scenario
+            .wait_for("select from pg_locks where waitstart is not null offset 1")
+            .await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+
+        scenario.server.clock.step(TimeDelta::seconds(30));
+        assert_eq!(scenario.problems().await, [STALLED]);
+        commit(slow_handler).await;
+        for consumer in queue {
+            assert_eq!(consumer.await.unwrap(), Ok(2));
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_service_adds_up_the_waits_of_a_consumer_that_retries_behind_one_transaction() {
+    let (scenario, worker) = with_worker(&[]).await;
+    let service = scenario.serve().await;
+    let update = "update accounts set balance = 1";
+    let stuck = format!("{}; {update}", insert(2));
+    let stuck = scenario.open_transaction(&stuck).await;
+
+    let start = Instant::now();
+    let retry = format!("set lock_timeout = '3s'; {}; {update}", insert(3));
+    while service.status().await.unwrap()["status"] == "healthy" {
+        assert!(start.elapsed() < Duration::from_secs(120));
+        assert_eq!(attempt(&worker, &retry).await, Err("55P03".into()));
+    }
+    assert!(start.elapsed() >= Duration::from_secs(30));
+    let began = scenario.events("problem_began").await;
+    assert_eq!(began[0]["description"], STALLED);
+
+    commit(stuck).await;
+    service.wait_for_verdict("healthy").await;
 }

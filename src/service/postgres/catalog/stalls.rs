@@ -8,14 +8,20 @@ use crate::service::{
 };
 
 /// A row of `sql/catalog/stalls.sql`.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Writer {
     /// The oid of the table.
     pub(crate) inbox: u32,
     /// The virtual id of the transaction.
     pub(crate) id: String,
+    /// The transaction's session, or [`Self::PREPARED`].
+    pub(crate) pid: i32,
+    /// The sessions that keep the transaction from getting a lock.
+    pub(crate) blockers: Vec<i32>,
+    /// How long the transaction has certainly waited for its present blockers.
+    pub(crate) waited_ms: u64,
     /// Whether the transaction may be stuck: it waits for I/O, or its state is hidden from us.
-    is_in_doubt: bool,
+    pub(crate) is_in_doubt: bool,
     pub(crate) is_committing: bool,
     /// A sentence that describes the transaction's wait for a lock or a standby. `None` if it is
     /// not waiting, or only waits for another delivery of the same message.
@@ -25,9 +31,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn may_be_waiting(&self) -> bool {
-        self.wait.is_some() || self.is_in_doubt
-    }
+    /// The pid of a prepared transaction, which has no session.
+    pub(crate) const PREPARED: i32 = 0;
 }
 
 pub(crate) async fn writers(session: &mut Session, inboxes: &[u32]) -> Result<Vec<Writer>> {
