@@ -87,6 +87,7 @@ begin
       pg_catalog.set_config('inboxd.guarded', hash::pg_catalog.text, true)
     ];
     may_be_closed boolean;
+    may_read      boolean;
     is_moved      boolean := false;
     latest_day    pg_catalog.date;
     day           pg_catalog.date;
@@ -137,12 +138,23 @@ begin
         order by stored.inbox_day = new.inbox_day desc, stored.inbox_day desc limit 1;
       end if;
 
-      if day is null and may_be_closed then
+      exit when day = new.inbox_day or day is null and not may_be_closed;
+
+      -- A move fails if the stored row breaks a constraint, such as one that is `not valid`.
+      -- PostgreSQL then quotes that row, because the guard's owner may read it.
+      select not relrowsecurity and has_table_privilege(
+        coalesce(nullif(current_setting('role'), 'none'), session_user), oid, 'select'
+      ) into may_read
+      from pg_class where oid = {name}::regclass;
+
+      if day is null then
         -- Try yesterday's partition first, because most duplicates are found there.
-        update {inbox} as stored set inbox_day = new.inbox_day
-        where {same_key} and stored.inbox_day = {yesterday};
-        is_moved := found;
-        exit when is_moved;
+        if may_read then
+          update {inbox} as stored set inbox_day = new.inbox_day
+          where {same_key} and stored.inbox_day = {yesterday};
+          is_moved := found;
+          exit when is_moved;
+        end if;
 
         select stored.inbox_day, stored.tableoid, stored.ctid into day, leaf, address
         from {inbox} as stored
@@ -151,9 +163,26 @@ begin
       end if;
       exit when day is null or day = new.inbox_day;
 
-      update {inbox} as stored set inbox_day = new.inbox_day
-      where {same_key} and stored.inbox_day = day
-        and (not {has_keyless_day} or stored.tableoid = leaf and stored.ctid = address);
+      if may_read then
+        update {inbox} as stored set inbox_day = new.inbox_day
+        where {same_key} and stored.inbox_day = day
+          and (not {has_keyless_day} or stored.tableoid = leaf and stored.ctid = address);
+      else
+        -- Only these callers pay for a subtransaction. More than 64 in one transaction, as in a
+        -- batch of duplicates, slow down the snapshots of the whole server.
+        begin
+          update {inbox} as stored set inbox_day = new.inbox_day
+          where {same_key} and stored.inbox_day = day
+            and (not {has_keyless_day} or stored.tableoid = leaf and stored.ctid = address);
+        exception when integrity_constraint_violation or data_exception or raise_exception then
+          get stacked diagnostics violated = constraint_name;
+          raise using errcode = sqlstate, constraint = violated,
+            -- The message of a violated constraint has only names. Others can quote a value.
+            message = case when sqlstate like '23%' then sqlerrm else 'a row cannot be moved' end,
+            detail = 'The message is a duplicate, and its stored row must move to today.',
+            hint = 'Correct that row. Only a role that may read the whole inbox is shown it.';
+        end;
+      end if;
       is_moved := found;
       exit when is_moved;
       -- Another transaction has changed or deleted the row meanwhile.

@@ -113,6 +113,53 @@ async fn a_role_that_may_only_insert_is_guarded_also_through_a_view_and_row_secu
 }
 
 #[tokio::test]
+async fn an_error_shows_the_stored_row_only_to_a_role_that_may_read_it() {
+    let scenario = Scenario::inbox().await;
+    let setup = "update inbox set topic = 'secret';
+        create role writer login; grant insert on inbox to writer;
+        create role reader login in role writer; grant select on inbox to reader";
+    scenario.admin.execute(setup).await;
+    let error = async |role: &str, first: &str| {
+        let script = format!("\\set VERBOSITY verbose\n{first}; {}", insert(1));
+        scenario
+            .admin
+            .as_role(role)
+            .psql(&script)
+            .await
+            .unwrap_err()
+    };
+
+    // The row is in an open day first, and then in a closed one.
+    scenario.skip_days(1);
+    for (check, code) in [
+        ("topic = 'test'", "23514"),
+        ("topic = 'test' or topic::int > 0", "22P02"),
+    ] {
+        let add = format!("alter table inbox add constraint mine check ({check}) not valid");
+        scenario.app.execute(&add).await;
+        let shown = error("reader", "").await;
+        assert!(shown.contains("secret"), "{shown}");
+
+        let mut hidden = vec![
+            error("writer", "").await,
+            error("reader", "set role writer").await,
+        ];
+        let protect = "alter table inbox enable row level security;
+            create policy mine on inbox using (topic = 'test')";
+        scenario.app.execute(protect).await;
+        hidden.push(error("reader", "").await);
+        for error in hidden {
+            assert!(error.contains(code) && !error.contains("secret"), "{error}");
+        }
+
+        let undo = "alter table inbox drop constraint mine, disable row level security;
+            drop policy mine on inbox";
+        scenario.app.execute(undo).await;
+        scenario.run().await;
+    }
+}
+
+#[tokio::test]
 async fn a_day_is_closed_only_after_prepared_transactions_have_ended() {
     let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "2")])).await;
     scenario.ok(&["init"]).await;
