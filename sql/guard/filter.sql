@@ -6,8 +6,8 @@ from generate_series(0, {last_bucket}) as bucket
 left join {base} as known using (bucket)
 left join (
   select
-    hash >> 32 & {last_bucket} as bucket,
-    string_agg(substring(int8send(hash) from 5), '') as fingerprints
+    hash & {last_bucket} as bucket,
+    string_agg(substring(int8send(hash) for 4), '') as fingerprints
   from (
     select {hash} as hash from {inbox} as stored where inbox_day >= {from} and inbox_day < {until}
   ) as messages

@@ -58,9 +58,8 @@ begin
   -- 2. The fast path: accept the row if its hash is not in the filter of past days, and no
   --    transaction has inserted into a later day. The partition's unique index checks today.
   select fingerprints into known from {filter} as filter
-  where bucket operator(pg_catalog.=)
-    (hash operator(pg_catalog.>>) 32 operator(pg_catalog.&) {last_bucket});
-  if position(substring(pg_catalog.int8send(hash) from 5) in known) operator(pg_catalog.=) 0
+  where bucket operator(pg_catalog.=) (hash operator(pg_catalog.&) {last_bucket});
+  if position(substring(pg_catalog.int8send(hash) for 4) in known) operator(pg_catalog.=) 0
      and new.inbox_day operator(pg_catalog.=) {fast_day}
      and pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {fast_day_number}
   then
@@ -119,7 +118,7 @@ begin
       known := null;
       latest_day := 'infinity';
     end if;
-    may_be_closed := coalesce(position(substring(int8send(hash) from 5) in known) > 0, true);
+    may_be_closed := coalesce(position(substring(int8send(hash) for 4) in known) > 0, true);
 
     -- 4. If the key is stored in another day, move that row to the new row's day, so that the
     --    insert conflicts with it. Constant bounds keep a new message from locking past partitions.
