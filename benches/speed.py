@@ -45,13 +45,12 @@ class Load:
     batch: int = 1
     is_replay: bool = False
     is_update: bool = False
-    settings: str = ""
+    is_unguarded: bool = False
 
 
 LOADS = {
     "work": Load("message with its work", WITH_WORK),
-    "unguarded": Load("with work, guard disabled", WITH_WORK,
-                      settings="-c session_replication_role=replica"),
+    "unguarded": Load("with work, guard disabled", WITH_WORK, is_unguarded=True),
     "partman": Load("with work, pg_partman", WITH_WORK, (tables.ORDINARY, tables.PARTMAN)),
     "v7": Load("with work, UUIDv7", WITH_WORK, (tables.ORDINARY_V7, tables.INBOXD_V7)),
     "new": Load("new UUID"),
@@ -128,11 +127,14 @@ class Comparison:
         new = 0 if load.is_replay or load.is_update else sent
         self.next_number[table] += new
         expected_rows = self.count_rows(table) + new
+        off, on = table.without_guard() if load.is_unguarded else ("select", "select")
+        self.server.sql(off, table=table)
         self.warm(table)
         before = self.server.cpu_seconds()
         with self.send(table, load, first, f"--transactions={statements}") as (_, result):
             pass
         result["cpu_us"] = (self.server.cpu_seconds() - before) * 1e6 / sent
+        self.server.sql(on, table=table)
         wait_until(lambda: self.count_rows(table) == expected_rows, f"{new} new rows", seconds=60)
         return result
 
@@ -164,7 +166,7 @@ class Comparison:
             pgbench = self.server.spawn(
                 ["pgbench", "-n", "-Mprepared", f"-c{clients}", "-j2", "-Dsent=0", limit,
                  "-f", script, "--log", f"--log-prefix={logs}/log"],
-                table, load.settings, stdout=subprocess.PIPE, stderr=self.server.log, text=True)
+                table, stdout=subprocess.PIPE, stderr=self.server.log, text=True)
             try:
                 yield pgbench, result
                 output = pgbench.stdout.read()

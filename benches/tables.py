@@ -57,10 +57,12 @@ class Table:
         return f"insert into inbox ({self.key.columns}, topic) {rows} on conflict do nothing"
 
     def fill(self, first, end, order=""):
-        """Statements that insert new messages in bulk. `replica` disables the guard."""
-        return ("set session_replication_role = replica",
-                self.insert("n", f"from generate_series({first}, {end - 1}) as n {order}"),
-                "reset session_replication_role")
+        """Statements that insert new messages in bulk."""
+        return (self.insert("n", f"from generate_series({first}, {end - 1}) as n {order}"),)
+
+    def without_guard(self):
+        """A statement that switches the guard off, and one that switches it on again."""
+        return "select", "select"
 
 
 class NightlyDelete(Table):
@@ -112,10 +114,17 @@ class Inboxd(Table):
         server.inboxd("run", f"--inbox={self.schema}.inbox", database=self.database)
 
     def fill(self, first, end, order=""):
-        """The guard notices rows that bypass it. Each filter would then be built from all days."""
-        forget = ("select setval('inbox_latest', current_date - date 'epoch')",
-                  "comment on sequence inbox_latest is 'Managed by inboxd'")
-        return super().fill(first, end, order) + (() if self.key == ASCENDING else forget)
+        """`copy` would pass the guard, but writes other WAL and pages than an insert does."""
+        off, on = self.without_guard()
+        latest = "select setval('inbox_latest', current_date - date 'epoch')"
+        inserts = super().fill(first, end, order)
+        return inserts if self.key == ASCENDING else (off, *inserts, on, latest)
+
+    def without_guard(self):
+        """They edit the catalog, so that no run notices it and builds its filter from all days."""
+        edit = ("update pg_proc set prosrc = replace(prosrc, E'\\n{}\\n', E'\\n{}\\n') "
+                "where oid = to_regproc('inbox_guard')")
+        return edit.format("begin", "begin return new;"), edit.format("begin return new;", "begin")
 
 
 ORDINARY = NightlyDelete("ordinary", "nightly DELETE")

@@ -11,15 +11,11 @@ with parent as materialized (
   join pg_type on pg_type.oid = atttypid
   where partstrat = 'r' and (attname = 'inbox_day' or 'uuid'::regtype in (atttypid, typbasetype))
 ),
--- The settings that new sessions start with. A null `setrole` marks a server-wide setting.
+-- The settings that new sessions start with.
 setting as materialized (
   select setrole, setdatabase, split_part(pair, '=', 1) as name, split_part(pair, '=', 2) as value
   from pg_db_role_setting, unnest(setconfig) as pair
   where setdatabase in (0, (select oid from pg_database where datname = current_database()))
-  union all
-  select null, null, name, setting from pg_settings
-  where current_setting('session_replication_role') = 'replica'
-    and name = 'session_replication_role' and source in ('configuration file', 'command line')
 )
 select parent.oid::bigint as parent, json_build_object(
   'name', rolname,
@@ -62,11 +58,10 @@ select parent.oid::bigint as parent, json_build_object(
     select distinct on (name) json_build_object(
       'name', name, 'value', value,
       'role', case when setrole <> 0 then rolname end,
-      'database', case when setdatabase <> 0 then current_database() end,
-      'is_server_wide', setrole is null
+      'database', case when setdatabase <> 0 then current_database() end
     )
-    from setting where coalesce(setrole, 0) in (0, role.oid)
-    order by name, setrole desc nulls last, setdatabase desc
+    from setting where setrole in (0, role.oid)
+    order by name, setrole desc, setdatabase desc
   )
 ) as role
 from parent

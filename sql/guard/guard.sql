@@ -32,20 +32,31 @@ begin
 
   -- Logical replication and restores load whole partitions, even closed ones. An advisory lock per
   -- row would overflow the lock table. So let their rows pass unchecked, and stop trusting the
-  -- filter.
+  -- filter. This test of the session is cheap, and false for nearly every consumer.
   if pg_catalog.current_setting('session_replication_role') operator(pg_catalog.=) 'replica'
      or pg_catalog.current_setting('check_function_bodies') operator(pg_catalog.=) 'off'
        and pg_catalog.current_setting('search_path') operator(pg_catalog.=) ''
        and pg_catalog.pg_has_role(session_user, current_user, 'member')
   then
-    -- A subscriber may be read-only by default. A write here would then fail and stop replication.
-    if not coalesce(pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {bypassed},
-         false)
-       and pg_catalog.current_setting('transaction_read_only') operator(pg_catalog.=) 'off'
+    -- A consumer can have these settings too. So pass only a row that brings its own day, or that
+    -- comes straight from a replication worker, which has no query, or from `copy`. The pattern
+    -- matches a query in which no other statement can insert a row.
+    if new.inbox_day operator(pg_catalog.<>) {day_function}()
+       or pg_catalog.pg_trigger_depth() operator(pg_catalog.=) 1 and coalesce(
+         pg_catalog.left(pg_catalog.current_query(), 4000) operator(pg_catalog.~*)
+           '^([[:space:]]*(begin|commit|set|reset|copy[[:space:]]+[[:alpha:]_"])[^;]*(;|$))+'
+           '[[:space:]]*$',
+         true)
     then
-      {report_bypass};
+      -- A subscriber may be read-only by default. A write would then fail and stop replication.
+      if not coalesce(pg_catalog.pg_sequence_last_value({latest}) operator(pg_catalog.=) {bypassed},
+           false)
+         and pg_catalog.current_setting('transaction_read_only') operator(pg_catalog.=) 'off'
+      then
+        {report_bypass};
+      end if;
+      return new;
     end if;
-    return new;
   end if;
 
   -- 1. Lock the key, so that a second delivery of the message waits for the first. A key that

@@ -12,6 +12,6 @@ execute function {keep_key}();
 create or replace trigger inboxd_day before update of inbox_day on {inbox}
 for each row execute function {keep_key}();
 
--- Fire even with `session_replication_role = replica`, so the guard can record unchecked rows.
+-- Fire even with `session_replication_role = replica`, so that no setting switches the guard off.
 alter table {inbox} enable always trigger inboxd_guard, enable always trigger inboxd_key,
   enable always trigger inboxd_day

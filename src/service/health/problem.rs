@@ -82,7 +82,6 @@ pub(crate) enum ProblemKind {
     ShortenedRetention,
     Stall,
     TestInsert,
-    TriggersOff,
     UnfinishedUndo,
     UnknownRetention,
     Unlogged,

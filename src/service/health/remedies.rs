@@ -9,7 +9,7 @@ use super::{Problem, ProblemKind as Kind, Status, command::Command};
 use crate::service::{
     format,
     inbox::{Identifier, QualifiedName},
-    inspect::{Defect, Inbox, MissingAccess, SessionSetting, SubscriberRisk, TableObject},
+    inspect::{Defect, Inbox, MissingAccess, SubscriberRisk, TableObject},
     postgres::{Sql, remedy_sql},
 };
 
@@ -65,7 +65,6 @@ fn classify(defect: &Defect) -> (Status, Kind) {
         Defect::OtherOwner { .. } => (Failing, Kind::OtherOwner),
         Defect::NoAccess(_) => (Failing, Kind::Access),
         Defect::ClosedDatabase(_) => (Failing, Kind::ClosedDatabase),
-        Defect::TriggersOff(_) => (Failing, Kind::TriggersOff),
         Defect::HarmfulSetting(_) => (Failing, Kind::Setting),
     }
 }
@@ -99,9 +98,7 @@ fn consequence(defect: &Defect) -> String {
             "The replica identity of {} can make a duplicate fail, or stop a subscriber.",
             format::list(tables)
         ),
-        Defect::MissingKey { .. } | Defect::TriggersOff(_) => {
-            "Messages that are delivered again can be processed twice."
-        }
+        Defect::MissingKey { .. } => "Messages that are delivered again can be processed twice.",
         Defect::OtherUniqueIndexes(_) => {
             "A new message fails or is skipped if it has the same values in that index."
         }
@@ -181,9 +178,7 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             format!("Move its rows elsewhere, and detach {partition}.")
         }
         Defect::NoAccess(missing) => advice_on_access(missing)?,
-        Defect::TriggersOff(setting) | Defect::HarmfulSetting(setting) => {
-            advice_on_setting(setting)
-        }
+        Defect::HarmfulSetting(_) => "Then let the consumers connect again.".into(),
         Defect::RenamedDayColumn(_)
         | Defect::Guard(_)
         | Defect::MissingChangeTrigger(_)
@@ -213,17 +208,6 @@ fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
         }
     }
     (!sentences.is_empty()).then(|| sentences.join(" "))
-}
-
-fn advice_on_setting(setting: &SessionSetting) -> String {
-    if !setting.is_server_wide {
-        return "Then let the consumers connect again.".into();
-    }
-    format!(
-        "Run `alter system reset {}` and `select pg_reload_conf()`. If the setting stays, remove \
-         it from postgresql.conf or from the server's command line.",
-        setting.name
-    )
 }
 
 fn ask_owner(noun: &str, objects: &[TableObject], advice: &str) -> String {

@@ -71,8 +71,6 @@ pub(crate) enum Defect {
     NoAccess(Vec<(Identifier, MissingAccess)>),
     #[error("the database accepts no connections")]
     ClosedDatabase(Identifier),
-    #[error("session_replication_role switches the guard off")]
-    TriggersOff(SessionSetting),
     #[error("a setting of a role or of the database makes inserts fail")]
     HarmfulSetting(SessionSetting),
 }
@@ -83,10 +81,7 @@ impl Defect {
         match self {
             Self::Guard(defect) => defect.can_double_messages(),
 
-            Self::MissingKey { .. }
-            | Self::BeforeTriggers(_)
-            | Self::Rules(_)
-            | Self::TriggersOff(_) => true,
+            Self::MissingKey { .. } | Self::BeforeTriggers(_) | Self::Rules(_) => true,
 
             Self::NoTable
             | Self::NotManaged
@@ -133,7 +128,7 @@ pub(crate) enum GuardDefect {
     Filter,
     #[error("a past day was attached by hand, or its guard was disabled for a while")]
     UnknownRows,
-    #[error("rows have bypassed the guard, as in a restore or with session_replication_role")]
+    #[error("rows have bypassed the guard, as in a restore or another bulk load")]
     Bypassed,
 }
 

@@ -114,7 +114,7 @@ fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> 
     missing
 }
 
-/// The role and database settings that disable the guard trigger or make consumers' inserts fail.
+/// The role and database settings that make consumers' inserts fail.
 pub(super) fn harmful_settings<'a>(
     table: &'a Parent,
     stored: &StoredPolicy,
@@ -134,8 +134,7 @@ pub(super) fn harmful_settings<'a>(
         };
 
         for setting in &role.settings {
-            let disables_guard = table.is_guarded() && setting.disables_triggers();
-            if disables_guard || (is_consumer && fails_inserts(setting, role, table)) {
+            if is_consumer && fails_inserts(setting, role, table) {
                 harmful.push(setting);
             }
         }
@@ -224,7 +223,6 @@ mod tests {
             value: value.into(),
             role: Some(id(role)),
             database: None,
-            is_server_wide: false,
         });
     }
 

@@ -274,11 +274,7 @@ fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
     }
 
     for setting in access::harmful_settings(table, stored) {
-        if setting.disables_triggers() {
-            defects.push(Defect::TriggersOff(setting.clone()));
-        } else {
-            defects.push(Defect::HarmfulSetting(setting.clone()));
-        }
+        defects.push(Defect::HarmfulSetting(setting.clone()));
     }
     defects
 }

@@ -35,8 +35,8 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             "alter database {name} allow_connections true connection limit -1",
             name
         )],
-        Defect::TriggersOff(setting) | Defect::HarmfulSetting(setting) => {
-            reset(setting).into_iter().collect()
+        Defect::HarmfulSetting(setting) => {
+            vec![reset(setting)]
         }
         _ => Vec::new(),
     }
@@ -158,11 +158,7 @@ fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Op
     Some(statement)
 }
 
-/// Resets a setting. `None` for a server-wide one, since `alter system` fails in a transaction.
-fn reset(setting: &SessionSetting) -> Option<Sql> {
-    if setting.is_server_wide {
-        return None;
-    }
+fn reset(setting: &SessionSetting) -> Sql {
     let scope = match (&setting.role, &setting.database) {
         (Some(role), Some(database)) => sql!("role {role} in database {database}", role, database),
         (Some(role), None) => sql!("role {role}", role),
@@ -170,9 +166,9 @@ fn reset(setting: &SessionSetting) -> Option<Sql> {
         (None, None) => sql!("role all"),
     };
     // The setting may have made the operator's own session read-only too.
-    Some(sql!(
+    sql!(
         "begin read write; alter {scope} reset {name}; commit",
         scope,
         name = setting.name
-    ))
+    )
 }

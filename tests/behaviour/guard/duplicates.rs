@@ -60,9 +60,8 @@ async fn each_closed_day_is_known_whether_the_filter_was_copied_or_rebuilt() {
     let scenario = Scenario::inbox().await;
     let mut buckets = Vec::new();
     for day in 0..6 {
-        let messages = "set local session_replication_role = replica;
-            insert into inbox select gen_random_uuid(), n % 1000 from generate_series(1, 100000) n";
-        scenario.admin.execute(messages).await;
+        let messages = "select gen_random_uuid(), n % 1000 from generate_series(1, 100000) n";
+        scenario.admin.load(messages).await;
         // The guard has noticed that shortcut, which would have each filter built from all days.
         let forget = "select setval('inbox_latest', current_date - date 'epoch');
                       comment on sequence inbox_latest is 'Managed by inboxd'";

@@ -1,5 +1,6 @@
 //! The guard: what it lets pass, what it refuses, and whom it lets wait.
 
+mod bulk_loads;
 mod duplicates;
 mod locks;
 mod midnight;

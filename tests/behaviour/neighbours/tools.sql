@@ -44,4 +44,7 @@ update inbox set message_id = gen_random_uuid() where message_id = md5('1')::uui
 
 $ psql "$DB" -v ON_ERROR_STOP=1 -c "set session_replication_role = replica" \
     -c "insert into inbox (message_id, topic) values (gen_random_uuid(), 'loaded')"
+
+$ psql "$DB" -v ON_ERROR_STOP=1 -c "set session_replication_role = replica" \
+    -c "copy inbox (message_id, topic) from program 'echo $(printf %032d 1),loaded' csv"
 -- verdict: guard

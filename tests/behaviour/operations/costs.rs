@@ -53,11 +53,10 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
         grant all on public.pauses to app;
         alter function pg_sleep rename to real_sleep;
         create function pg_catalog.pg_sleep(seconds float8) returns text language sql as $$
-          select nextval('public.pauses') where seconds = 0.02; select real_sleep(seconds)::text $$;
-        set local session_replication_role = replica;
-        insert into inbox (message_id, topic)
-        select md5(n::text)::uuid, '' from generate_series(2, 200000) as n";
+          select nextval('public.pauses') where seconds = 0.02; select real_sleep(seconds)::text $$";
     scenario.admin.execute(prepare).await;
+    let messages = "select md5(n::text), '' from generate_series(2, 200000) as n";
+    scenario.admin.load(messages).await;
     scenario.live_days(1).await;
     let filter: String = scenario
         .admin

@@ -5,8 +5,7 @@ use crate::support::{
     traffic::{CREATE_WORK, Traffic, deliver_all, usual_claim},
 };
 
-const BYPASSED: &str =
-    "inbox: rows have bypassed the guard, as in a restore or with session_replication_role";
+const BYPASSED: &str = "inbox: rows have bypassed the guard, as in a restore or another bulk load";
 
 /// Puts a message into the first day in a way that nothing in the catalog shows.
 async fn smuggle(scenario: &Scenario, number: u32) {

@@ -83,6 +83,18 @@ impl Database {
         }
     }
 
+    /// Loads the ids and topics that a query returns into the inbox, past the guard.
+    pub(crate) async fn load(&self, rows: &str) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().display();
+        let script = format!(
+            "copy ({rows}) to stdout \\g {path}
+             set session_replication_role = replica;
+             \\copy inbox (message_id, topic) from '{path}'"
+        );
+        self.psql(&script).await.unwrap();
+    }
+
     /// The output of `pg_dump`, which must succeed.
     pub(crate) async fn dump(&self, flags: &[&str]) -> String {
         // An older `pg_dump` refuses a newer server.

@@ -46,18 +46,11 @@ pub(crate) struct InsertPolicy {
     pub(crate) may_pass: bool,
 }
 
-/// A setting from `alter role`, `alter database` or the server's configuration.
+/// A setting from `alter role` or `alter database`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct SessionSetting {
     pub(crate) name: Identifier,
     pub(crate) value: String,
     pub(crate) role: Option<Identifier>,
     pub(crate) database: Option<Identifier>,
-    pub(crate) is_server_wide: bool,
-}
-
-impl SessionSetting {
-    pub(crate) fn disables_triggers(&self) -> bool {
-        self.name.0 == "session_replication_role" && self.value.eq_ignore_ascii_case("replica")
-    }
 }

@@ -26,13 +26,7 @@ alter role worker nologin
 
 alter role worker connection limit 0
 
-alter role worker set session_replication_role = replica
-
 alter role worker in database shop set default_transaction_read_only = on
-
-alter role all set session_replication_role = replica
-
-alter database shop set session_replication_role = replica
 
 alter database shop set default_transaction_read_only = on
 

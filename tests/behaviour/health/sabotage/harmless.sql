@@ -58,3 +58,9 @@ create table audit (); grant insert on audit to public;
 create function note() returns trigger
 language plpgsql as 'begin insert into audit default values; return null; end';
 create trigger mine after insert on inbox execute function note()
+
+alter role worker set session_replication_role = replica
+
+alter role all set session_replication_role = replica
+
+alter database shop set session_replication_role = replica

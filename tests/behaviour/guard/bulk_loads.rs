@@ -1,0 +1,91 @@
+//! Only bulk loads pass the guard. A consumer's insert is checked, whatever its session has set.
+
+use crate::support::{
+    consumer::ISOLATION_LEVELS,
+    scenario::{Scenario, attempt, insert, message_id},
+};
+
+const AS_REPLICA: &str = "set session_replication_role = replica";
+
+const BYPASSED: &str = "inbox: rows have bypassed the guard, as in a restore or another bulk load";
+
+/// An inbox with the messages 1 to 20 in a closed day.
+async fn closed_yesterday() -> Scenario {
+    let scenario = Scenario::inbox().await;
+    let messages: Vec<String> = (2..=20).map(insert).collect();
+    scenario.app.execute(&messages.join(";")).await;
+    scenario.live_days(1).await;
+    scenario
+}
+
+async fn count_rows(scenario: &Scenario) -> i64 {
+    scenario.app.value("select count(*) from inbox").await
+}
+
+#[tokio::test]
+async fn a_plain_insert_is_checked_in_the_session_of_a_replica_or_of_a_restore() {
+    let scenario = closed_yesterday().await;
+    let as_restore = "set check_function_bodies = off;
+        do $$ begin perform set_config('search_path', '', false); end $$";
+    let mut number = 0;
+    for session in [AS_REPLICA, as_restore] {
+        for level in ISOLATION_LEVELS {
+            number += 1;
+            let deliveries = [number, 100 + number, 100 + number].map(insert).join(";");
+            let deliveries = deliveries.replace("inbox", "public.inbox");
+            let sql = format!("begin isolation level {level}; {session}; {deliveries}; commit");
+            assert_eq!(attempt(&scenario.admin, &sql).await, Ok(1), "{sql}");
+        }
+    }
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn an_insert_is_checked_also_if_its_query_has_a_copy() {
+    let scenario = closed_yesterday().await;
+    let staging = format!(
+        "create table staging (line text);
+         create function deliver() returns trigger language plpgsql
+             as $$ begin {}; return null; end $$;
+         create trigger deliver after insert on staging execute function deliver();
+         alter table staging enable always trigger deliver",
+        insert(1)
+    );
+    scenario.admin.execute(&staging).await;
+
+    for query in [
+        "copy staging from program 'echo'".to_owned(),
+        format!("copy staging to '/dev/null'; {}", insert(2)),
+        format!("{}; copy staging to '/dev/null'", insert(3)),
+        format!("copy ({} returning 1) to '/dev/null'", insert(4)),
+    ] {
+        let sql = format!("{AS_REPLICA}; {query}");
+        attempt(&scenario.admin, &sql).await.unwrap();
+        assert_eq!(count_rows(&scenario).await, 20, "{query}");
+    }
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_copy_and_a_row_with_its_own_day_pass_and_are_reported_and_counted() {
+    let scenario = closed_yesterday().await;
+    let copy = format!(
+        "COPY inbox (message_id, topic) from program 'echo {},again' csv",
+        message_id(1)
+    );
+    let with_day = format!(
+        "insert into inbox values ('{}', 'again', null, current_date + 1)",
+        message_id(2)
+    );
+
+    for (load, doubled) in [(copy, "1 message was"), (with_day, "2 messages were")] {
+        let sql = format!("begin; {AS_REPLICA}; {load}; commit");
+        assert_eq!(attempt(&scenario.admin, &sql).await, Ok(1));
+        assert_eq!(scenario.problems().await, [BYPASSED]);
+
+        scenario.inboxd(&["run"]).run().await;
+        let warning = format!("inbox: {doubled} accepted twice");
+        assert_eq!(scenario.problems().await, [warning]);
+        scenario.ok(&["acknowledge", "--doubled"]).await;
+    }
+}
