@@ -20,12 +20,15 @@ export const browser = await chromium.launch({
   args: ['--no-sandbox', '--disable-gpu', '--disable-quic', ...quiet],
 });
 
-export async function open(options) {
+// Opens the page. With a `login` such as `user:password@`, that is a part of the address.
+export async function open(options, login = '') {
   const context = await browser.newContext(options);
   const page = await context.newPage();
-  page.on('request', (request) => assert.match(request.url(), new RegExp(`^(${address}|data:)`)));
+  page.on('request', (request) => {
+    assert.match(request.url().replace(login, ''), new RegExp(`^(${address}|data:)`));
+  });
   page.on('pageerror', (error) => assert.fail(error));
-  await page.goto(address);
+  await page.goto(address.replace('//', `//${login}`));
   return page;
 }
 

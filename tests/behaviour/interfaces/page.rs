@@ -3,7 +3,7 @@
 use tokio::{process::Command, time::timeout};
 
 use crate::support::{
-    PATIENCE,
+    PATIENCE, eventually,
     scenario::{Scenario, message_id},
     succeeded,
 };
@@ -34,6 +34,24 @@ async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
     let key = message_id(1).to_string();
     run_browser("page.mjs", &[&service.url, &scenario.app.url, &key]).await;
     assert_eq!(scenario.deliver(1).await, Ok(1), "it was forgotten");
+}
+
+#[tokio::test]
+async fn a_browser_logs_in_with_a_token_as_its_password() {
+    let read_token = "a-token-that-reads";
+    let admin_token = "a-token-that-changes";
+    let scenario = Scenario::inbox().await;
+    let service = scenario
+        .inboxd(&["serve"])
+        .env("INBOXD_READ_TOKEN", read_token)
+        .env("INBOXD_ADMIN_TOKEN", admin_token)
+        .start();
+    eventually("the service answers", async || {
+        service.request("GET", "/healthz").send().await.ok()
+    })
+    .await;
+
+    run_browser("login.mjs", &[&service.url, read_token, admin_token]).await;
 }
 
 #[tokio::test]

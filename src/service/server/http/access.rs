@@ -8,9 +8,9 @@ use std::{
 use axum::{
     Extension,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, Method, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header},
     middleware::Next,
-    response::{IntoResponse, Response},
+    response::{AppendHeaders, IntoResponse, Response},
 };
 use headers::{
     Authorization, HeaderMapExt,
@@ -25,8 +25,15 @@ use crate::service::{
     server::managed_database::{Databases, ManagedDatabase},
 };
 
-/// This `WWW-Authenticate` header makes a browser prompt for a password. The user enters a token.
-const CHALLENGE: &str = "Basic realm=\"inboxd: the password is a token\", Bearer";
+/// The challenges of a response 401. `Basic` makes a browser prompt for a password, and the user
+/// enters a token. Each needs a header of its own: Chromium reads only one challenge per header.
+const CHALLENGES: [(HeaderName, &str); 2] = [
+    (
+        header::WWW_AUTHENTICATE,
+        "Basic realm=\"inboxd: the password is a token\"",
+    ),
+    (header::WWW_AUTHENTICATE, "Bearer realm=\"inboxd\""),
+];
 
 /// The database handle of an authorised request. The history records the token's name as author.
 pub(super) type Authorized = Extension<ManagedDatabase>;
@@ -98,7 +105,7 @@ fn authorize(
 
 fn refusal(error: ApiError) -> Response {
     if error.status() == StatusCode::UNAUTHORIZED {
-        ([(header::WWW_AUTHENTICATE, CHALLENGE)], error).into_response()
+        (AppendHeaders(CHALLENGES), error).into_response()
     } else {
         error.into_response()
     }

@@ -31,6 +31,15 @@ function show(text) {
   message.textContent = text;
 }
 
+// Resolves a path against the page's address. That address may have a user name and a password,
+// with which fetch would refuse it. The browser adds them to the request by itself.
+function urlOf(path) {
+  const url = new URL(path, location.href);
+  url.username = '';
+  url.password = '';
+  return url;
+}
+
 // Sends a request to the API. Throws an error with the API's explanation if it fails.
 async function call(method, url, body) {
   const request = { method };
@@ -47,7 +56,7 @@ async function call(method, url, body) {
 }
 
 async function refresh() {
-  const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const response = await fetch(urlOf(''), { signal: AbortSignal.timeout(TIMEOUT_MS) });
   const page = new DOMParser().parseFromString(await response.text(), 'text/html');
   document.title = page.title;
 
@@ -102,9 +111,9 @@ async function confirmWithReason(button) {
 }
 
 async function outcomeOfRun(location) {
-  const path = `v1/runs/${location.split('/').pop()}`;
+  const url = urlOf(`v1/runs/${location.split('/').pop()}`);
   for (;;) {
-    const { id, state, steps, error } = await (await call('GET', path)).json();
+    const { id, state, steps, error } = await (await call('GET', url)).json();
     const done = steps.filter((step) => step.outcome === 'done').length;
     const failed = steps.filter((step) => step.outcome.failed).length;
     if (error) return `Run ${id} has failed: ${error}`;
@@ -118,7 +127,7 @@ async function outcomeOfRun(location) {
 // Sends the request of a button, and shows its result.
 async function act(button) {
   const [method, path] = button.dataset.request.split(' ');
-  const url = new URL(path, location.href);
+  const url = urlOf(path);
 
   let body;
   if (button.dataset.title) {
