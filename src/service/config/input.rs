@@ -1,11 +1,10 @@
-//! Reads the operator's input: the TOML file, environment variables and files with secrets.
+//! Reads the operator's input: the TOML file and environment variables.
 //!
 //! No error from here quotes a value, because any value may be a misplaced secret.
 
 use std::{collections::BTreeMap, path::Path};
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use secrecy::SecretString;
+use anyhow::{Context as _, Result, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -82,22 +81,6 @@ pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Resu
             problem,
         }
     })
-}
-
-/// Reads a secret from a file or from an environment variable, of which exactly one must be named.
-pub(super) fn read_secret(
-    file: Option<&Path>,
-    variable: Option<&str>,
-    variables: &Variables,
-) -> Result<SecretString> {
-    let text = match (file, variable) {
-        (Some(file), None) => &std::fs::read_to_string(file).context("cannot read the file")?,
-        (None, Some(name)) => variables
-            .get(name)
-            .context("the environment variable is not set")?,
-        _ => bail!("set either file or variable"),
-    };
-    Ok(text.trim().into())
 }
 
 /// Returns user input to quote in an error, or `…` if it looks like a URL with a password.

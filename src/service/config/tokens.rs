@@ -1,12 +1,12 @@
 //! The section `[http]`: the address to listen on, and the files or variables that hold the tokens.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{fs, net::SocketAddr, path::PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
-use super::{Variables, input::read_secret};
+use super::Variables;
 
 const MIN_TOKEN_CHARACTERS: usize = 16;
 
@@ -33,18 +33,61 @@ struct TokenSource {
     variable: Option<String>,
 }
 
-impl TokenSource {
-    fn read(&self, variables: &Variables) -> Result<SecretString> {
-        read_secret(self.file.as_deref(), self.variable.as_deref(), variables)
-    }
-}
-
 /// A secret that gives access to the web page and the HTTP API.
 pub(crate) struct Token {
     /// The history records this name as the author of each command sent with the token.
     pub(crate) name: String,
-    pub(crate) secret: SecretString,
     pub(crate) may_change: bool,
+    secret: Secret,
+}
+
+enum Secret {
+    Fixed(SecretString),
+    /// The file is read for each request, so that a token can be replaced or revoked.
+    File(PathBuf),
+}
+
+impl Token {
+    /// Returns the current secret. Fails if its file is missing, or if the secret is too short.
+    pub(crate) fn secret(&self) -> Result<SecretString> {
+        let text = match &self.secret {
+            Secret::Fixed(secret) => secret.expose_secret(),
+            Secret::File(path) => &fs::read_to_string(path).context("cannot read the file")?,
+        };
+        let text = text.trim();
+        ensure!(
+            text.chars().count() >= MIN_TOKEN_CHARACTERS,
+            "use at least {MIN_TOKEN_CHARACTERS} characters"
+        );
+        Ok(text.into())
+    }
+
+    /// Checks the token at startup. A bad file is only logged, because it can be fixed meanwhile.
+    fn check(&self, setting: &str) -> Result<()> {
+        let Err(error) = self.secret() else {
+            return Ok(());
+        };
+        match self.secret {
+            Secret::Fixed(_) => Err(error.context(setting.to_owned())),
+            Secret::File(_) => {
+                tracing::warn!("{setting} gives no access until this is fixed: {error:#}");
+                Ok(())
+            }
+        }
+    }
+}
+
+impl TokenSource {
+    fn secret(&self, variables: &Variables) -> Result<Secret> {
+        match (&self.file, &self.variable) {
+            (Some(file), None) => Ok(Secret::File(file.clone())),
+            (None, Some(name)) => match variables.get(name) {
+                Some(text) => Ok(Secret::Fixed(text.as_str().into())),
+                None => bail!("the environment variable is not set"),
+            },
+            _ => bail!("set either file or variable"),
+        }
+    }
 }
 
 impl Default for Http {
@@ -67,15 +110,23 @@ impl Http {
         ] {
             let may_change = variable == ADMIN_TOKEN;
             if let Some(text) = variables.get(variable) {
-                let token = Token::new(kind, text.trim().into(), may_change).context(variable)?;
+                let token = Token {
+                    name: kind.into(),
+                    may_change,
+                    secret: Secret::Fixed(text.as_str().into()),
+                };
+                token.check(variable)?;
                 tokens.push(token);
             }
             for (index, source) in sources.iter().enumerate() {
-                // The error gives the entry's index, not its name, which may be a misplaced token.
-                let token = source
-                    .read(variables)
-                    .and_then(|secret| Token::new(&source.name, secret, may_change))
-                    .with_context(|| format!("http.{kind}_tokens[{index}]"))?;
+                // An error gives the entry's index, not its name, which may be a misplaced token.
+                let setting = format!("http.{kind}_tokens[{index}]");
+                let token = Token {
+                    name: source.name.clone(),
+                    may_change,
+                    secret: source.secret(variables).context(setting.clone())?,
+                };
+                token.check(&setting)?;
                 tokens.push(token);
             }
         }
@@ -87,17 +138,5 @@ impl Http {
         sources
             .filter_map(|source| source.variable.as_deref())
             .chain([READ_TOKEN, ADMIN_TOKEN])
-    }
-}
-
-impl Token {
-    fn new(name: &str, secret: SecretString, may_change: bool) -> Result<Self> {
-        let is_long = secret.expose_secret().chars().count() >= MIN_TOKEN_CHARACTERS;
-        ensure!(is_long, "use at least {MIN_TOKEN_CHARACTERS} characters");
-        Ok(Self {
-            name: name.into(),
-            secret,
-            may_change,
-        })
     }
 }

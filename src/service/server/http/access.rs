@@ -123,11 +123,19 @@ fn given_secret(headers: &HeaderMap) -> Option<SecretString> {
 /// Returns the most privileged token with this secret. All tokens are compared, so that the
 /// response time does not reveal which one matched.
 fn find_token<'a>(tokens: &'a [Token], secret: &SecretString) -> Option<&'a Token> {
-    let given = secret.expose_secret().as_bytes();
     tokens
         .iter()
-        .filter(|token| given.ct_eq(token.secret.expose_secret().as_bytes()).into())
+        .filter(|token| has_secret(token, secret))
         .max_by_key(|token| token.may_change)
+}
+
+/// Compares in constant time. A token whose file is missing or empty matches nothing.
+fn has_secret(token: &Token, given: &SecretString) -> bool {
+    let Ok(expected) = token.secret() else {
+        return false;
+    };
+    let given = given.expose_secret().as_bytes();
+    given.ct_eq(expected.expose_secret().as_bytes()).into()
 }
 
 fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {

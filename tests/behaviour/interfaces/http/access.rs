@@ -72,6 +72,36 @@ async fn tokens_decide_who_reads_and_who_changes() {
 }
 
 #[tokio::test]
+async fn the_file_of_a_token_is_read_for_each_request() {
+    let database = database().await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("token");
+    let config = format!("http.read_tokens = [{{ name = 'grafana', file = {file:?} }}]");
+    let service = inboxd(&database, &["serve", "--init"]).config(&config).start();
+    eventually("the service answers", async || {
+        service.request("GET", "/livez").send().await.ok()
+    })
+    .await;
+    let status = async |token: &str| {
+        let request = service.request("GET", "/v1/status").basic_auth("", Some(token));
+        request.send().await.unwrap().status()
+    };
+
+    assert!(service.log().contains("http.read_tokens[0] gives no access"));
+    assert_eq!(status("").await, 401, "the file is missing");
+
+    std::fs::write(&file, "the-first-of-two-tokens\n").unwrap();
+    assert_eq!(status("the-first-of-two-tokens").await, 200);
+
+    std::fs::write(&file, "the-second-of-two-tokens").unwrap();
+    assert_eq!(status("the-first-of-two-tokens").await, 401);
+    assert_eq!(status("the-second-of-two-tokens").await, 200);
+
+    std::fs::write(&file, "").unwrap();
+    assert_eq!(status("").await, 401, "the file is empty");
+}
+
+#[tokio::test]
 async fn without_tokens_a_name_that_leads_here_gives_no_access() {
     let (_database, service) = start("").await;
     let renamed = service
