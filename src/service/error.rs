@@ -79,6 +79,10 @@ impl Error {
         )
     }
 
+    pub(crate) fn shutting_down() -> Self {
+        Self::new(ErrorKind::Unreachable, "inboxd is shutting down").with_hint("Try again later")
+    }
+
     pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
         Self {
             hint: Some(hint.into()),

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::service::{
     config::Config,
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     health::{Snapshot, check},
     inbox::QualifiedName,
     postgres::Heartbeat,
@@ -105,7 +105,7 @@ impl ManagedDatabase {
     /// Returns the latest health check. Right after startup, it waits for the first one.
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
         let snapshot = self.snapshots.current().await;
-        snapshot.ok_or_else(|| Error::new(ErrorKind::Unreachable, "The service is shutting down"))
+        snapshot.ok_or_else(Error::shutting_down)
     }
 
     /// The context for a command on one inbox, or on all. The history records the reason.

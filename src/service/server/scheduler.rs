@@ -137,7 +137,7 @@ impl Runs {
         });
         match begun.await {
             Ok(id) => id,
-            Err(_) => Err(Error::refused("inboxd is shutting down", "Try again later")),
+            Err(_) => Err(Error::shutting_down()),
         }
     }
 

@@ -46,7 +46,7 @@ pub(crate) async fn serve(
     let runs = databases.iter().map(|database| database.runs.clone());
     let _jobs = scheduler::start_cron(&config.schedule.cron, runs.collect()).await?;
 
-    let router = http::router(databases.into(), tokens);
+    let router = http::router(databases.into(), tokens, stop.clone());
     tasks.spawn(http::listen(listener, router, stop.clone()));
 
     supervise(tasks, &stop).await

@@ -7,10 +7,10 @@ use std::{collections::BTreeSet, process::Stdio};
 use chrono::{DateTime, Utc};
 use reqwest::Response;
 use serde_json::{Value, json};
-use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
+use tokio::{io::{AsyncReadExt, AsyncWriteExt}, net::TcpStream, process::Command, time::timeout};
 use uuid::Uuid;
 
-use crate::support::{Database, PATIENCE, Service, database, eventually, inboxd, succeeded};
+use crate::support::{Database, PATIENCE, Proxy, Service, database, eventually, inboxd, succeeded};
 
 async fn start(config: &str) -> (Database, Service) {
     let database = database().await;
@@ -294,4 +294,40 @@ pub(crate) async fn run_schemathesis(service: &Service, day: &str) {
         .expect("it ends")
         .unwrap();
     succeeded(output);
+}
+
+#[tokio::test]
+async fn a_request_that_a_shutdown_interrupts_gets_503() {
+    let database = database().await;
+    let silent = Proxy::start(database.options.get_port()).await;
+    silent.mute();
+    let url = format!("postgres://app@127.0.0.1:{}/app?connect_timeout=60", silent.port);
+    let service = inboxd(&database, &["serve"]).env("DATABASE_URL", url).start();
+    eventually("the service answers", async || {
+        service.request("GET", "/livez").send().await.ok()
+    })
+    .await;
+
+    // One request waits for the scheduler, and one for the database. Each is sent right behind a
+    // probe, whose response shows that the service has received both.
+    let mut clients = Vec::new();
+    for request in ["POST /v1/runs", "GET /v1/plan"] {
+        let address = service.url.trim_start_matches("http://");
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let rest = "HTTP/1.1\r\nhost: localhost\r\n\r\n";
+        let both = format!("GET /livez {rest}{request} {rest}");
+        client.write_all(both.as_bytes()).await.unwrap();
+        client.read_u8().await.unwrap();
+        clients.push(client);
+    }
+    service.signal("TERM");
+
+    for mut client in clients {
+        let mut text = String::new();
+        let end = timeout(PATIENCE, client.read_to_string(&mut text)).await;
+        end.unwrap().unwrap();
+        for expected in ["HTTP/1.1 503", "urn:inboxd:unavailable", "is shutting down"] {
+            assert!(text.contains(expected), "{text}");
+        }
+    }
 }

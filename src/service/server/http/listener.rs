@@ -24,6 +24,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::shutdown;
+
 const MAX_CONNECTIONS: usize = 512;
 const MAX_HEADER_BYTES: usize = 32 * 1024;
 
@@ -33,8 +35,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// At the connection limit, the oldest connection is closed only once it is at least this old.
 const MIN_LIFETIME: Duration = Duration::from_millis(500);
 
-/// How long requests in progress may take to finish at shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection may stay open at shutdown. It includes a second to send the last response.
+const SHUTDOWN_TIMEOUT: Duration = shutdown::GRACE.saturating_add(Duration::from_secs(1));
 
 /// The pause after a failure to accept a connection, which would otherwise repeat at once.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -56,11 +58,11 @@ impl OpenConnection {
 }
 
 /// Serves HTTP until shutdown. A failure to accept a connection is logged, and serving continues.
-pub(crate) async fn listen(listener: TcpListener, router: Router, shutdown: CancellationToken) {
+pub(crate) async fn listen(listener: TcpListener, router: Router, stop: CancellationToken) {
     let limit = connection_limit();
     let mut open: VecDeque<OpenConnection> = VecDeque::new();
 
-    while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -81,7 +83,7 @@ pub(crate) async fn listen(listener: TcpListener, router: Router, shutdown: Canc
             stream,
             peer,
             router.clone(),
-            shutdown.clone(),
+            stop.clone(),
         ));
         open.push_back(OpenConnection {
             accepted_at: Instant::now(),
@@ -107,7 +109,7 @@ async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
     router: Router,
-    shutdown: CancellationToken,
+    stop: CancellationToken,
 ) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -123,7 +125,7 @@ async fn serve_connection(
     );
 
     // Connection errors are not logged, because any client could flood the log with them.
-    let ended = shutdown.run_until_cancelled(&mut connection).await;
+    let ended = stop.run_until_cancelled(&mut connection).await;
     if ended.is_none() {
         connection.as_mut().graceful_shutdown();
         let _ended = timeout(SHUTDOWN_TIMEOUT, connection).await;

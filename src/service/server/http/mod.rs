@@ -10,6 +10,7 @@ mod openapi;
 mod probes;
 mod routes;
 mod runs;
+mod shutdown;
 mod views;
 
 pub(super) use self::{listener::listen, routes::router};

@@ -6,13 +6,14 @@ use axum::{
     Extension, Json, Router, extract::DefaultBodyLimit, http::StatusCode, middleware,
     response::Redirect, routing::get,
 };
+use tokio_util::sync::CancellationToken;
 use tower_http::{
     add_extension::AddExtension, catch_panic::CatchPanicLayer, timeout::TimeoutLayer,
 };
 use utoipa::openapi::OpenApi;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{access, error::ApiError, inboxes, messages, openapi, probes, runs, views};
+use super::{access, error::ApiError, inboxes, messages, openapi, probes, runs, shutdown, views};
 use crate::service::{config::Token, server::managed_database::Databases};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
@@ -20,7 +21,7 @@ const MAX_BODY_BYTES: usize = 16 * 1024;
 
 /// Builds all routes. The database of `DATABASE_URL` has its page and API at the root. Named
 /// databases have them under `/databases/NAME/`, and the root has an overview.
-pub(crate) fn router(databases: Databases, tokens: Vec<Token>) -> Router {
+pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: CancellationToken) -> Router {
     let tokens = Arc::new(tokens);
     let (api, mut document) = endpoints().split_for_parts();
     openapi::add_error_responses(&mut document);
@@ -45,6 +46,7 @@ pub(crate) fn router(databases: Databases, tokens: Vec<Token>) -> Router {
             StatusCode::GATEWAY_TIMEOUT,
             REQUEST_TIMEOUT,
         ))
+        .layer(middleware::from_fn_with_state(stop, shutdown::interrupt_slow_request))
         .layer(CatchPanicLayer::new())
 }
 

@@ -1,7 +1,5 @@
 //! Tokens, requests from other hosts, and clients that hold connections open.
 
-use tokio::{io::AsyncReadExt, net::TcpStream};
-
 use super::*;
 use crate::support::scenario::Scenario;
 
