@@ -43,6 +43,14 @@ pub(crate) enum ErrorKind {
     UnfinishedWork,
     /// There is no working connection to the database.
     Unreachable,
+    /// The file or the environment variable with the database's URL is missing or invalid.
+    NoUrl,
+    /// The server does not accept the role, its password or the address that it connects from.
+    LoginRefused,
+    /// The server has no database with the name in the URL.
+    NoDatabase,
+    /// The server, the database or the role has reached its limit of connections.
+    NoFreeConnection,
 }
 
 impl Error {
@@ -109,6 +117,10 @@ impl ErrorKind {
             code if code.starts_with("23") || code.starts_with("22") => Self::InvalidData,
             // PostgreSQL is shutting down, is starting up, or has terminated the session.
             code if code.starts_with("57P") => Self::Unreachable,
+            // invalid_authorization_specification, invalid_password
+            "28000" | "28P01" => Self::LoginRefused,
+            "3D000" => Self::NoDatabase,
+            "53300" => Self::NoFreeConnection,
             "IX004" => Self::UnfinishedWork,
             "IX005" => Self::AcceptedTwice,
             // A `raise` without a code, and the other codes that inboxd's own functions raise.
@@ -186,6 +198,9 @@ mod tests {
             ("55P03", ErrorKind::Busy),
             ("23505", ErrorKind::InvalidData),
             ("57P01", ErrorKind::Unreachable),
+            ("28P01", ErrorKind::LoginRefused),
+            ("3D000", ErrorKind::NoDatabase),
+            ("53300", ErrorKind::NoFreeConnection),
             ("42501", ErrorKind::Database),
             ("53100", ErrorKind::Database),
             ("ZZ999", ErrorKind::Database),

@@ -1,17 +1,20 @@
 //! The databases to work on: the one of `DATABASE_URL`, or those of the sections `[databases.NAME]`.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{Variables, inbox_settings, input::read_secret, redact};
+use super::{Variables, inbox_settings, redact};
 use crate::service::{
     format,
     inbox::{Scope, Settings},
-    postgres::{ConnectionString, Database},
+    postgres::{ConnectionString, Database, UrlSource},
 };
 
 const URL_VARIABLE: &str = "DATABASE_URL";
@@ -36,23 +39,17 @@ pub(super) struct Section {
     inbox: Vec<Map<String, Value>>,
 }
 
-impl Section {
-    fn url(&self, variables: &Variables) -> Result<SecretString> {
-        match (&self.url, &self.file, &self.variable) {
-            (Some(url), None, None) => Ok(url.clone()),
-            (None, Some(_), None) | (None, None, Some(_)) => {
-                read_secret(self.file.as_deref(), self.variable.as_deref(), variables)
-                    .context("read the URL")
-            }
-            _ => bail!("set exactly one of url, variable and file"),
-        }
-    }
+/// The section `[database]`, for a single database without a name.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a section with `url = …`")]
+pub(super) struct UnnamedSection {
+    url: Option<SecretString>,
+    file: Option<PathBuf>,
 }
 
 /// The parts of the configuration that describe databases and their inboxes.
 pub(super) struct Sources<'a> {
-    /// The setting `database.url`.
-    pub(super) url: Option<&'a SecretString>,
+    pub(super) database: &'a UnnamedSection,
     pub(super) databases: &'a BTreeMap<String, Section>,
     pub(super) variables: &'a Variables,
     /// The sections `[[inbox]]` that apply in every database.
@@ -118,16 +115,19 @@ impl Sources<'_> {
         Ok(())
     }
 
-    /// The database of `DATABASE_URL` or of `database.url`. `None` if neither is set.
+    /// The database of `DATABASE_URL` or of the section `[database]`. `None` if neither is set.
     fn unnamed_target(&self) -> Result<Option<Target>> {
         let belongs_to_section = self
             .databases
             .values()
             .any(|section| section.variable.as_deref() == Some(URL_VARIABLE));
-        let (key, url) = match (self.variables.get(URL_VARIABLE), self.url) {
-            (Some(url), _) if !belongs_to_section => (URL_VARIABLE, url.as_str()),
-            (_, Some(url)) => ("database.url", url.expose_secret()),
-            (_, None) => return Ok(None),
+        let variable = self.variables.get(URL_VARIABLE);
+        let (key, url) = match (variable, &self.database.url, &self.database.file) {
+            (Some(url), _, _) if !belongs_to_section => (URL_VARIABLE, self.fixed_url(url)),
+            (_, Some(url), None) => ("database.url", self.fixed_url(url.expose_secret())),
+            (_, None, Some(file)) => ("database.file", Ok(self.url_in_file("database", file))),
+            (_, Some(_), Some(_)) => bail!("database: set either url or file"),
+            (_, None, None) => return Ok(None),
         };
         // If one of the two won silently, a command could change the wrong database.
         ensure!(
@@ -135,23 +135,48 @@ impl Sources<'_> {
             "{key} and [databases] are both set: remove one of them"
         );
         Ok(Some(Target {
-            database: Database::new(None, self.parse(url).context(key)?),
+            database: Database::new(None, url.context(key)?),
             scope: self.scope(Vec::new()),
         }))
     }
 
     fn named_target(&self, name: &str, section: &Section, own: Vec<Settings>) -> Result<Target> {
         check_name(name)?;
-        let url = section.url(self.variables)?;
+        let key = format!("databases.{name}");
+        let url = match (&section.url, &section.file, &section.variable) {
+            (Some(url), None, None) => self.fixed_url(url.expose_secret())?,
+            (None, Some(file), None) => self.url_in_file(&key, file),
+            (None, None, Some(variable)) => self.url_in_variable(&key, variable),
+            _ => bail!("set exactly one of url, variable and file"),
+        };
         Ok(Target {
-            database: Database::new(Some(name.into()), self.parse(url.expose_secret())?),
+            database: Database::new(Some(name.into()), url),
             scope: self.scope(own),
         })
     }
 
-    fn parse(&self, url: &str) -> Result<ConnectionString> {
-        ConnectionString::parse(url, |name| self.variables.get(name).cloned())
-            .map_err(anyhow::Error::msg)
+    fn fixed_url(&self, url: &str) -> Result<UrlSource> {
+        match ConnectionString::parse(url, |name| self.variables.get(name).cloned()) {
+            Ok(url) => Ok(url.into()),
+            Err(cause) => bail!(cause),
+        }
+    }
+
+    fn url_in_file(&self, section: &str, file: &Path) -> UrlSource {
+        let setting = format!("{section}.file");
+        UrlSource::file(setting, file.to_owned(), self.variables.clone())
+    }
+
+    /// A missing or invalid secret is no error here, so that the other databases are maintained.
+    fn url_in_variable(&self, section: &str, variable: &str) -> UrlSource {
+        let setting = format!("{section}.variable");
+        let Some(url) = self.variables.get(variable) else {
+            return UrlSource::unusable(&setting, "the environment variable is not set");
+        };
+        match self.fixed_url(url.trim()) {
+            Ok(url) => url,
+            Err(cause) => UrlSource::unusable(&setting, &cause.to_string()),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use super::{Cron, Variables, databases, input, tokens::Http};
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct File {
-    pub(super) database: UrlSection,
+    pub(super) database: databases::UnnamedSection,
     pub(super) databases: BTreeMap<String, databases::Section>,
     pub(super) inbox: Vec<Map<String, Value>>,
     pub(super) schedule: Schedule,

@@ -46,7 +46,7 @@ impl Config {
         let sections = inbox_settings::from_sections("inbox", &file.inbox, &mut errors);
         let overrides = inbox_settings::from_flags_and_variables(flags, &variables, &mut errors);
         let sources = Sources {
-            url: file.database.url.as_ref(),
+            database: &file.database,
             databases: &file.databases,
             variables: &variables,
             inbox_sections: &sections,

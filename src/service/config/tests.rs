@@ -66,7 +66,10 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
             "databases.a.url = 'secret'",
             "databases.a: write it as a URL",
         ),
-        ("databases.a.variable = 'secret'", "variable is not set"),
+        (
+            "database = { url = 'secret', file = 'secret' }",
+            "either url or file",
+        ),
         ("databases.A.url = 'postgres://secret'", "lowercase letters"),
         ("\nwebhook.url = secret", "line 2"),
     ] {

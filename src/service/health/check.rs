@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::{
     InboxView, Problem, ProblemKind, Snapshot, Status,
     command::Command,
+    connections,
     queues::Queues,
     stall,
     test_inserts::TestInserts,
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::clock;
 use crate::service::{
-    error::{Error, ErrorKind, Result},
+    error::{Error, Result},
     inbox::QualifiedName,
     inspect::Parent,
     postgres::{
@@ -228,17 +229,7 @@ impl Version {
 
 /// Marks the last snapshot as stale and failing, because the database could not be read.
 pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
-    let mut problem = if error.kind == ErrorKind::Unreachable {
-        Problem::failing(ProblemKind::Database, "The database cannot be reached")
-            .detail("Consumers probably cannot reach it either. Their messages stay at the broker.")
-            .remedy("Check that the server runs, and that its address is right.")
-    } else {
-        Problem::failing(
-            ProblemKind::Database,
-            "The state of the inboxes cannot be read",
-        )
-        .remedy("Remove the cause that the error names.")
-    };
+    let mut problem = connections::unreadable(error);
     problem.since = clock::now();
 
     for inbox in &mut last.inboxes {
@@ -248,7 +239,7 @@ pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
     Snapshot {
         stale: true,
         status: Status::Failing,
-        problems: vec![problem.caused_by(error)],
+        problems: vec![problem],
         ..last
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 mod command;
+pub(crate) mod connections;
 mod doubled;
 mod due_steps;
 mod inbox_view;

@@ -173,6 +173,11 @@ impl Problem {
         self.detail(error.to_string())
     }
 
+    /// The text of the error that has caused the problem, if an error has.
+    pub(crate) fn error_text(&self) -> Option<String> {
+        self.errors.first().map(Error::to_string)
+    }
+
     pub(super) fn is_caused_by(&self, error: &Error) -> bool {
         self.errors.contains(error)
     }

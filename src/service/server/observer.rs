@@ -21,8 +21,9 @@ use crate::service::{
     config::{Config, Cron},
     error::{Error, ErrorKind, Result},
     health::{
-        Problem, Snapshot,
+        Problem, ProblemKind, Snapshot,
         check::{Checked, Checker, unreadable},
+        connections,
     },
     run::Context,
 };
@@ -76,6 +77,10 @@ pub(super) struct Observer {
     refreshes: mpsc::Receiver<Waiter>,
     /// Owns the connection that is kept from one health check to the next.
     checker: Option<Checker>,
+    /// The database that the checker is connected to. The file with the URL can name another one.
+    target: String,
+    /// When a health check last found the database unreadable or read-only.
+    last_outage: Option<Instant>,
     recorder: Recorder,
     webhook: Option<Webhook>,
     rates: Rates,
@@ -99,6 +104,8 @@ impl Observer {
             latest: latest_sender,
             refreshes: refresh_receiver,
             checker: None,
+            target: String::new(),
+            last_outage: None,
             recorder: Recorder::new(),
             webhook,
             rates: Rates::default(),
@@ -146,11 +153,16 @@ impl Observer {
             }
         }
 
+        let is_available = result
+            .as_ref()
+            .is_ok_and(|checked| !checked.observation.server.is_read_only);
+        if !is_available {
+            self.last_outage = Some(Instant::now());
+        }
+
         let mut snapshot = match result {
             Ok(Checked { mut snapshot, .. }) => {
-                if let Some(problem) = self.overdue(&snapshot) {
-                    snapshot.add(problem);
-                }
+                self.add_problems_of_runs(&mut snapshot);
                 snapshot
             }
             Err(error) => unreadable(self.last_snapshot(), &error),
@@ -161,6 +173,12 @@ impl Observer {
 
     /// Runs one health check. A connection that fails, times out or is read-only is not reused.
     async fn check(&mut self, deadline: Instant) -> Result<Checked> {
+        let target = self.context.database.to_string();
+        if target != self.target {
+            self.checker = None;
+            self.target = target;
+        }
+
         let attempt = check_or_reconnect(self.checker.take(), &self.context);
         let Ok(result) = timeout_at(deadline, attempt).await else {
             return Err(Error::no_answer(TIMEOUT));
@@ -198,6 +216,26 @@ impl Observer {
             reasons.push(RunReason::LastRunFailed);
         }
         reasons
+    }
+
+    /// Adds the problems that only the service knows: its runs cannot start, or are overdue.
+    fn add_problems_of_runs(&self, snapshot: &mut Snapshot) {
+        if let Some(problem) = self.overdue(snapshot) {
+            snapshot.add(problem);
+        }
+
+        // A failure during an outage was reported with that outage, and is no news after it.
+        if let Some(failure) = self.runs.failed_start()
+            && self.last_outage.is_none_or(|outage| outage < failure.at)
+        {
+            let mut problem = connections::runs_cannot_start(&failure.error);
+            problem.since = snapshot.observed_at.unwrap_or_default();
+            // It replaces the failure of an earlier run, which the history could not tell from it.
+            snapshot
+                .problems
+                .retain(|other| other.kind != ProblemKind::RunFailed);
+            snapshot.add(problem);
+        }
     }
 
     fn overdue(&self, snapshot: &Snapshot) -> Option<Problem> {

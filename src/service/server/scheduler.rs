@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::sleep,
+    time::{Instant, sleep},
 };
 use tokio_cron_scheduler::{Job, JobScheduler};
 use tracing::Instrument;
@@ -54,6 +54,15 @@ struct Progress {
     /// The id of the run in progress.
     running: Option<i64>,
     last_error: Option<Error>,
+    /// Set if the last run could not begin. It lasts until another run has begun.
+    failed_start: Option<FailedStart>,
+}
+
+/// A run that has failed before it had a row in `inboxd.runs`, so no health check can find it there.
+#[derive(Clone)]
+pub(super) struct FailedStart {
+    pub(super) error: Error,
+    pub(super) at: Instant,
 }
 
 impl Scheduler {
@@ -85,6 +94,9 @@ impl Scheduler {
         while !stop.is_cancelled() {
             if !requests.is_empty() {
                 let result = self.run_once(&mut requests).await;
+                if let Err(error) = &result {
+                    tracing::warn!(%error, "a maintenance run failed");
+                }
                 self.runs.note_end(result.err());
                 requests.clear();
             }
@@ -164,6 +176,10 @@ impl Runs {
         self.progress.borrow().last_error.clone()
     }
 
+    pub(super) fn failed_start(&self) -> Option<FailedStart> {
+        self.progress.borrow().failed_start.clone()
+    }
+
     /// Queues a request. After shutdown the request is dropped, which wakes its sender.
     fn send(&self, request: Request) {
         let _ = self.requests.send(request);
@@ -172,15 +188,22 @@ impl Runs {
     fn note_beginning(&self, id: i64) {
         self.progress.send_if_modified(|progress| {
             progress.running = Some(id);
+            progress.failed_start = None;
             // Do not wake the callers of `next_end`: the run has only begun.
             false
         });
     }
 
     fn note_end(&self, error: Option<Error>) {
-        self.progress.send_replace(Progress {
-            running: None,
-            last_error: error,
+        self.progress.send_modify(|progress| {
+            let has_begun = progress.running.take().is_some();
+            if !has_begun && let Some(error) = &error {
+                progress.failed_start = Some(FailedStart {
+                    error: error.clone(),
+                    at: Instant::now(),
+                });
+            }
+            progress.last_error = error;
         });
     }
 }

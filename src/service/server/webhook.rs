@@ -17,6 +17,7 @@ use tracing::Instrument;
 
 use crate::service::{
     error::Result,
+    format,
     health::{Snapshot, Status},
     postgres::{Database, Session, Store, advisory_locks, store::webhooks},
 };
@@ -111,8 +112,9 @@ impl Webhook {
         }
 
         let message = json!({
-            "text": format!("inboxd, {database}: {verdict}"),
+            "text": text(database, snapshot),
             "database": database.name,
+            "server": database.server(),
             "status": snapshot.status,
             "problems": snapshot.problems,
         });
@@ -153,6 +155,22 @@ fn verdict(snapshot: &Snapshot) -> String {
     let mut lines = vec![snapshot.status.to_string()];
     for problem in &snapshot.problems {
         lines.push(format!("• {}", problem.title));
+    }
+    lines.join("\n")
+}
+
+/// The text for a chat: the database with its server, and each problem with its start and cause.
+fn text(database: &Database, snapshot: &Snapshot) -> String {
+    let mut lines = vec![format!("inboxd, {database}: {}", snapshot.status)];
+    for problem in &snapshot.problems {
+        let since = format::time(problem.since);
+        lines.push(format!("• {}, since {since}", problem.title));
+
+        if let Some(error) = problem.error_text() {
+            lines.push(format!("  {error}"));
+        } else if let Some(detail) = problem.detail.lines().next() {
+            lines.push(format!("  {detail}"));
+        }
     }
     lines.join("\n")
 }

@@ -75,10 +75,8 @@ async fn two_replicas_post_each_change_once_also_an_outage_of_the_database() {
 
     scenario.app.execute(BREAK).await;
     let text = receiver.expect("failing", &services).await["text"].to_string();
-    assert!(
-        text.ends_with("failing\\n• inbox: a further unique index drops new messages\""),
-        "{text}"
-    );
+    let expected = "failing\\n• inbox: a further unique index drops new messages, since Mon 1 Mar";
+    assert!(text.contains(expected), "{text}");
     scenario.app.execute(CURE).await;
     receiver.expect("healthy", &services).await;
     wait_until_stored(&scenario, "healthy").await;

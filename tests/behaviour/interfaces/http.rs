@@ -7,7 +7,12 @@ use std::{collections::BTreeSet, process::Stdio};
 use chrono::{DateTime, Utc};
 use reqwest::Response;
 use serde_json::{Value, json};
-use tokio::{io::{AsyncReadExt, AsyncWriteExt}, net::TcpStream, process::Command, time::timeout};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    process::Command,
+    time::timeout,
+};
 use uuid::Uuid;
 
 use crate::support::{Database, PATIENCE, Proxy, Service, database, eventually, inboxd, succeeded};
@@ -301,8 +306,13 @@ async fn a_request_that_a_shutdown_interrupts_gets_503() {
     let database = database().await;
     let silent = Proxy::start(database.options.get_port()).await;
     silent.mute();
-    let url = format!("postgres://app@127.0.0.1:{}/app?connect_timeout=60", silent.port);
-    let service = inboxd(&database, &["serve"]).env("DATABASE_URL", url).start();
+    let url = format!(
+        "postgres://app@127.0.0.1:{}/app?connect_timeout=60",
+        silent.port
+    );
+    let service = inboxd(&database, &["serve"])
+        .env("DATABASE_URL", url)
+        .start();
     eventually("the service answers", async || {
         service.request("GET", "/livez").send().await.ok()
     })

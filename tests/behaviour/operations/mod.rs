@@ -12,4 +12,5 @@ mod policy_changes;
 mod repair;
 mod runs;
 mod schemas;
+mod secrets;
 mod wraparound;

@@ -6,12 +6,13 @@
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
-use sqlx::{AssertSqlSafe, ConnectOptions, postgres::PgConnectOptions};
+use sqlx::{AssertSqlSafe, ConnectOptions};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
+use super::endpoint::Endpoint;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     postgres::{Sql, sql},
@@ -47,19 +48,19 @@ impl Heartbeat {
 }
 
 /// Watches the backend of one session while it executes a statement.
-pub(crate) struct Deadline<'a> {
-    pub(crate) options: &'a PgConnectOptions,
-    pub(crate) pid: i32,
-    pub(crate) connected_at: DateTime<Utc>,
-    pub(crate) heartbeat: &'a Heartbeat,
+pub(super) struct Deadline<'a> {
+    pub(super) endpoint: &'a Endpoint,
+    pub(super) pid: i32,
+    pub(super) connected_at: DateTime<Utc>,
+    pub(super) heartbeat: &'a Heartbeat,
     /// Whether to cancel the statement if a migration waits for it, as autovacuum does. Inserts
     /// would queue behind that migration.
-    pub(crate) yields: bool,
+    pub(super) yields: bool,
 }
 
 impl Deadline<'_> {
     /// Waits for a statement's response. After an error, the caller must close the connection.
-    pub(crate) async fn wait_for<T>(
+    pub(super) async fn wait_for<T>(
         &self,
         response: impl Future<Output = T>,
         statement_timeout: Duration,
@@ -122,7 +123,7 @@ impl Deadline<'_> {
         );
 
         let check = async {
-            let mut connection = self.options.connect().await?;
+            let mut connection = self.endpoint.current_options().connect().await?;
             sqlx::raw_sql(AssertSqlSafe(query.to_string()))
                 .fetch_all(&mut connection)
                 .await

@@ -6,7 +6,7 @@ use backon::{ConstantBuilder, Retryable};
 use tokio::{task::JoinSet, time::timeout};
 use tracing::Span;
 
-use super::{ConnectionString, Heartbeat, Session, url::Host};
+use super::{ConnectionString, Heartbeat, Session, UrlSource, endpoint::Endpoint, url::Host};
 use crate::service::error::{Error, ErrorKind, Result};
 
 /// If a host has not responded after this time, the next host is tried in parallel.
@@ -17,21 +17,26 @@ const OPEN_RETRIES: ConstantBuilder = ConstantBuilder::new()
     .with_delay(Duration::ZERO)
     .with_max_times(20);
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Database {
     /// The name of its section `[databases.NAME]`. `None` for the database of `DATABASE_URL`.
     pub(crate) name: Option<String>,
-    target: Arc<ConnectionString>,
+    url: Arc<UrlSource>,
     pub(crate) heartbeat: Heartbeat,
 }
 
 impl Database {
-    pub(crate) fn new(name: Option<String>, target: ConnectionString) -> Self {
+    pub(crate) fn new(name: Option<String>, url: impl Into<UrlSource>) -> Self {
         Self {
             name,
-            target: Arc::new(target),
+            url: Arc::new(url.into()),
             heartbeat: Heartbeat::default(),
         }
+    }
+
+    /// The hosts of the database with their ports. `None` if its URL has never been read.
+    pub(crate) fn server(&self) -> Option<String> {
+        self.url.last_read().map(|url| url.server())
     }
 
     /// A span that adds the database's name to each line of the log.
@@ -46,14 +51,15 @@ impl Database {
     /// `target_session_attrs` forbids that.
     pub(crate) async fn connect(&self) -> Result<Session> {
         self.heartbeat.beat();
-        let mut hosts = self.target.hosts.iter().cloned();
+        let url = self.url.read()?;
+        let mut hosts = url.hosts.iter().cloned();
         let mut attempts = JoinSet::new();
         let mut read_only = None;
         let mut errors = Vec::new();
 
         loop {
             if let Some(host) = hosts.next() {
-                attempts.spawn(self.clone().connect_to(host));
+                attempts.spawn(self.clone().connect_to(Arc::clone(&url), host));
             }
             let Ok(finished) = timeout(HEAD_START, attempts.join_next()).await else {
                 self.heartbeat.beat();
@@ -69,27 +75,31 @@ impl Database {
         }
     }
 
-    async fn connect_to(self, host: Host) -> Result<Session> {
-        self.open_in_time(&host)
+    async fn connect_to(self, url: Arc<ConnectionString>, host: Host) -> Result<Session> {
+        self.open_in_time(&url, &host)
             .await
             .map_err(|error| error.context(format!("connect to {host}")))
     }
 
-    async fn open_in_time(&self, host: &Host) -> Result<Session> {
-        let open = (|| self.open(host))
+    async fn open_in_time(&self, url: &ConnectionString, host: &Host) -> Result<Session> {
+        let open = (|| self.open(url, host))
             .retry(OPEN_RETRIES)
             .when(|error| error.kind == ErrorKind::Busy);
-        let limit = self.target.connect_timeout;
+        let limit = url.connect_timeout;
         match timeout(limit, open).await {
             Ok(result) => result,
             Err(_) => Err(Error::no_answer(limit)),
         }
     }
 
-    async fn open(&self, host: &Host) -> Result<Session> {
-        let options = self.target.options(host)?;
-        let session = Session::open(options, self.heartbeat.clone()).await?;
-        if session.backend.is_read_only && self.target.requires_writes {
+    async fn open(&self, url: &ConnectionString, host: &Host) -> Result<Session> {
+        let endpoint = Endpoint {
+            url: Arc::clone(&self.url),
+            host: host.clone(),
+            options: url.options(host)?,
+        };
+        let session = Session::open(endpoint, self.heartbeat.clone()).await?;
+        if session.backend.is_read_only && url.requires_writes {
             return Err(Error::new(
                 ErrorKind::Unreachable,
                 "the server is read-only",
@@ -99,20 +109,28 @@ impl Database {
     }
 }
 
-/// Makes one error of those of all hosts. The error of a single host keeps its kind and SQLSTATE.
+/// Makes one error of those of all hosts. It keeps their kind, if they all have the same.
 fn combine(mut errors: Vec<Error>) -> Error {
     if errors.len() == 1 {
         return errors.remove(0);
     }
     let reasons: Vec<String> = errors.iter().map(Error::to_string).collect();
-    Error::new(ErrorKind::Unreachable, reasons.join("; "))
+    let kind = match errors.split_first() {
+        Some((first, others)) if others.iter().all(|other| other.kind == first.kind) => first.kind,
+        _ => ErrorKind::Unreachable,
+    };
+    Error::new(kind, reasons.join("; "))
 }
 
 impl fmt::Display for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let target = match self.url.last_read() {
+            Some(url) => url.to_string(),
+            None => "database without a URL".into(),
+        };
         match &self.name {
-            Some(name) => write!(f, "{name} ({})", self.target),
-            None => self.target.fmt(f),
+            Some(name) => write!(f, "{name} ({target})"),
+            None => f.write_str(&target),
         }
     }
 }

@@ -21,7 +21,9 @@ use sqlx::{
 };
 use tokio::time::timeout;
 
-use super::{Heartbeat, Queue, deadline::Deadline, pooler, scan_limit::ScanTurn};
+use super::{
+    Heartbeat, Queue, deadline::Deadline, endpoint::Endpoint, pooler, scan_limit::ScanTurn,
+};
 use crate::service::{
     error::{Error, ErrorKind, Result, may_be_due_to_tls},
     inbox::Identifier,
@@ -40,7 +42,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 pub(crate) struct Session {
     /// The connection is dropped, leaving `None`, when a statement gets no response.
     connection: Option<PgConnection>,
-    options: PgConnectOptions,
+    endpoint: Endpoint,
     heartbeat: Heartbeat,
     /// The name of each query that is prepared on the server.
     prepared: HashMap<Sql, Identifier>,
@@ -60,12 +62,12 @@ pub(crate) struct Backend {
 }
 
 impl Session {
-    pub(crate) async fn open(mut options: PgConnectOptions, heartbeat: Heartbeat) -> Result<Self> {
-        let mut connection = connect(&mut options).await?;
-        pooler::require_own_backend(&mut connection, &options).await?;
+    pub(super) async fn open(mut endpoint: Endpoint, heartbeat: Heartbeat) -> Result<Self> {
+        let mut connection = connect(&mut endpoint.options).await?;
+        pooler::require_own_backend(&mut connection, &endpoint.options).await?;
         let mut session = Self {
             connection: Some(connection),
-            options,
+            endpoint,
             heartbeat,
             prepared: HashMap::new(),
             is_scanning: Arc::default(),
@@ -102,9 +104,9 @@ impl Session {
 
     /// A text that is the same for all sessions on one server.
     fn server(&self) -> String {
-        let host = self.options.get_host();
-        let port = self.options.get_port();
-        let socket = self.options.get_socket();
+        let host = self.endpoint.options.get_host();
+        let port = self.endpoint.options.get_port();
+        let socket = self.endpoint.options.get_socket();
         format!("{host}:{port} {socket:?}")
     }
 
@@ -273,7 +275,7 @@ impl Session {
             ));
         };
         let deadline = Deadline {
-            options: &self.options,
+            endpoint: &self.endpoint,
             pid: self.backend.pid,
             connected_at: self.backend.connected_at,
             heartbeat: &self.heartbeat,

@@ -94,6 +94,12 @@ impl ConnectionString {
         Ok(options.extra_float_digits(None).disable_statement_logging())
     }
 
+    /// The hosts with their ports, as in `db1:5432, db2:5432`.
+    pub(crate) fn server(&self) -> String {
+        let hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();
+        hosts.join(", ")
+    }
+
     /// The name of the database. As in libpq, the default is the user's name.
     fn database(&self) -> Option<&String> {
         self.passed_to_sqlx
@@ -199,11 +205,9 @@ impl fmt::Display for Host {
 /// Formats the target without credentials, as in `database shop at db1:5432, db2:5432`.
 impl fmt::Display for ConnectionString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();
-        let hosts = hosts.join(", ");
         match self.database() {
-            Some(name) => write!(f, "database {name} at {hosts}"),
-            None => write!(f, "database at {hosts}"),
+            Some(name) => write!(f, "database {name} at {}", self.server()),
+            None => write!(f, "database at {}", self.server()),
         }
     }
 }

@@ -81,7 +81,12 @@ impl From<Error> for ApiError {
             ErrorKind::InProgress => Self::new(StatusCode::CONFLICT, "in-progress", detail),
             ErrorKind::NotFound => Self::not_found(detail),
             ErrorKind::InvalidData => Self::invalid(detail),
-            ErrorKind::Unreachable | ErrorKind::NotInitialized => Self::unavailable(detail),
+            ErrorKind::Unreachable
+            | ErrorKind::NoUrl
+            | ErrorKind::LoginRefused
+            | ErrorKind::NoDatabase
+            | ErrorKind::NoFreeConnection
+            | ErrorKind::NotInitialized => Self::unavailable(detail),
             ErrorKind::AcceptedTwice
             | ErrorKind::Refused
             | ErrorKind::Database

@@ -79,12 +79,7 @@ pub(crate) async fn listen(listener: TcpListener, router: Router, stop: Cancella
             oldest.close().await;
         }
 
-        let task = tokio::spawn(serve_connection(
-            stream,
-            peer,
-            router.clone(),
-            stop.clone(),
-        ));
+        let task = tokio::spawn(serve_connection(stream, peer, router.clone(), stop.clone()));
         open.push_back(OpenConnection {
             accepted_at: Instant::now(),
             task,

@@ -46,7 +46,10 @@ pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: Cancellatio
             StatusCode::GATEWAY_TIMEOUT,
             REQUEST_TIMEOUT,
         ))
-        .layer(middleware::from_fn_with_state(stop, shutdown::interrupt_slow_request))
+        .layer(middleware::from_fn_with_state(
+            stop,
+            shutdown::interrupt_slow_request,
+        ))
         .layer(CatchPanicLayer::new())
 }
 

@@ -45,7 +45,7 @@ pub(super) struct ById {
 }
 
 pub(super) async fn databases(Extension(databases): Extension<Databases>) -> ApiResult<Response> {
-    let page = DatabasesPage::new(snapshots(&databases).await?);
+    let page = DatabasesPage::new(&databases, &snapshots(&databases).await?);
     render(StatusCode::OK, &page)
 }
 

@@ -1,19 +1,27 @@
 //! The overview of all databases. Its problems come first, each with links to the databases.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use askama::Template;
+use chrono::{DateTime, Utc};
 
 use super::{
     Frame,
-    text::{number, polyline, size},
+    text::{DASH, number, polyline, size},
     tiles::{sum, tiles},
 };
 use crate::service::{
     format,
     health::{Snapshot, Status},
-    server::managed_database::SnapshotsByName,
+    server::managed_database::{Databases, SnapshotsByName},
 };
+
+/// A problem shows at most this many different errors. The page of each database has its own.
+const MAX_ERRORS: usize = 3;
 
 #[derive(Template)]
 #[template(
@@ -23,36 +31,54 @@ use crate::service::{
 pub(crate) struct DatabasesPage {
     /// Its snapshot has the problems and the inboxes of all databases.
     frame: Frame,
-    /// The name and the latest health check of each database, the worst first.
-    databases: Vec<(String, Arc<Snapshot>)>,
+    /// The worst first.
+    rows: Vec<Row>,
 }
 
-/// A problem that one or more databases have.
+struct Row {
+    name: String,
+    server: Option<String>,
+    snapshot: Arc<Snapshot>,
+}
+
+/// A problem that one or more databases of a server have.
 struct SharedProblem<'a> {
     severity: Status,
     title: &'a str,
+    server: Option<&'a str>,
+    /// When the first of the databases had the problem.
+    since: DateTime<Utc>,
+    errors: BTreeSet<String>,
     databases: Vec<&'a str>,
 }
 
 impl DatabasesPage {
-    pub(crate) fn new(snapshots: SnapshotsByName) -> Self {
+    pub(crate) fn new(databases: &Databases, snapshots: &SnapshotsByName) -> Self {
         let frame = Frame {
-            snapshot: Arc::new(merge(&snapshots)),
+            snapshot: Arc::new(merge(snapshots)),
             database: format::count(snapshots.len(), "database"),
             is_one_of_many: false,
         };
 
-        let mut databases: Vec<_> = snapshots.into_iter().collect();
-        databases.sort_by_key(|(_, snapshot)| Reverse(snapshot.status));
-        Self { frame, databases }
+        let mut rows = Vec::new();
+        for database in databases.iter() {
+            let name = database.name().unwrap_or_default();
+            rows.push(Row {
+                name: name.to_owned(),
+                server: database.context.database.server(),
+                snapshot: snapshots.get(name).cloned().unwrap_or_default(),
+            });
+        }
+        rows.sort_by_key(|row| Reverse(row.snapshot.status));
+        Self { frame, rows }
     }
 
     fn summary(&self) -> String {
         let all = &self.frame.database;
         let affected = self
-            .databases
+            .rows
             .iter()
-            .filter(|(_, snapshot)| snapshot.status != Status::Healthy)
+            .filter(|row| row.snapshot.status != Status::Healthy)
             .count();
 
         if affected == 0 {
@@ -62,18 +88,23 @@ impl DatabasesPage {
         }
     }
 
-    /// Groups the problems of all databases by severity and title, the worst first.
+    /// Groups the problems of all databases by severity, title and server, the worst first.
     fn problems(&self) -> Vec<SharedProblem<'_>> {
         let mut groups = BTreeMap::new();
-        for (name, snapshot) in &self.databases {
-            for problem in &snapshot.problems {
-                let key = (Reverse(problem.severity), &problem.title);
+        for row in &self.rows {
+            for problem in &row.snapshot.problems {
+                let key = (Reverse(problem.severity), &problem.title, &row.server);
                 let group = groups.entry(key).or_insert_with(|| SharedProblem {
                     severity: problem.severity,
                     title: &problem.title,
+                    server: row.server.as_deref(),
+                    since: problem.since,
+                    errors: BTreeSet::new(),
                     databases: Vec::new(),
                 });
-                group.databases.push(name);
+                group.since = group.since.min(problem.since);
+                group.errors.extend(problem.error_text());
+                group.databases.push(&row.name);
             }
         }
         groups.into_values().collect()

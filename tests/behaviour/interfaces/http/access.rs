@@ -75,17 +75,25 @@ async fn the_file_of_a_token_is_read_for_each_request() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("token");
     let config = format!("http.read_tokens = [{{ name = 'grafana', file = {file:?} }}]");
-    let service = inboxd(&database, &["serve", "--init"]).config(&config).start();
+    let service = inboxd(&database, &["serve", "--init"])
+        .config(&config)
+        .start();
     eventually("the service answers", async || {
         service.request("GET", "/livez").send().await.ok()
     })
     .await;
     let status = async |token: &str| {
-        let request = service.request("GET", "/v1/status").basic_auth("", Some(token));
+        let request = service
+            .request("GET", "/v1/status")
+            .basic_auth("", Some(token));
         request.send().await.unwrap().status()
     };
 
-    assert!(service.log().contains("http.read_tokens[0] gives no access"));
+    assert!(
+        service
+            .log()
+            .contains("http.read_tokens[0] gives no access")
+    );
     assert_eq!(status("").await, 401, "the file is missing");
 
     std::fs::write(&file, "the-first-of-two-tokens\n").unwrap();

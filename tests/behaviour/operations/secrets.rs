@@ -1,0 +1,209 @@
+//! A URL in a file is read for each connection, and a database that cannot be used says why.
+
+use std::{fs, path::PathBuf};
+
+use serde_json::Value;
+
+use crate::{
+    health::webhook::Receiver,
+    support::{Program, eventually, scenario::Scenario},
+};
+
+const NEW_DAY: &str = "select from pg_class where relname = 'inbox_2027_03_09'";
+
+/// An inbox whose owner needs a password, and a file with its URL.
+struct Site {
+    scenario: Scenario,
+    file: PathBuf,
+}
+
+impl Site {
+    async fn new() -> Self {
+        let scenario = Scenario::inbox().await;
+        let rules = "host all postgres all trust\nhost all all all scram-sha-256";
+        fs::write(scenario.server.folder.join("data/pg_hba.conf"), rules).unwrap();
+        scenario.admin.execute("select pg_reload_conf()").await;
+
+        let site = Self {
+            file: scenario.server.folder.join("url"),
+            scenario,
+        };
+        site.rotate("first-secret").await;
+        site
+    }
+
+    fn url(&self, password: &str, database: &str) -> String {
+        let port = self.scenario.server.port;
+        format!("postgres://app:{password}@127.0.0.1:{port}/{database}")
+    }
+
+    async fn set_password(&self, password: &str) {
+        let statement = format!("alter role app password '{password}'");
+        self.scenario.admin.execute(&statement).await;
+    }
+
+    /// Replaces the file in one step, as Kubernetes does.
+    fn write_url(&self, password: &str, database: &str) {
+        let draft = self.file.with_extension("new");
+        fs::write(&draft, self.url(password, database) + "\n").unwrap();
+        fs::rename(draft, &self.file).unwrap();
+    }
+
+    async fn rotate(&self, password: &str) {
+        self.set_password(password).await;
+        self.write_url(password, "postgres");
+    }
+
+    fn inboxd(&self, arguments: &[&str], config: &str) -> Program {
+        let program = self.scenario.inboxd(arguments);
+        program.env("DATABASE_URL", "").config(config)
+    }
+
+    /// The program with the file as its only database, and a daily schedule.
+    fn with_file(&self, arguments: &[&str], config: &str) -> Program {
+        self.inboxd(arguments, config)
+            .env("INBOXD_DATABASE__FILE", &self.file)
+            .env("INBOXD_SCHEDULE__CRON", "0 3 * * *")
+    }
+}
+
+#[tokio::test]
+async fn the_next_run_uses_a_rotated_password() {
+    let site = Site::new().await;
+    let started = site.scenario.server.clock.now();
+    let service = site.with_file(&["serve"], "").start();
+    service.status_after("/last_run/started_at", started).await;
+
+    site.rotate("second-secret").await;
+    site.scenario.skip_days(1);
+
+    site.scenario.wait_for(NEW_DAY).await;
+    assert!(!service.log().contains("secret"), "{}", service.log());
+}
+
+#[tokio::test]
+async fn a_run_that_cannot_connect_is_logged_and_reported_at_once() {
+    let site = Site::new().await;
+    let mut receiver = Receiver::start().await;
+    let started = site.scenario.server.clock.now();
+    let service = site.with_file(&["serve"], &receiver.config).start();
+    service.status_after("/last_run/started_at", started).await;
+
+    // The health check keeps its connection, and sees nothing wrong.
+    site.set_password("second-secret").await;
+    assert_eq!(service.send("POST", "/v1/runs").await.status(), 503);
+
+    let message = receiver.expect("warning", &[]).await;
+    let text = message["text"].as_str().unwrap();
+    assert!(text.contains("runs cannot start"), "{text}");
+    assert!(text.contains("password authentication failed"), "{text}");
+    let log = service.log();
+    assert!(log.contains("a maintenance run failed"), "{log}");
+
+    site.write_url("second-secret", "postgres");
+    assert_eq!(service.send("POST", "/v1/runs").await.status(), 202);
+    receiver.expect("healthy", &[]).await;
+}
+
+#[tokio::test]
+async fn the_health_check_follows_the_file_to_another_database() {
+    let site = Site::new().await;
+    let started = site.scenario.server.clock.now();
+    let service = site.with_file(&["serve"], "").start();
+    service.status_after("/last_run/started_at", started).await;
+
+    site.write_url("first-secret", "other");
+    service.send("POST", "/v1/runs").await;
+
+    let status = service.wait_for_verdict("failing").await;
+    assert_eq!(
+        status["problems"][0]["title"],
+        "The database does not exist"
+    );
+}
+
+#[tokio::test]
+async fn a_long_statement_is_still_watched_after_a_rotation() {
+    let site = Site::new().await;
+    let slow_filter = "
+        create function slow() returns event_trigger language plpgsql as $$ begin
+          perform pg_sleep(300) where current_query() ~ 'fingerprints bytea'; end $$;
+        create event trigger slow on ddl_command_end execute function slow()";
+    site.scenario.admin.execute(slow_filter).await;
+    site.scenario.skip_days(1);
+    let _service = site.with_file(&["serve"], "").start();
+    site.scenario
+        .wait_for("select from pg_stat_activity where wait_event = 'PgSleep'")
+        .await;
+
+    site.rotate("second-secret").await;
+
+    // The check on the statement needs a new connection to cancel it for this migration.
+    let migration = "set local lock_timeout = '50s'; lock table inbox";
+    site.scenario.admin.execute(migration).await;
+}
+
+#[tokio::test]
+async fn a_database_whose_secret_is_missing_fails_alone() {
+    let site = Site::new().await;
+    let folder = &site.scenario.server.folder;
+    fs::write(folder.join("empty"), "\n").unwrap();
+    fs::write(folder.join("invalid"), "only-a-secret").unwrap();
+    let mut config = "observer.interval = '200ms'\ndatabases.unset.variable = 'UNSET'\n".to_owned();
+    for name in ["url", "missing", "empty", "invalid"] {
+        config += &format!("databases.{name}.file = {:?}\n", folder.join(name));
+    }
+
+    let status = site.inboxd(&["status", "--json"], &config).run().await;
+    assert_eq!(status.code, Some(2));
+    assert!(!status.stdout.contains("secret"), "{status:?}");
+    let databases = status.json()["databases"].take();
+    assert_eq!(databases["url"]["status"], "healthy");
+    for (name, cause) in [
+        ("missing", "databases.missing.file: cannot read the file"),
+        ("empty", "databases.empty.file: the file is empty"),
+        ("invalid", "databases.invalid.file: write it as a URL"),
+        (
+            "unset",
+            "databases.unset.variable: the environment variable is not set",
+        ),
+    ] {
+        let problem = &databases[name]["problems"][0];
+        assert_eq!(problem["title"], "The URL of the database cannot be read");
+        assert!(problem["detail"].to_string().contains(cause), "{problem}");
+    }
+
+    site.scenario.skip_days(1);
+    let service = site.inboxd(&["serve", "--init"], &config).start();
+    site.scenario.wait_for(NEW_DAY).await;
+
+    fs::copy(&site.file, folder.join("missing")).unwrap();
+    eventually("the database is healthy once its file exists", async || {
+        let status = service.status().await?;
+        (status["databases"]["missing"]["status"] == "healthy").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_webhook_names_the_cause_the_server_and_the_time() {
+    let site = Site::new().await;
+    let mut receiver = Receiver::start().await;
+    let server = format!("127.0.0.1:{}", site.scenario.server.port);
+    site.write_url("wrong-secret", "postgres");
+    let _service = site.with_file(&["serve"], &receiver.config).start();
+    let expect_text = |message: Value, title: &str, error: &str| {
+        assert_eq!(message["server"], server);
+        let text = message["text"].as_str().unwrap();
+        for part in [&server, &format!("{title}, since Mon 1 Mar"), error] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
+    };
+
+    let message = receiver.expect("failing", &[]).await;
+    expect_text(message, "The server refuses the login", "28P01");
+
+    site.write_url("first-secret", "dropped");
+    let message = receiver.expect("failing", &[]).await;
+    expect_text(message, "The database does not exist", "3D000");
+}
