@@ -96,7 +96,9 @@ impl Checker {
         let run_id = last_run.as_ref().map(|run| run.id);
         let event_id = events.first().map(|event| event.id);
         let observation = self.observe(context, run_id, event_id).await?;
-        let mut evidence = self.gather_evidence(observation, last_run).await?;
+        let mut evidence = self
+            .gather_evidence(observation, last_run, &open_problems)
+            .await?;
 
         let inboxd = Command::for_database(&context.database);
         let mut problems = self.test_and_judge(&mut evidence, &inboxd).await?;
@@ -169,11 +171,12 @@ impl Checker {
         Ok(observation)
     }
 
-    /// Adds to an observation what the consumers wait for.
+    /// Adds to an observation what the consumers wait for, and whether they could connect.
     async fn gather_evidence(
         &mut self,
         observation: Observation,
         last_run: Option<RunRecord>,
+        open_problems: &[OpenProblem],
     ) -> Result<Evidence> {
         let tables: Vec<&Parent> = observation
             .inboxes
@@ -182,6 +185,7 @@ impl Checker {
             .collect();
         let blockers = blockers::of_inserts(&mut self.session, &tables).await?;
         let stalls = stall::find(&mut self.session, &observation, &mut self.queues).await?;
+        let in_use = catalog::connections(&mut self.session).await?;
 
         Ok(Evidence {
             observation,
@@ -189,6 +193,7 @@ impl Checker {
             blockers,
             stalls,
             last_run,
+            shortage: connections::shortage(&in_use, open_problems),
         })
     }
 

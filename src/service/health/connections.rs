@@ -1,7 +1,48 @@
 //! Problems with the connections to a database: they fail, or the server is about to run out.
 
-use super::{Problem, ProblemKind};
-use crate::service::error::{Error, ErrorKind};
+use super::{Problem, ProblemKind, Status, problem};
+use crate::service::{
+    error::{Error, ErrorKind},
+    postgres::{OpenProblem, catalog::Connections},
+};
+
+/// A server is short of connections if fewer than this many are free: runs take up to four.
+const MIN_FREE: u64 = 5;
+
+/// A large server is short of connections if less than this share is free.
+const MIN_FREE_PERCENT: u64 = 5;
+
+/// Warns if the server has few free connections. The warning ends only once twice as many are free,
+/// so that it does not come and go with every session.
+pub(super) fn shortage(connections: &Connections, open: &[OpenProblem]) -> Option<Problem> {
+    let Connections {
+        allowed,
+        used,
+        used_by_inboxd,
+    } = *connections;
+    let key = problem::key(ProblemKind::Connections, Status::Warning, None);
+    let mut needed = MIN_FREE.max(allowed * MIN_FREE_PERCENT / 100);
+    if open.iter().any(|problem| problem.key == key) {
+        needed *= 2;
+    }
+    if allowed.saturating_sub(used) >= needed {
+        return None;
+    }
+
+    let problem = Problem::warning(
+        ProblemKind::Connections,
+        "The server is short of connections",
+    )
+    .detail(format!(
+        "{used} of {allowed} connections are in use, {used_by_inboxd} of them by inboxd. \
+             Consumers and runs may be refused."
+    ))
+    .remedy(
+        "Raise max_connections, or shrink the pools. Each replica of inboxd takes one \
+             connection for each database, and four more.",
+    );
+    Some(problem)
+}
 
 /// The problem of a database that a health check cannot read. Each cause has a title of its own,
 /// because the webhook posts when a title changes, and `/healthz` shows nothing else.

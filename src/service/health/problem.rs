@@ -49,6 +49,7 @@ pub(crate) enum ProblemKind {
     Clock,
     ClosedDatabase,
     Configuration,
+    Connections,
     CtidCheck,
     Database,
     DefaultPartition,

@@ -24,6 +24,8 @@ pub(super) struct Evidence {
     pub(super) blockers: Vec<Blocker>,
     pub(super) stalls: Stalls,
     pub(super) last_run: Option<RunRecord>,
+    /// The warning that the server is short of connections.
+    pub(super) shortage: Option<Problem>,
 }
 
 /// Returns the problems, the most severe first. Inboxes with the same cause share one problem.
@@ -44,6 +46,7 @@ pub(super) struct Evidence {
 /// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
 /// 7. An undo has begun and is not complete.
 /// 8. An exposure has doubled messages or their count has failed, until that is acknowledged.
+/// 9. The server is short of connections.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
@@ -59,6 +62,7 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     problems.extend(failed_run(evidence, &problems));
     problems.extend(no_inbox(observation, inboxd));
     problems.extend(wrong_clock(observation));
+    problems.extend(evidence.shortage.clone());
 
     for problem in &mut problems {
         problem.since = observation.now;

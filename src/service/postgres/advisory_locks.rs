@@ -42,6 +42,11 @@ pub(crate) async fn acquire_run_lock_unless(
     acquire(session, RUN_LOCK, "run", stop).await
 }
 
+/// Takes the run lock if no other session has it, and returns whether it did.
+pub(crate) async fn try_run_lock(session: &mut Session) -> Result<bool> {
+    try_acquire(session, RUN_LOCK).await
+}
+
 /// Takes the adoption lock if no adoption is running, and returns whether it did.
 pub(crate) async fn try_adoption_lock(session: &mut Session) -> Result<bool> {
     let try_lock = sql!(
@@ -74,7 +79,7 @@ pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<b
 }
 
 /// Polls for the lock. A blocking call would hold a snapshot, which the lock holder's concurrent
-/// detach would wait for. The server frees the lock if our session is idle for a minute.
+/// detach would wait for.
 async fn acquire(
     session: &mut Session,
     lock: i64,
@@ -82,14 +87,8 @@ async fn acquire(
     stop: &CancellationToken,
 ) -> Result<bool> {
     let deadline = Instant::now() + MAX_WAIT;
-    let try_lock = sql!(
-        "select pg_try_advisory_lock({lock})
-         from set_config('idle_session_timeout', '1min', false)",
-        lock
-    );
-
     while !stop.is_cancelled() {
-        if session.fetch_value(&Role::Login, try_lock.clone()).await? {
+        if try_acquire(session, lock).await? {
             return Ok(true);
         }
         if Instant::now() > deadline {
@@ -101,4 +100,14 @@ async fn acquire(
         sleep(POLL_INTERVAL).await;
     }
     Ok(false)
+}
+
+/// Tries to take a lock. The server frees it if our session is idle for a minute.
+async fn try_acquire(session: &mut Session, lock: i64) -> Result<bool> {
+    let try_lock = sql!(
+        "select pg_try_advisory_lock({lock})
+         from set_config('idle_session_timeout', '1min', false)",
+        lock
+    );
+    session.fetch_value(&Role::Login, try_lock).await
 }

@@ -20,7 +20,7 @@ pub(crate) mod test_insert;
 
 pub(crate) use self::{
     catalog::blockers::WaitsFor,
-    connection::{ConnectionString, Database, Heartbeat, Queue, Session, UrlSource},
+    connection::{ConnectionString, Database, Heartbeat, Session, TurnLength, UrlSource},
     role::Role,
     script::{Part, Script},
     steps::{History, Kind},

@@ -1,9 +1,13 @@
 //! One maintenance run: lock, read, plan, apply, record. A failed step does not stop unrelated
 //! steps, and repeating a successful run changes nothing.
+//!
+//! A run begins in a short turn on its server. If it needs a long turn and none is free, it does its
+//! other steps, disconnects, and goes on once it has one.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use chrono::{DateTime, Utc};
+use tokio::time::timeout;
 
 use super::{Context, Observation, apply_settings, backoff, control_schema, record};
 use crate::service::{
@@ -12,7 +16,8 @@ use crate::service::{
     inspect::Inbox,
     plan::{self, Phase, Step},
     postgres::{
-        Event, History, RunRecord, Session, StepRecord, Store, advisory_locks, catalog, steps,
+        Event, History, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks, catalog,
+        steps,
         store::{self, runs::StepOutcome},
     },
 };
@@ -20,6 +25,9 @@ use crate::service::{
 /// A run plans again after its steps, because one step can make another necessary. For example, a
 /// repaired guard needs a new filter.
 const MAX_PASSES: u32 = 6;
+
+/// A run that has waited this long for a long turn takes a short one, in case a repair is due.
+const LONG_TURN_WAIT: Duration = Duration::from_secs(60);
 
 /// What has started a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,23 +52,30 @@ pub(crate) struct Run {
     /// The steps that have succeeded, for the run's event in the history.
     done: Vec<(Step, History)>,
     steps_of_last_run: Vec<StepRecord>,
+    /// Whether some work was put off in this turn, because no long turn was free.
+    needs_long_turn: bool,
 }
 
 /// Stores the configured settings and applies the steps that are due, for all inboxes in the scope.
 pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
-    let run = Run::begin(context, StartedBy::Operator).await?;
+    let session = context.database.connect().await?;
+    let run = Run::begin(context, session, StartedBy::Operator).await?;
     run.finish().await
 }
 
 /// Applies the steps that are due as [`run`] does, but stores none of this process's settings.
 pub(crate) async fn run_after_repair(context: &Context) -> Result<RunRecord> {
-    let run = Run::begin(context, StartedBy::Repair).await?;
+    let session = context.database.connect().await?;
+    let run = Run::begin(context, session, StartedBy::Repair).await?;
     run.finish().await
 }
 
 impl Run {
-    pub(crate) async fn begin(context: &Context, started_by: StartedBy) -> Result<Self> {
-        let mut session = context.database.connect().await?;
+    pub(crate) async fn begin(
+        context: &Context,
+        mut session: Session,
+        started_by: StartedBy,
+    ) -> Result<Self> {
         control_schema::restore(&mut session, &context.stop).await?;
         let id = Store::open(&mut session).await?.begin_run().await?;
         Ok(Self {
@@ -71,6 +86,7 @@ impl Run {
             started_by,
             done: Vec::new(),
             steps_of_last_run: Vec::new(),
+            needs_long_turn: false,
         })
     }
 
@@ -87,6 +103,7 @@ impl Run {
 
     /// Uses a new session, because the error may have broken the old one.
     async fn record_failure(&mut self, error: &Error) -> Result<RunRecord> {
+        self.session.close();
         self.session = self.context.database.connect().await?;
         self.record_end(Some(error)).await
     }
@@ -100,7 +117,51 @@ impl Run {
     }
 
     async fn work(&mut self) -> Result<()> {
-        if !advisory_locks::acquire_run_lock_unless(&mut self.session, &self.context.stop).await? {
+        self.work_in_turn().await?;
+        while self.needs_long_turn && !self.context.stop.is_cancelled() {
+            self.wait_for_next_turn().await?;
+            self.work_in_turn().await?;
+        }
+        Ok(())
+    }
+
+    /// Gives up the connection and the run lock, and connects again in a long turn if possible.
+    async fn wait_for_next_turn(&mut self) -> Result<()> {
+        self.session.close();
+        self.needs_long_turn = false;
+
+        let database = &self.context.database;
+        let long_turn = timeout(LONG_TURN_WAIT, database.wait_for_turn(TurnLength::Long));
+        let turn = match self.context.stop.run_until_cancelled(long_turn).await {
+            Some(Ok(turn)) => turn?,
+            Some(Err(_)) | None => database.wait_for_turn(TurnLength::Short).await?,
+        };
+        self.session = database.connect_in(turn).await?;
+        Ok(())
+    }
+
+    /// Returns whether the run may scan or wait for long. After one refusal it does not ask again in
+    /// this turn, or a drop could be taken without the detach that was put off before it.
+    fn try_long_turn(&mut self) -> bool {
+        if !self.needs_long_turn && !self.session.try_long_turn() {
+            self.needs_long_turn = true;
+        }
+        !self.needs_long_turn
+    }
+
+    /// Takes the run lock, and returns whether it did. Waiting for another run needs a long turn.
+    async fn lock(&mut self) -> Result<bool> {
+        if advisory_locks::try_run_lock(&mut self.session).await? {
+            return Ok(true);
+        }
+        if !self.try_long_turn() {
+            return Ok(false);
+        }
+        advisory_locks::acquire_run_lock_unless(&mut self.session, &self.context.stop).await
+    }
+
+    async fn work_in_turn(&mut self) -> Result<()> {
+        if !self.lock().await? {
             return Ok(());
         }
         let mut store = Store::open(&mut self.session).await?;
@@ -156,6 +217,9 @@ impl Run {
                 if let Some(failure) = find_failure(&self.steps_of_last_run, &step) {
                     self.steps.push(failure.clone());
                 }
+                continue;
+            }
+            if can_take_long(&step, inbox) && !self.try_long_turn() {
                 continue;
             }
             let record = self.take(step, inbox, observation.now).await?;
@@ -237,6 +301,11 @@ fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
     }
     due.sort_by_key(|(_, step)| step.phase);
     due
+}
+
+/// Whether a step needs a long turn. A removal can wait for standbys, and scan for `keep_while`.
+fn can_take_long(step: &Step, inbox: &Inbox) -> bool {
+    step.phase == Phase::Remove || steps::kind(&step.action, inbox).reads_whole_days
 }
 
 /// Finds a failed step of the same change, such as the detach before a drop.

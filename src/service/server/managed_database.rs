@@ -62,12 +62,14 @@ pub(super) struct Workers {
 impl ManagedDatabase {
     /// Returns the handle for HTTP requests, and the workers that the caller has to spawn.
     pub(super) fn new(
-        context: Context,
+        mut context: Context,
         config: &Config,
         webhook: Option<Webhook>,
     ) -> (Self, Workers) {
         let watchdog = Watchdog::default();
         let scheduler_context = with_heartbeat(&context, &watchdog.scheduler);
+        // Only runs and `init` wait for a turn on the server. Health checks and requests do not.
+        context.database.skip_turns();
         let observer_context = with_heartbeat(&context, &watchdog.observer);
 
         let scheduler = Scheduler::new(scheduler_context.clone(), config.schedule.cron.clone());

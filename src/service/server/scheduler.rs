@@ -17,7 +17,7 @@ use crate::service::{
     adopt,
     config::Cron,
     error::{Error, Result},
-    postgres::RunRecord,
+    postgres::{RunRecord, Session, TurnLength},
     run::{Context, Run, StartedBy},
 };
 
@@ -47,6 +47,12 @@ struct Request {
     begun: Option<oneshot::Sender<Result<i64>>>,
     /// Dropped when the run ends, which wakes the task that waits for it.
     _ended: Option<oneshot::Sender<()>>,
+}
+
+impl Request {
+    fn is_from_operator(&self) -> bool {
+        self.begun.is_some()
+    }
 }
 
 #[derive(Default)]
@@ -93,7 +99,11 @@ impl Scheduler {
         let mut requests = vec![Request::default()];
         while !stop.is_cancelled() {
             if !requests.is_empty() {
-                let result = self.run_once(&mut requests).await;
+                let Some(session) = stop.run_until_cancelled(self.connect(&mut requests)).await
+                else {
+                    return;
+                };
+                let result = self.run_once(session, &mut requests).await;
                 if let Err(error) = &result {
                     tracing::warn!(%error, "a maintenance run failed");
                 }
@@ -109,8 +119,34 @@ impl Scheduler {
         }
     }
 
-    async fn run_once(&self, requests: &mut [Request]) -> Result<RunRecord> {
-        let run = Run::begin(&self.context, started_by(requests, &self.cron)).await;
+    /// Connects for a run once it has its turn, and adds the requests that arrive until then. An
+    /// operator's request ends the wait, because the API never waits for a turn.
+    async fn connect(&mut self, requests: &mut Vec<Request>) -> Result<Session> {
+        let database = &self.context.database;
+        let mut turn = Box::pin(database.wait_for_turn(TurnLength::Short));
+        while !requests.iter().any(Request::is_from_operator) {
+            tokio::select! {
+                turn = &mut turn => return database.connect_in(turn?).await,
+                _ = self.queue.recv_many(requests, usize::MAX) => {}
+            }
+        }
+
+        // Leave the queue, so that no turn is set aside for this run while it connects.
+        drop(turn);
+        database.connect_without_turn().await
+    }
+
+    async fn run_once(
+        &self,
+        session: Result<Session>,
+        requests: &mut [Request],
+    ) -> Result<RunRecord> {
+        let run = match session {
+            Ok(session) => {
+                Run::begin(&self.context, session, started_by(requests, &self.cron)).await
+            }
+            Err(error) => Err(error),
+        };
 
         let id = match &run {
             Ok(run) => {
@@ -228,7 +264,7 @@ pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Res
 /// A run counts as scheduled for ten minutes after each time of the schedule. So a restart does not
 /// miss that time, and the run that closes a day can freeze it while its pages are in memory.
 fn started_by(requests: &[Request], cron: &Cron) -> StartedBy {
-    let is_from_operator = requests.iter().any(|request| request.begun.is_some());
+    let is_from_operator = requests.iter().any(Request::is_from_operator);
     let is_from_cron = requests.iter().any(|request| request.is_from_cron);
 
     if is_from_operator {

@@ -13,4 +13,5 @@ mod repair;
 mod runs;
 mod schemas;
 mod secrets;
+mod turns;
 mod wraparound;

@@ -7,6 +7,9 @@ pub(crate) mod statistics;
 mod tables;
 
 pub(crate) use self::{
-    server::{ServerState, may_create_in, recent_wraparound, require_roles, server_state, today},
+    server::{
+        Connections, ServerState, connections, may_create_in, recent_wraparound, require_roles,
+        server_state, today,
+    },
     tables::{find_table, table, tables, version},
 };

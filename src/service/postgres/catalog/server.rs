@@ -27,6 +27,19 @@ pub(crate) struct ServerState {
     pub(crate) connections: u64,
 }
 
+/// The row of `sql/catalog/connections.sql`.
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Connections {
+    pub(crate) allowed: u64,
+    pub(crate) used: u64,
+    pub(crate) used_by_inboxd: u64,
+}
+
+pub(crate) async fn connections(session: &mut Session) -> Result<Connections> {
+    let query = sql!(sql_file!("catalog/connections"));
+    session.fetch_one(&Role::Login, query).await
+}
+
 pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
     let query = sql!(
         "select clock_timestamp() as now,

@@ -1,16 +1,24 @@
 //! Opens database sessions. If the URL lists several hosts, finds the one that accepts writes.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, pin::pin, sync::Arc, time::Duration};
 
 use backon::{ConstantBuilder, Retryable};
 use tokio::{task::JoinSet, time::timeout};
 use tracing::Span;
 
-use super::{ConnectionString, Heartbeat, Session, UrlSource, endpoint::Endpoint, url::Host};
+use super::{
+    ConnectionString, Heartbeat, Session, UrlSource,
+    endpoint::Endpoint,
+    turns::{Turn, TurnLength, Turns},
+    url::Host,
+};
 use crate::service::error::{Error, ErrorKind, Result};
 
 /// If a host has not responded after this time, the next host is tried in parallel.
 const HEAD_START: Duration = Duration::from_secs(2);
+
+/// How often a task that waits for a turn shows that it is not stuck.
+const WAITING_HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// A tiny `statement_timeout` on the role can cancel our first `set`, so the start is repeated.
 const OPEN_RETRIES: ConstantBuilder = ConstantBuilder::new()
@@ -23,6 +31,7 @@ pub(crate) struct Database {
     pub(crate) name: Option<String>,
     url: Arc<UrlSource>,
     pub(crate) heartbeat: Heartbeat,
+    takes_turns: bool,
 }
 
 impl Database {
@@ -31,7 +40,14 @@ impl Database {
             name,
             url: Arc::new(url.into()),
             heartbeat: Heartbeat::default(),
+            takes_turns: true,
         }
+    }
+
+    /// Makes [`Database::connect`] skip the wait for a turn. This is for the health check's one
+    /// connection, and for API requests.
+    pub(crate) fn skip_turns(&mut self) {
+        self.takes_turns = false;
     }
 
     /// The hosts of the database with their ports. `None` if its URL has never been read.
@@ -47,9 +63,44 @@ impl Database {
         }
     }
 
+    /// Waits for a short turn on the server, and connects.
+    pub(crate) async fn connect(&self) -> Result<Session> {
+        if !self.takes_turns {
+            return self.connect_without_turn().await;
+        }
+        let turn = self.wait_for_turn(TurnLength::Short).await?;
+        self.connect_in(turn).await
+    }
+
+    pub(crate) async fn wait_for_turn(&self, length: TurnLength) -> Result<Turn> {
+        let mut turn = pin!(self.turns().wait(length));
+        loop {
+            self.heartbeat.beat();
+            if let Ok(turn) = timeout(WAITING_HEARTBEAT, &mut turn).await {
+                return turn;
+            }
+        }
+    }
+
+    /// Returns a short turn, if one is free.
+    pub(crate) fn try_turn(&self) -> Option<Turn> {
+        self.turns().try_take()
+    }
+
+    fn turns(&self) -> Turns {
+        Turns::of_server(self.server().unwrap_or_default())
+    }
+
+    /// Opens a session that keeps `turn` until it ends.
+    pub(crate) async fn connect_in(&self, turn: Turn) -> Result<Session> {
+        let mut session = self.connect_without_turn().await?;
+        session.turn = Some(turn);
+        Ok(session)
+    }
+
     /// Connects to the first host that accepts writes. Falls back to a read-only host, unless
     /// `target_session_attrs` forbids that.
-    pub(crate) async fn connect(&self) -> Result<Session> {
+    pub(crate) async fn connect_without_turn(&self) -> Result<Session> {
         self.heartbeat.beat();
         let url = self.url.read()?;
         let mut hosts = url.hosts.iter().cloned();

@@ -4,12 +4,12 @@ mod deadline;
 mod endpoint;
 mod failover;
 mod pooler;
-mod scan_limit;
 mod session;
+mod turns;
 mod url;
 mod url_source;
 
 pub(crate) use self::{
-    deadline::Heartbeat, failover::Database, scan_limit::Queue, session::Session,
+    deadline::Heartbeat, failover::Database, session::Session, turns::TurnLength,
     url::ConnectionString, url_source::UrlSource,
 };

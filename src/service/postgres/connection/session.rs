@@ -3,15 +3,7 @@
 //! A whole transaction is sent as one query string, so a lost response or a cancelled task never
 //! leaves a transaction open. Every wait has a timeout.
 
-use std::{
-    collections::HashMap,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -19,11 +11,8 @@ use sqlx::{
     AssertSqlSafe, ConnectOptions, PgConnection, Row,
     postgres::{PgConnectOptions, PgSslMode},
 };
-use tokio::time::timeout;
 
-use super::{
-    Heartbeat, Queue, deadline::Deadline, endpoint::Endpoint, pooler, scan_limit::ScanTurn,
-};
+use super::{Heartbeat, deadline::Deadline, endpoint::Endpoint, pooler, turns::Turn};
 use crate::service::{
     error::{Error, ErrorKind, Result, may_be_due_to_tls},
     inbox::Identifier,
@@ -36,9 +25,6 @@ use crate::service::{
     },
 };
 
-/// The server ends a session that holds the run lock and is idle for a minute.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-
 pub(crate) struct Session {
     /// The connection is dropped, leaving `None`, when a statement gets no response.
     connection: Option<PgConnection>,
@@ -46,8 +32,10 @@ pub(crate) struct Session {
     heartbeat: Heartbeat,
     /// The name of each query that is prepared on the server.
     prepared: HashMap<Sql, Identifier>,
-    /// Whether the session has its turn to scan. The turn clears this when it ends.
-    is_scanning: Arc<AtomicBool>,
+    /// `None` for a session that has not waited for a turn, such as that of an API request.
+    pub(super) turn: Option<Turn>,
+    /// If set, a statement is cancelled when it holds up a migration: see `deadline.rs`.
+    pub(crate) yields_to_migrations: bool,
     pub(crate) backend: Backend,
 }
 
@@ -70,7 +58,8 @@ impl Session {
             endpoint,
             heartbeat,
             prepared: HashMap::new(),
-            is_scanning: Arc::default(),
+            turn: None,
+            yields_to_migrations: false,
             backend: Backend::default(),
         };
 
@@ -89,25 +78,15 @@ impl Session {
         Ok(session)
     }
 
-    /// Waits until this session may scan. Its turn ends when the returned value is dropped. Until
-    /// then, its statements are cancelled if they hold up a migration: see `deadline.rs`.
-    pub(crate) async fn wait_for_turn_to_scan(&mut self, queue: Queue) -> Result<ScanTurn> {
-        let is_scanning = Arc::clone(&self.is_scanning);
-        let mut turn = pin!(ScanTurn::take(self.server(), queue, is_scanning));
-        loop {
-            if let Ok(turn) = timeout(KEEP_ALIVE, &mut turn).await {
-                return turn;
-            }
-            self.send(&sql!("select"), STATEMENT_TIMEOUT).await?;
-        }
+    /// Returns whether this session may scan or wait for long, and takes a long turn if one is free.
+    pub(crate) fn try_long_turn(&mut self) -> bool {
+        self.turn.as_mut().is_some_and(Turn::try_extend)
     }
 
-    /// A text that is the same for all sessions on one server.
-    fn server(&self) -> String {
-        let host = self.endpoint.options.get_host();
-        let port = self.endpoint.options.get_port();
-        let socket = self.endpoint.options.get_socket();
-        format!("{host}:{port} {socket:?}")
+    /// Disconnects, which frees the session's locks, and gives its turn to the next in line.
+    pub(crate) fn close(&mut self) {
+        self.connection = None;
+        self.turn = None;
     }
 
     pub(crate) async fn execute(&mut self, script: &Script) -> Result<()> {
@@ -279,7 +258,7 @@ impl Session {
             pid: self.backend.pid,
             connected_at: self.backend.connected_at,
             heartbeat: &self.heartbeat,
-            yields: self.is_scanning.load(Ordering::Relaxed),
+            yields: self.yields_to_migrations,
         };
 
         let response = sqlx::raw_sql(AssertSqlSafe(query.to_string())).fetch_all(&mut connection);

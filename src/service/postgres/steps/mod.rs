@@ -67,7 +67,12 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
 pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     let kind = kind(action, inbox);
     let work = Work { action, inbox };
-    retries::while_busy(session, &work, &inbox.parent, kind.waits_for, kind.retries).await
+
+    session.yields_to_migrations = kind.reads_whole_days;
+    let result =
+        retries::while_busy(session, &work, &inbox.parent, kind.waits_for, kind.retries).await;
+    session.yields_to_migrations = false;
+    result
 }
 
 struct Work<'a> {

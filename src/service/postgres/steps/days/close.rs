@@ -9,7 +9,7 @@ use crate::service::{
     inbox::{Bound, Day, GuardState},
     inspect::Inbox,
     postgres::{
-        History, Kind, Queue, Session, WaitsFor,
+        History, Kind, Session, WaitsFor,
         guard::{Guard, filter, writers},
     },
 };
@@ -33,7 +33,6 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Res
 
     filter::drop_old(session, &guard).await?;
 
-    let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
     // Reload the guard, because somebody may have attached a partition during the waits.
     let guard = Guard::load(session, inbox.name()).await?;
     let oldest = inbox

@@ -5,7 +5,7 @@ use crate::service::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        History, Kind, Part, Queue, Role, Script, Session, WaitsFor,
+        History, Kind, Part, Role, Script, Session, WaitsFor,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql,
     },
@@ -28,6 +28,5 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     let script =
         Script::new(role, vec![Part::Standalone(vacuum)]).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT);
 
-    let _turn = session.wait_for_turn_to_scan(Queue::Freeze).await?;
     session.execute(&script).await
 }

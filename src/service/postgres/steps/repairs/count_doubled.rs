@@ -8,7 +8,7 @@ use crate::service::{
     format,
     inbox::Inbox,
     postgres::{
-        Event, EventKind, History, Kind, Level, Queue, Role, Session, Sql, WaitsFor,
+        Event, EventKind, History, Kind, Level, Role, Session, Sql, WaitsFor,
         script::SCAN_TIMEOUT,
         sql,
         store::{self, doubled},
@@ -30,7 +30,6 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
         messages = doubled_messages(inbox)
     );
 
-    let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
     let messages: i64 = session.fetch_json(&role, query, SCAN_TIMEOUT).await?;
 
     let statements = vec![

@@ -9,7 +9,7 @@ use crate::service::{
     inspect::Inbox,
     plan::Target,
     postgres::{
-        History, Kind, Part, Queue, Role, Script, Session, WaitsFor,
+        History, Kind, Part, Role, Script, Session, WaitsFor,
         ddl::lock_limits,
         retries,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
@@ -32,7 +32,6 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     // Keep the suffix short, or long names lose their date and two partitions' indexes collide.
     let index = day.with_suffix("key");
 
-    let _turn = session.wait_for_turn_to_scan(Queue::Urgent).await?;
     build_index(session, inbox, day, &index).await?;
 
     // Logical replication needs a primary key to publish the guard's updates of duplicate rows.
