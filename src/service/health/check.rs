@@ -36,6 +36,9 @@ use crate::service::{
 pub(crate) struct Checker {
     pub(crate) session: Session,
     pub(crate) statistics: StatisticsByTable,
+    /// Whether the session has read the metadata. Planning that query leaves 15 MB in the backend,
+    /// which only the end of the backend frees.
+    pub(crate) has_large_backend: bool,
     cache: Option<Cache>,
     test_inserts: TestInserts,
     queues: Queues,
@@ -81,6 +84,7 @@ impl Checker {
         Self {
             session,
             statistics: HashMap::new(),
+            has_large_backend: false,
             cache: None,
             test_inserts: TestInserts::new(time_for_tests),
             queues: Queues::default(),
@@ -152,7 +156,10 @@ impl Checker {
         let has_changed = current_cache.is_none();
         let metadata = match current_cache {
             Some(cache) => cache.metadata,
-            None => Metadata::read(session, &context.scope).await?,
+            None => {
+                self.has_large_backend = true;
+                Metadata::read(session, &context.scope).await?
+            }
         };
         self.cache = Some(Cache {
             version,

@@ -69,13 +69,43 @@ pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
 }
 
 /// Tries to take a webhook's lock. On success, the session keeps the lock until it disconnects.
+///
+/// The lock is won in exclusive mode and then kept in shared mode, so that it can be handed over.
 pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<bool> {
     let try_lock = sql!(
-        "select pg_try_advisory_lock({WEBHOOK_LOCKS}, {id})",
+        "select case
+           when not pg_try_advisory_lock({WEBHOOK_LOCKS}, {id}) then false
+           when pg_try_advisory_lock_shared({WEBHOOK_LOCKS}, {id})
+             then pg_advisory_unlock({WEBHOOK_LOCKS}, {id})
+         end",
         WEBHOOK_LOCKS,
         id
     );
     session.fetch_value(&Role::Login, try_lock).await
+}
+
+/// Moves a webhook's lock to a new session, without a moment in which another process could win it.
+/// Does nothing if another process has the lock.
+pub(crate) async fn hand_over_webhook_lock(
+    old: &mut Session,
+    new: &mut Session,
+    id: i32,
+) -> Result<()> {
+    if !try_webhook_lock(old, id).await? {
+        return Ok(());
+    }
+
+    let share = sql!(
+        "select pg_try_advisory_lock_shared({WEBHOOK_LOCKS}, {id})",
+        WEBHOOK_LOCKS,
+        id
+    );
+    new.fetch_value::<bool>(&Role::Login, share).await?;
+
+    // The server would notice the end of the old session only later.
+    let unlock = sql!("select true from pg_advisory_unlock_all()");
+    old.fetch_value::<bool>(&Role::Login, unlock).await?;
+    Ok(())
 }
 
 /// Polls for the lock. A blocking call would hold a snapshot, which the lock holder's concurrent

@@ -6,7 +6,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
@@ -36,6 +36,9 @@ const SECOND_CHECK: Duration = Duration::from_secs(2);
 
 /// One check's time budget for test inserts. With many inboxes, the rest wait for later checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
+
+/// The renewal of the connection delays the next health check by at most this time.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How many requests for a new health check can be queued. Further callers wait for a free place.
 const MAX_QUEUED_REFRESHES: usize = 8;
@@ -131,6 +134,9 @@ impl Observer {
             self.latest.send_replace(Some(Arc::clone(&snapshot)));
             waiters.clear();
             self.update_webhook(&snapshot).await;
+            if let Ok(Err(error)) = timeout(RENEWAL_TIMEOUT, self.renew_connection()).await {
+                tracing::debug!(%error, "could not renew the connection of the health check");
+            }
 
             tokio::select! {
                 () = sleep(self.interval) => {}
@@ -194,6 +200,31 @@ impl Observer {
             self.checker = Some(checker);
         }
         Ok(checked)
+    }
+
+    /// Replaces a connection whose backend has grown, to free its memory on the server.
+    ///
+    /// The old connection stays until the new one works, which takes a turn. If none is free, this
+    /// is repeated after the next check. If it fails, it is repeated after the next growth.
+    async fn renew_connection(&mut self) -> Result<()> {
+        let database = &self.context.database;
+        if let Some(checker) = &mut self.checker
+            && checker.has_large_backend
+            && let Some(_turn) = database.try_turn()
+        {
+            checker.has_large_backend = false;
+            let mut session = database.connect_without_turn().await?;
+            if session.backend.is_read_only {
+                return Ok(());
+            }
+            if let Some(webhook) = &self.webhook {
+                webhook
+                    .change_session(&mut checker.session, &mut session)
+                    .await?;
+            }
+            checker.session = session;
+        }
+        Ok(())
     }
 
     fn reasons_to_run(&self, result: &Result<Checked>) -> Vec<RunReason> {

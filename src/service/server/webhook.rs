@@ -36,8 +36,12 @@ pub(super) struct Receiver {
     client: reqwest::Client,
 }
 
-/// The posts about one database. A post in progress holds the lock.
-pub(super) struct Webhook(Arc<Mutex<PostLog>>);
+/// The posts about one database.
+pub(super) struct Webhook {
+    receiver_id: i32,
+    /// A post in progress holds this mutex.
+    log: Arc<Mutex<PostLog>>,
+}
 
 /// The last post, and whether this process is the one that posts. Both are kept during a database
 /// outage, so the same process posts the outage and its end.
@@ -59,13 +63,17 @@ impl Receiver {
     }
 
     pub(super) fn webhook(&self) -> Webhook {
-        Webhook(Arc::new(Mutex::new(PostLog {
+        let log = PostLog {
             receiver: self.clone(),
             is_responsible: true,
             // Assume that "healthy" was posted, so that a first start without problems is silent.
             posted: Status::Healthy.to_string(),
             is_unsaved: false,
-        })))
+        };
+        Webhook {
+            receiver_id: self.id(),
+            log: Arc::new(Mutex::new(log)),
+        }
     }
 
     /// Identifies this receiver in the database without revealing its URL, which is a secret.
@@ -96,7 +104,7 @@ impl Webhook {
         session: Option<&mut Session>,
         snapshot: &Snapshot,
     ) {
-        let Ok(mut log) = Arc::clone(&self.0).try_lock_owned() else {
+        let Ok(mut log) = Arc::clone(&self.log).try_lock_owned() else {
             return;
         };
         let verdict = verdict(snapshot);
@@ -121,13 +129,18 @@ impl Webhook {
         tokio::spawn(post_and_note(log, message, verdict).in_current_span());
     }
 
+    /// Keeps this process the one that posts, if it is, when its health check changes the session.
+    pub(super) async fn change_session(&self, old: &mut Session, new: &mut Session) -> Result<()> {
+        advisory_locks::hand_over_webhook_lock(old, new, self.receiver_id).await
+    }
+
     pub(super) fn is_posting(&self) -> bool {
-        self.0.try_lock().is_err()
+        self.log.try_lock().is_err()
     }
 
     /// Waits for the end of the post in progress, after which the next update saves it.
     pub(super) async fn wait_for_post(&self) {
-        let _log = self.0.lock().await;
+        let _log = self.log.lock().await;
     }
 }
 

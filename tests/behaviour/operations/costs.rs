@@ -1,7 +1,9 @@
 //! What an inbox costs its server, and whether `inboxd adopt --dry-run` finds it needed.
 
+use chrono::TimeDelta;
+
 use crate::support::{
-    Server,
+    Server, eventually,
     scenario::{Scenario, attempt},
 };
 
@@ -97,4 +99,29 @@ async fn a_replay_of_yesterday_reuses_the_plans_of_the_guard() {
     let plans = "select sum(plans)::bigint from pg_stat_statements where query !~ 'trigger_depth'";
     let plans: i64 = scenario.admin.value(plans).await;
     assert!((1..500).contains(&plans), "{plans} plans");
+}
+
+#[tokio::test]
+async fn the_backend_of_the_health_check_keeps_little_memory_after_a_run() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.serve().await;
+    scenario.live_days(1).await;
+    let midnight = scenario.server.clock.now() - TimeDelta::hours(12);
+    service.status_after("/last_run/started_at", midnight).await;
+
+    // A new backend is small anyway, so it must have served several checks.
+    let backends = "select array(select pid from pg_stat_activity
+        where usename = 'app' and query_start > backend_start + interval '2 s')";
+    eventually("a backend with less than 13 MB", async || {
+        let pid = scenario.admin.value::<Vec<i32>>(backends).await.pop()?;
+        (private_kilobytes(pid)? < 13 * 1024).then_some(())
+    })
+    .await;
+}
+
+/// The memory of a process without its files and shared buffers. `None` if it has ended.
+fn private_kilobytes(pid: i32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find(|line| line.starts_with("RssAnon:"))?;
+    line.split_whitespace().nth(1)?.parse().ok()
 }
