@@ -9,6 +9,7 @@ create table if not exists inboxd.inboxes (
   id               uuid primary key,
   policy           jsonb not null,  -- a backup, in case a migration overwrites the policy's comment
   exact_at         timestamptz,     -- when a run last saw the inbox refuse all duplicates
+  postponed_since  timestamptz,     -- since when its removals have been waiting for a standby
   is_count_due     boolean not null default false,  -- from an exposure until its count
   doubled_messages bigint not null default 0        -- from a count until its acknowledgement
 );
@@ -74,6 +75,19 @@ create table if not exists inboxd.consumers (
   inbox text primary key,
   name  text not null
 );
+
+-- A vacuum that truncates a table takes an exclusive lock, which would cancel a dump on a standby.
+do $body$
+declare
+  name regclass;
+begin
+  for name in select oid from pg_class where relnamespace = 'inboxd'::regnamespace and relkind = 'r'
+  loop
+    execute format('alter table %s set (vacuum_truncate = false, toast.vacuum_truncate = false)',
+      name);
+  end loop;
+end
+$body$;
 
 -- Logical replication copies rows, but not the values of sequences. After a move to another server
 -- a sequence would repeat old ids, so the next id is computed from the rows.

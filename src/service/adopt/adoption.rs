@@ -11,6 +11,7 @@ use super::{
     facts::{Definitions, Source},
     refusals,
     report::{Readiness, Report},
+    standby,
     step::{AdoptionStep, lock_adoptions},
     switch::Switch,
     warnings,
@@ -249,6 +250,7 @@ impl Adoption {
         report.add(warnings::of_usage(&inbox, &source));
         report.add(warnings::of_structure(&inbox, &source));
         report.notes = warnings::notes(&inbox, &source, &server);
+        report.notes.extend(standby::note(&server));
         report.notes.extend(wraparound_notes(session, &inbox).await);
 
         Ok(AdoptionPlan {

@@ -10,6 +10,7 @@ mod choose_key;
 mod facts;
 mod refusals;
 mod report;
+mod standby;
 mod step;
 mod switch;
 mod undo;

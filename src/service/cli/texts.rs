@@ -84,6 +84,7 @@ fn step(record: &StepRecord) -> String {
     match &record.outcome {
         StepOutcome::Done => format!("{step}: {}\n", step.reason),
         StepOutcome::Failed(error) => format!("{step}: FAILED: {error}\n"),
+        StepOutcome::Postponed => format!("{step}: postponed, because a standby is busy\n"),
         StepOutcome::Kept(_) => format!("{} {KEPT}\n", step.table()),
     }
 }

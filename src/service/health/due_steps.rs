@@ -11,7 +11,7 @@ use crate::service::{
     inspect::Inbox,
     plan::{Action, Phase, Step, Target, plan},
     postgres::{RunRecord, StepRecord, remedy_sql, store::runs::Retry},
-    run::Observation,
+    run::{Observation, standbys},
 };
 
 /// A new partition is due each midnight. A run gets this long to create it before a warning.
@@ -51,7 +51,9 @@ impl<'a> DueSteps<'a> {
                 .or_else(|| self.removed_today())
                 .or_else(|| self.unopened_days()),
             self.failed_configuration(),
-            self.blocked_removal(),
+            self.postponed_removals()
+                .or_else(|| self.blocked_removal())
+                .or_else(|| self.blocked_filter_removal()),
             self.old_filter(),
         ];
         problems.into_iter().flatten().collect()
@@ -195,6 +197,47 @@ impl<'a> DueSteps<'a> {
             .filter(|record| record.step.inbox == *self.inbox.name())
             .filter(|record| record.step.action == Action::StorePolicy)
             .find_map(StepRecord::error)
+    }
+
+    fn postponed_removals(&self) -> Option<Problem> {
+        let waited = self.observation.removals_postponed_for(self.inbox);
+        let is_due = self.steps.iter().any(|step| step.phase.removes());
+        if !is_due || waited < standbys::WARN_AFTER {
+            return None;
+        }
+
+        let since = self.observation.now - waited;
+        let detail = format!(
+            "Since {}, each run has found an old snapshot on a standby. Messages are not affected. \
+             From {} on, inboxd removes regardless, which can cancel queries on the standby.",
+            time(since),
+            time(since + standbys::GO_AHEAD_AFTER),
+        );
+        let remedy = "End the long query or dump on the standby, or the long transaction on the \
+                      primary. Or set schedule.cron to a time at which the standby is idle.";
+        let summary = "removals are waiting for a standby";
+        Some(
+            Problem::warning(ProblemKind::Removal, summary)
+                .detail(detail)
+                .remedy(remedy),
+        )
+    }
+
+    /// A filter that is only in use, as by a dump, is small enough to wait without a warning.
+    fn blocked_filter_removal(&self) -> Option<Problem> {
+        let errors = self.failures(Phase::RemoveFilter);
+        let mut error = errors
+            .into_iter()
+            .find(|error| error.kind != ErrorKind::Busy)?
+            .clone();
+        // Omit PostgreSQL's hint: it suggests `drop … cascade`, which drops the user's objects.
+        error.hint = None;
+
+        let problem = Problem::warning(ProblemKind::Removal, "an old filter cannot be removed")
+            .detail("Messages are not affected.")
+            .caused_by(&error)
+            .remedy(REMOVE_CAUSE);
+        Some(problem)
     }
 
     fn blocked_removal(&self) -> Option<Problem> {

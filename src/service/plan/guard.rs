@@ -177,3 +177,24 @@ mod tests {
         }
     }
 }
+
+/// Plans to drop the filter tables that the guard no longer uses.
+pub(super) fn remove_old_filters(inbox: &Inbox) -> Vec<Step> {
+    let Some(guard) = &inbox.guard else {
+        return Vec::new();
+    };
+    inbox
+        .parent
+        .old_filters(guard)
+        .map(|filter| {
+            let table = filter.name.clone();
+            let reason = "the guard no longer uses it";
+            Step::new(
+                inbox,
+                Phase::RemoveFilter,
+                Action::RemoveFilter { table },
+                reason,
+            )
+        })
+        .collect()
+}

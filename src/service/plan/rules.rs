@@ -20,6 +20,7 @@ use crate::service::inbox::{Inbox, Stage};
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
+///    The filter that it replaces is removed. `run/standbys.rs` can postpone all removals.
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
 /// 11. After an exposure, the doubled messages are counted as soon as the guard has a filter again.
@@ -39,6 +40,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
             steps.extend(guard::reset(inbox, conditions.now));
             steps.extend(guard::open(inbox, &steps, conditions.now));
             steps.extend(guard::close(inbox, conditions.now));
+            steps.extend(guard::remove_old_filters(inbox));
         }
         steps.extend(expire::remove(inbox, conditions));
         steps.extend(freeze::freeze(inbox, conditions));

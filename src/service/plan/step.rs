@@ -70,6 +70,7 @@ impl Step {
             Action::StorePolicy
             | Action::Open(_)
             | Action::Close { .. }
+            | Action::RemoveFilter { .. }
             | Action::SetPrivileges
             | Action::Adjust { .. }
             | Action::RepairGuard
@@ -82,7 +83,7 @@ impl Step {
 
     /// The table to name in logs and output: the one that the step changes, or else the inbox.
     pub(crate) fn table(&self) -> &QualifiedName {
-        if let Action::Adjust { table } = &self.action {
+        if let Action::Adjust { table } | Action::RemoveFilter { table } = &self.action {
             return table;
         }
         self.target().map_or(&self.inbox, |day| &day.partition)
@@ -93,8 +94,11 @@ impl Step {
         if self.inbox != other.inbox || self.phase != other.phase {
             return false;
         }
-        // In these two phases, each action is a change of its own.
-        if matches!(self.phase, Phase::Configure | Phase::Adjust) {
+        // In these phases, each action is a change of its own.
+        if matches!(
+            self.phase,
+            Phase::Configure | Phase::Adjust | Phase::RemoveFilter
+        ) {
             return self.action == other.action;
         }
         self.target() == other.target()
@@ -120,6 +124,10 @@ pub(crate) enum Action {
     #[serde(rename = "filter")]
     Close {
         until: Day,
+    },
+    /// Drop a filter table that a newer one has replaced.
+    RemoveFilter {
+        table: QualifiedName,
     },
     Detach(Target),
     /// Complete a concurrent detach that was interrupted.
@@ -160,6 +168,7 @@ impl Action {
             Self::Attach(_) => "attach",
             Self::Open(_) => "open the next days of",
             Self::Close { .. } => "build the filter of",
+            Self::RemoveFilter { .. } => "remove the old filter",
             Self::Detach(_) => "detach",
             Self::Finalize(_) => "finalize the detach of",
             Self::Drop(_) => "drop",
@@ -210,6 +219,7 @@ pub(crate) enum Phase {
     Remove,
     /// Close the past days, and build their filter. It comes late, because it reads whole days.
     Close,
+    RemoveFilter,
     /// Count the messages that an exposure has doubled.
     Count,
     Freeze,
@@ -219,6 +229,17 @@ impl Phase {
     /// Whether the service starts these steps only at the times of its schedule.
     pub(crate) fn waits_for_schedule(self) -> bool {
         matches!(self, Self::Remove | Self::Freeze)
+    }
+
+    /// Whether the service starts a run for these steps at once. Any run removes an old filter, but
+    /// none is started for it.
+    pub(crate) fn is_urgent(self) -> bool {
+        !self.waits_for_schedule() && self != Self::RemoveFilter
+    }
+
+    /// Whether these steps take an exclusive lock that could cancel a dump on a standby.
+    pub(crate) fn removes(self) -> bool {
+        matches!(self, Self::Remove | Self::RemoveFilter)
     }
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod remedy_sql;
 pub(crate) mod retries;
 mod role;
 mod script;
+pub(crate) mod standbys;
 pub(crate) mod steps;
 pub(crate) mod store;
 mod template;

@@ -7,6 +7,7 @@ pub(crate) mod control_schema;
 mod observe;
 mod passes;
 pub(crate) mod record;
+pub(crate) mod standbys;
 
 pub(crate) use self::{
     context::Context,

@@ -1,6 +1,9 @@
 //! Reads everything that planning and health checks need. It changes nothing in the database.
 
+use std::collections::HashMap;
+
 use chrono::{DateTime, TimeDelta, Utc};
+use uuid::Uuid;
 
 use super::Context;
 use crate::service::{
@@ -26,6 +29,8 @@ pub(crate) struct Observation {
     /// `None` until the history of runs covers a day.
     pub(crate) wraparound: Option<Wraparound>,
     pub(crate) pause: Option<Pause>,
+    /// Since when removals have been waiting for a standby, by the id of their inbox.
+    pub(crate) postponed_since: HashMap<Uuid, DateTime<Utc>>,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
 }
@@ -36,6 +41,7 @@ pub(crate) struct Observation {
 pub(crate) struct Metadata {
     candidates: Candidates,
     remembered: Remembered,
+    postponed_since: HashMap<Uuid, DateTime<Utc>>,
     wraparound: Option<Wraparound>,
 }
 
@@ -62,6 +68,7 @@ impl Metadata {
             partitions: store.partitions().await?,
             doubled: store.doubled().await?,
         };
+        let postponed_since = store.postponements().await?;
         let wraparound = store.wraparound().await?;
 
         let mut names = scope.named_tables();
@@ -76,6 +83,7 @@ impl Metadata {
         Ok(Self {
             candidates,
             remembered,
+            postponed_since,
             wraparound,
         })
     }
@@ -100,6 +108,7 @@ impl Metadata {
             now,
             server,
             wraparound: self.wraparound,
+            postponed_since: self.postponed_since,
             pause: Store::open(session).await?.pause().await?,
             inboxes,
             unusable_tables,
@@ -121,6 +130,14 @@ impl Observation {
     pub(crate) fn clock_difference(&self) -> Option<TimeDelta> {
         let difference = (self.server.now - self.server.host_time).abs();
         (difference > CLOCK_TOLERANCE).then_some(difference)
+    }
+
+    /// How long the removals of an inbox have been waiting for a standby.
+    pub(crate) fn removals_postponed_for(&self, inbox: &Inbox) -> TimeDelta {
+        match self.postponed_since.get(&inbox.stored.id) {
+            Some(since) => self.now - since,
+            None => TimeDelta::zero(),
+        }
     }
 
     pub(crate) fn conditions(&self) -> Conditions {

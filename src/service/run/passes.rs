@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, Utc};
 use tokio::time::timeout;
 
-use super::{Context, Observation, apply_settings, backoff, control_schema, record};
+use super::{Context, Observation, apply_settings, backoff, control_schema, record, standbys};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::Settings,
     inspect::Inbox,
-    plan::{self, Phase, Step},
+    plan::{self, Action, Phase, Step},
     postgres::{
         Event, History, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks, catalog,
         steps,
@@ -32,12 +32,13 @@ const LONG_TURN_WAIT: Duration = Duration::from_secs(60);
 /// What has started a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartedBy {
-    /// The service has found urgent work outside its schedule. The run freezes and removes nothing.
+    /// The service has found urgent work outside its schedule. The run freezes and removes no day.
     Service,
     Schedule,
     /// The run also retries failed steps whose backoff has not ended.
     Operator,
-    /// As for an operator, after a command that changes no policy. The run stores no settings.
+    /// As for an operator, after a command that changes no policy. The run stores no settings,
+    /// and does not wait for a standby.
     Repair,
 }
 
@@ -172,14 +173,24 @@ impl Run {
         if self.started_by != StartedBy::Repair {
             self.apply_settings().await?;
         }
-        for number in 1..=MAX_PASSES {
+        let observation = self.passes().await?;
+        self.remove_after_standbys(&observation).await
+    }
+
+    /// Makes passes until one has nothing to do, and returns the last observation.
+    async fn passes(&mut self) -> Result<Observation> {
+        let mut number = 1;
+        loop {
+            let observation = self.context.observe(&mut self.session).await?;
+            record::observation(&mut self.session, &self.context, &observation).await?;
+
             let steps_before = self.steps.len();
-            self.pass(number).await?;
-            if self.steps.len() == steps_before {
-                break;
+            self.pass(&observation, number).await?;
+            if self.steps.len() == steps_before || number == MAX_PASSES {
+                return Ok(observation);
             }
+            number += 1;
         }
-        Ok(())
     }
 
     async fn apply_settings(&mut self) -> Result<()> {
@@ -197,14 +208,14 @@ impl Run {
         Ok(())
     }
 
-    /// Reads the database, plans, and applies the steps that have not already failed in this run.
-    async fn pass(&mut self, number: u32) -> Result<()> {
-        let observation = self.context.observe(&mut self.session).await?;
-        record::observation(&mut self.session, &self.context, &observation).await?;
-
-        for (inbox, step) in due_steps(&observation) {
+    /// Plans, and applies the steps that have not already failed in this run.
+    async fn pass(&mut self, observation: &Observation, number: u32) -> Result<()> {
+        for (inbox, step) in due_steps(observation) {
             if self.context.stop.is_cancelled() {
                 break;
+            }
+            if step.phase.removes() && observation.server.has_standby {
+                continue;
             }
             if step.phase == Phase::Remove && !self.may_remove(inbox, number) {
                 continue;
@@ -213,10 +224,7 @@ impl Run {
                 continue;
             }
             if step.phase.waits_for_schedule() && self.started_by == StartedBy::Service {
-                // Repeat the last failure, so that its warning lasts until the next attempt.
-                if let Some(failure) = find_failure(&self.steps_of_last_run, &step) {
-                    self.steps.push(failure.clone());
-                }
+                self.repeat_last_failure(&step);
                 continue;
             }
             if can_take_long(&step, inbox) && !self.try_long_turn() {
@@ -226,6 +234,81 @@ impl Run {
             self.steps.push(record);
         }
         Ok(())
+    }
+
+    /// Applies the removals that the passes have left because the server has a standby. They come
+    /// last, so that no other step waits for that standby.
+    async fn remove_after_standbys(&mut self, observation: &Observation) -> Result<()> {
+        let removals = self.removals_left(observation);
+        if matches!(self.started_by, StartedBy::Service | StartedBy::Repair) {
+            for (_, step) in &removals {
+                self.repeat_last_failure(step);
+            }
+            return Ok(());
+        }
+        if !removals.is_empty() && !self.try_long_turn() {
+            return Ok(());
+        }
+
+        let mut due: Vec<&Inbox> = removals.iter().map(|(inbox, _)| *inbox).collect();
+        due.dedup_by_key(|inbox| inbox.stored.id);
+        let stop = self.context.stop.clone();
+        let postponed = standbys::postpone(&mut self.session, observation, &due, &stop).await?;
+
+        for (inbox, step) in removals {
+            if stop.is_cancelled() {
+                break;
+            }
+            if postponed.contains(&inbox.stored.id) {
+                self.record_postponed(step);
+            } else if find_failure(&self.steps, &step).is_none() {
+                let record = self.take(step, inbox, observation.now).await?;
+                self.steps.push(record);
+            }
+        }
+        Ok(())
+    }
+
+    /// The removals that wait for a standby, without those of a day that this run has attached.
+    fn removals_left<'a>(&self, observation: &'a Observation) -> Vec<(&'a Inbox, Step)> {
+        if !observation.server.has_standby {
+            return Vec::new();
+        }
+        let mut removals = due_steps(observation);
+        removals.retain(|(inbox, step)| {
+            step.phase.removes()
+                && !apply_settings::is_pending(&self.context, inbox)
+                && !self.has_attached(step)
+        });
+        removals
+    }
+
+    fn has_attached(&self, removal: &Step) -> bool {
+        self.done.iter().any(|(step, _)| {
+            matches!(step.action, Action::Create(_) | Action::Attach(_))
+                && step.table() == removal.table()
+        })
+    }
+
+    fn record_postponed(&mut self, step: Step) {
+        self.repeat_last_failure(&step);
+        if find_failure(&self.steps, &step).is_none() {
+            self.steps.push(StepRecord {
+                step,
+                outcome: StepOutcome::Postponed,
+                retry: None,
+            });
+        }
+    }
+
+    /// Records the last run's failure of a step that this run does not try, so that its warning
+    /// lasts until the next attempt.
+    fn repeat_last_failure(&mut self, step: &Step) {
+        if find_failure(&self.steps, step).is_none()
+            && let Some(failure) = find_failure(&self.steps_of_last_run, step)
+        {
+            self.steps.push(failure.clone());
+        }
     }
 
     /// Only the first pass removes partitions, so a run never detaches one that it just attached.
@@ -303,7 +386,7 @@ fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
     due
 }
 
-/// Whether a step needs a long turn. A removal can wait for standbys, and scan for `keep_while`.
+/// Whether a step needs a long turn. A removal can scan for `keep_while`.
 fn can_take_long(step: &Step, inbox: &Inbox) -> bool {
     step.phase == Phase::Remove || steps::kind(&step.action, inbox).reads_whole_days
 }

@@ -42,7 +42,7 @@ pub(super) fn of_inboxes(context: &Context, checked: &Checked) -> Vec<RunReason>
     reasons
 }
 
-/// Any planned step is urgent, unless it waits for the schedule or for the end of its backoff.
+/// The steps of the urgent phases, except those that wait for the end of their backoff.
 fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
     let observation = &checked.observation;
     let steps_of_last_run = match &checked.snapshot.last_run {
@@ -54,7 +54,7 @@ fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
     for inbox in &observation.inboxes {
         for step in plan(inbox, observation.conditions()) {
             let postponed = backoff::postponed(&step, steps_of_last_run, observation.now);
-            if !step.phase.waits_for_schedule() && postponed.is_none() {
+            if step.phase.is_urgent() && postponed.is_none() {
                 reasons.push(RunReason::UrgentStep(step));
             }
         }

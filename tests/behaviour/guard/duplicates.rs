@@ -44,14 +44,14 @@ async fn a_duplicate_conflicts_as_with_a_primary_key_before_and_after_its_day_is
 }
 
 #[tokio::test]
-async fn old_filters_are_dropped_and_the_planner_knows_the_others() {
+async fn old_filters_are_dropped_and_the_planner_knows_the_current_one() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(3).await;
     let have_statistics = "select array_agg(reltuples > 0) from pg_class
                            where relkind = 'r' and relname like 'inbox_filter%'";
     assert_eq!(
         scenario.app.value::<Vec<bool>>(have_statistics).await,
-        [true, true]
+        [true]
     );
 }
 

@@ -171,18 +171,16 @@ async fn the_next_run_resets_a_damaged_sequence_or_filter() {
                 Ok(1)
             );
         }
-        assert_eq!(
-            scenario.run().await.steps(),
-            [
-                if damage.starts_with("drop") {
-                    "repair_guard inbox"
-                } else {
-                    "reset inbox"
-                },
-                "filter inbox"
-            ],
-            "{damage}"
-        );
+        let repair = if damage.starts_with("drop") {
+            "repair_guard inbox"
+        } else {
+            "reset inbox"
+        };
+        let mut steps = vec![repair, "filter inbox"];
+        if !damage.starts_with("drop table") {
+            steps.push("remove_filter inbox");
+        }
+        assert_eq!(scenario.run().await.steps(), steps, "{damage}");
         assert_eq!(
             (scenario.deliver(1).await, scenario.deliver(number).await),
             (Ok(0), Ok(1))

@@ -16,6 +16,7 @@ mod orms;
 mod replication;
 mod restores;
 mod roles;
+mod standbys;
 
 use std::collections::BTreeSet;
 

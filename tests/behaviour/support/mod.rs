@@ -12,7 +12,7 @@ pub(crate) mod consumer;
 mod database;
 pub(crate) mod inbox;
 mod pgbouncer;
-mod postgres;
+pub(crate) mod postgres;
 mod process;
 mod program;
 mod proxy;

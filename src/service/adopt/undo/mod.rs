@@ -17,7 +17,7 @@ mod refusals;
 use std::time::Duration;
 
 use self::{cost::Moves, pin::RESUME};
-use super::{facts::Source, report::Report, step::lock_adoptions, watch};
+use super::{facts::Source, report::Report, standby, step::lock_adoptions, watch};
 use crate::service::{
     error::{Error, Result},
     inbox::{Partition, QualifiedName, Stage},
@@ -56,6 +56,7 @@ impl Undo {
         let observation = self.context.observe(session).await?;
         report.add(observation.pause.as_ref().map(refusals::of_pause));
 
+        let standby_note = standby::note(&observation.server);
         let inbox = observation.only_inbox(&self.context.scope)?;
         let source = Source::read(session, &inbox.parent).await?;
         report.add(refusals::of_surroundings(session, &inbox, &source).await?);
@@ -69,6 +70,7 @@ impl Undo {
             report.add(clashes::find(session, &inbox).await?);
             report.notes = moves.notes();
         }
+        report.notes.extend(standby_note);
         Ok(report)
     }
 
@@ -139,7 +141,7 @@ impl Undo {
             session
                 .fetch_value::<String>(&Role::Login, stay_connected)
                 .await?;
-            run::run(&self.context).await?;
+            run::run_after_repair(&self.context).await?;
             inbox = self.lock_and_observe(session).await?;
         }
 

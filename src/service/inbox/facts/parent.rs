@@ -93,6 +93,16 @@ impl Parent {
         })
     }
 
+    /// The filter tables that a guard in this state does not use.
+    pub(crate) fn old_filters(&self, state: &GuardState) -> impl Iterator<Item = &Relation> {
+        let current = match (&self.objects, &state.filter) {
+            (Some(objects), Some(filter)) => Some(objects.names.filter(filter.number)),
+            _ => None,
+        };
+        self.filters()
+            .filter(move |table| Some(&table.name) != current.as_ref())
+    }
+
     pub(crate) fn functions(&self) -> impl Iterator<Item = &Function> {
         self.objects.iter().flat_map(|objects| &objects.functions)
     }

@@ -17,6 +17,8 @@ pub(crate) struct ServerState {
     #[serde(skip)]
     pub(crate) host_time: DateTime<Utc>,
     pub(crate) is_read_only: bool,
+    /// Whether a standby is connected that replays this server's locks.
+    pub(crate) has_standby: bool,
     /// Whether commits need a synchronous standby, and none is connected.
     pub(crate) lacks_standby: bool,
     /// The setting `track_counts`.
@@ -44,6 +46,12 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
     let query = sql!(
         "select clock_timestamp() as now,
            current_setting('transaction_read_only')::boolean as is_read_only,
+           exists (
+             select from pg_stat_get_wal_senders() as sender,
+               pg_stat_get_activity(sender.pid) as backend
+             where backend.datid is null
+               and backend.application_name not in ('pg_basebackup', 'pg_receivewal')
+           ) as has_standby,
            current_setting('synchronous_standby_names') <> ''
              and not exists (select from pg_stat_replication where (sync_priority > 0) is not false)
              as lacks_standby,

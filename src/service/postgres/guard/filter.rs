@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::Guard;
 use crate::clock;
 use crate::service::{
-    error::{ErrorKind, Result},
+    error::Result,
     inbox::{Bound, Filter, MARKER, ObjectNames, QualifiedName},
     inspect::{FILTER_COLUMNS, Parent, Relation},
     postgres::{
@@ -61,33 +61,29 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     scan(session, &guard.parent, statements).await
 }
 
-/// Drops outdated filter tables. A table that is locked, as by a dump, is left for next time.
-pub(crate) async fn drop_old(session: &mut Session, guard: &Guard) -> Result<()> {
-    let current = guard.state.filter.as_ref();
-    let current_table = current.map(|filter| guard.names.filter(filter.number));
-
-    for table in guard.parent.filters() {
-        if current_table.as_ref() == Some(&table.name) {
-            continue;
-        }
-
-        let mut statements = Vec::new();
-        if has_filter_parent(&guard.parent) {
-            statements.push(sql!(
-                "lock table only {parent} in access exclusive mode nowait",
-                parent = guard.names.filter_parent()
-            ));
-        }
-        statements.extend(lock_limits::drop_table(&table.name));
-
-        let result = session.execute_as(&guard.parent.owner, statements).await;
-        if let Err(error) = result
-            && error.kind != ErrorKind::Busy
-        {
-            return Err(error);
-        }
+/// Drops a filter table, unless the guard uses it. Fails at once if it is locked, as by a dump.
+pub(crate) async fn drop_old(
+    session: &mut Session,
+    guard: &Guard,
+    table: &QualifiedName,
+) -> Result<()> {
+    if !guard
+        .parent
+        .old_filters(&guard.state)
+        .any(|old| old.name == *table)
+    {
+        return Ok(());
     }
-    Ok(())
+
+    let mut statements = Vec::new();
+    if has_filter_parent(&guard.parent) {
+        statements.push(sql!(
+            "lock table only {parent} in access exclusive mode nowait",
+            parent = guard.names.filter_parent()
+        ));
+    }
+    statements.extend(lock_limits::drop_table(table));
+    session.execute_as(&guard.parent.owner, statements).await
 }
 
 /// Returns the filter's table for a `from` clause, or an empty subquery if there is no filter.
@@ -103,7 +99,7 @@ fn create_and_fill(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Vec<Sq
     let filter = guard.names.filter(new.number);
     let stored_key = key_sql::fields(&guard.key, "stored");
 
-    // A filter has no dead rows and is dropped in two days, so a vacuum gains nothing.
+    // A filter has no dead rows and is dropped after a day, so a vacuum gains nothing.
     let options = sql!("with (autovacuum_vacuum_insert_threshold = -1)");
     let mut statements = create_table(&guard.parent, &filter, options);
     statements.push(sql!(

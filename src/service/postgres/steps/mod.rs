@@ -13,6 +13,7 @@ mod days {
     pub(super) mod drop_or_keep;
     pub(super) mod freeze;
     pub(super) mod open;
+    pub(super) mod remove_filter;
 }
 mod repairs {
     pub(super) mod adjust;
@@ -25,7 +26,7 @@ mod repairs {
 }
 
 use self::{
-    days::{attach, close, create, detach, drop_or_keep, freeze, open},
+    days::{attach, close, create, detach, drop_or_keep, freeze, open, remove_filter},
     repairs::{
         adjust, count_doubled, repair_guard, repair_triggers, reset_guard, restore_key,
         set_privileges,
@@ -49,6 +50,7 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
         Action::Attach(day) => attach::kind(inbox, day),
         Action::Open(_) => open::KIND,
         Action::Close { .. } => close::KIND,
+        Action::RemoveFilter { .. } => remove_filter::KIND,
         Action::Detach(_) => detach::KIND,
         Action::Finalize(_) => detach::FINALIZE,
         Action::Drop(_) => drop_or_keep::DROP,
@@ -93,6 +95,7 @@ async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Resul
         Action::Attach(day) => attach::apply(session, inbox, day).await,
         Action::Open(days) => open::apply(session, inbox, *days).await,
         Action::Close { until } => close::apply(session, inbox, *until).await,
+        Action::RemoveFilter { table } => remove_filter::apply(session, inbox, table).await,
         Action::Detach(day) => detach::apply(session, inbox, day).await,
         Action::Finalize(day) => detach::finalize(session, inbox, day).await,
         Action::Drop(day) => drop_or_keep::drop_day(session, inbox, day).await,

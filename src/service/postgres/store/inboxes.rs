@@ -35,6 +35,29 @@ pub(super) fn select_exact_times() -> Sql {
     )
 }
 
+pub(super) fn select_postponements() -> Sql {
+    sql!(
+        "select coalesce(json_object_agg(id, postponed_since), '{}') from inboxd.inboxes
+         where isfinite(postponed_since)"
+    )
+}
+
+/// Records that the inbox's removals wait for a standby. An earlier start of that wait stays.
+pub(crate) fn postpone_removals(id: Uuid, now: DateTime<Utc>) -> Sql {
+    sql!(
+        "update inboxd.inboxes set postponed_since = least(postponed_since, {now}) where id = {id}",
+        now,
+        id
+    )
+}
+
+pub(crate) fn end_postponement(id: Uuid) -> Sql {
+    sql!(
+        "update inboxd.inboxes set postponed_since = null where id = {id}",
+        id
+    )
+}
+
 pub(crate) fn save(stored: &StoredPolicy) -> Sql {
     sql!(
         "insert into inboxd.inboxes as old (id, policy) values ({id}, {policy})

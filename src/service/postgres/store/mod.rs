@@ -117,6 +117,11 @@ impl<'a> Store<'a> {
         self.read_value(inboxes::select_exact_times()).await
     }
 
+    /// Returns since when removals have been waiting for a standby, by the id of their inbox.
+    pub(crate) async fn postponements(&mut self) -> Result<HashMap<Uuid, DateTime<Utc>>> {
+        self.read_value(inboxes::select_postponements()).await
+    }
+
     /// Returns the partitions that runs have seen, by the id of their inbox.
     pub(crate) async fn partitions(&mut self) -> Result<HashMap<Uuid, Vec<PartitionRow>>> {
         let rows: Vec<partitions::Row> = self.read(partitions::select()).await?;

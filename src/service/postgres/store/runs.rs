@@ -59,6 +59,8 @@ pub(crate) enum StepOutcome {
     Failed(Error),
     /// The day was not removed, because a row matches `keep_while`. A later run checks again.
     Kept(Error),
+    /// The removal was not tried, because a standby has an old snapshot. A later run checks again.
+    Postponed,
 }
 
 impl RunRecord {
@@ -78,7 +80,7 @@ impl RunRecord {
 impl StepRecord {
     pub(crate) fn error(&self) -> Option<&Error> {
         match &self.outcome {
-            StepOutcome::Done => None,
+            StepOutcome::Done | StepOutcome::Postponed => None,
             StepOutcome::Failed(error) | StepOutcome::Kept(error) => Some(error),
         }
     }

@@ -31,8 +31,6 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Res
     guard.change(session, GuardState::refuse_past_days).await?;
     writers::wait_for_writers(session, &mut guard).await?;
 
-    filter::drop_old(session, &guard).await?;
-
     // Reload the guard, because somebody may have attached a partition during the waits.
     let guard = Guard::load(session, inbox.name()).await?;
     let oldest = inbox

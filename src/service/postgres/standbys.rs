@@ -1,0 +1,65 @@
+//! Finds out whether the standbys have an old snapshot, as they do during a dump.
+//!
+//! A standby with `hot_standby_feedback` reports the oldest transaction that its queries need. Once
+//! it has passed a new transaction id, no query from before that id is left. This needs no
+//! privileges. A standby without feedback reports nothing, and counts as idle.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{Role, Session, sql};
+use crate::service::error::Result;
+
+/// An idle standby reports every 10 seconds by default, so both rounds together take up to 20.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+/// Schedules and dumps start in the same second. Only a second round sees a dump that has begun
+/// just after the first id was taken.
+const ROUNDS: usize = 2;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Waits until no standby has an old snapshot. Returns `false` if that takes too long, or if `stop`
+/// is cancelled first.
+pub(crate) async fn wait_until_idle(
+    session: &mut Session,
+    stop: &CancellationToken,
+) -> Result<bool> {
+    let deadline = Instant::now() + MAX_WAIT;
+    for _ in 0..ROUNDS {
+        let id = new_transaction_id(session).await?;
+        while !have_passed(session, &id).await? {
+            if Instant::now() >= deadline || stop.is_cancelled() {
+                return Ok(false);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(true)
+}
+
+async fn new_transaction_id(session: &mut Session) -> Result<String> {
+    let query = sql!("select pg_current_xact_id()::xid::text");
+    session.fetch_value(&Role::Login, query).await
+}
+
+/// A standby's report is stored in its slot if it has one, and otherwise in its WAL sender. The
+/// senders of logical replication have a database, and their subscribers replay no locks.
+async fn have_passed(session: &mut Session, id: &str) -> Result<bool> {
+    let query = sql!(
+        "select not exists (
+           select from (
+             select backend_xmin from pg_stat_get_wal_senders() as sender,
+               pg_stat_get_activity(sender.pid) as backend
+             where backend.datid is null
+             union all
+             select xmin from pg_replication_slots where active and slot_type = 'physical'
+           ) as report (oldest_needed)
+           where age(oldest_needed) >= age({id}::xid)
+         )",
+        id
+    );
+    session.fetch_value(&Role::Login, query).await
+}

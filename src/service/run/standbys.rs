@@ -1,0 +1,76 @@
+//! Decides whether removals go ahead on a server that has a standby.
+//!
+//! A detach or a drop takes an exclusive lock, and a standby replays it. If a dump there has locked
+//! the table, replay stops, and after 30 seconds the dump is cancelled.
+
+use std::collections::HashSet;
+
+use chrono::TimeDelta;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::Observation;
+use crate::service::{
+    error::Result,
+    inbox::Inbox,
+    postgres::{
+        Session, standbys,
+        store::{self, inboxes},
+    },
+};
+
+/// The health check warns once the removals of an inbox have been postponed for this long.
+pub(crate) const WARN_AFTER: TimeDelta = TimeDelta::days(1);
+
+/// After this long the removals go ahead, so that the disk does not fill.
+pub(crate) const GO_AHEAD_AFTER: TimeDelta = TimeDelta::days(2);
+
+/// Waits for the standbys, and returns the ids of the inboxes whose removals are postponed. `due`
+/// has the inboxes with something to remove.
+///
+/// 1. If the standbys become idle within the wait, nothing is postponed.
+/// 2. Otherwise an inbox is postponed, until that has lasted for [`GO_AHEAD_AFTER`].
+/// 3. That time starts again whenever a run postpones nothing for the inbox.
+pub(super) async fn postpone(
+    session: &mut Session,
+    observation: &Observation,
+    due: &[&Inbox],
+    stop: &CancellationToken,
+) -> Result<HashSet<Uuid>> {
+    let mut postponed = HashSet::new();
+    for inbox in due {
+        if observation.removals_postponed_for(inbox) < GO_AHEAD_AFTER {
+            postponed.insert(inbox.stored.id);
+        } else {
+            let inbox = inbox.name();
+            tracing::warn!(%inbox, "removals have waited two days for a standby, and go ahead");
+        }
+    }
+    if !postponed.is_empty() && standbys::wait_until_idle(session, stop).await? {
+        postponed.clear();
+    }
+
+    record(session, observation, &postponed).await?;
+    Ok(postponed)
+}
+
+/// Stores since when each inbox is postponed.
+async fn record(
+    session: &mut Session,
+    observation: &Observation,
+    postponed: &HashSet<Uuid>,
+) -> Result<()> {
+    let mut statements = Vec::new();
+    for inbox in &observation.inboxes {
+        let id = inbox.stored.id;
+        if postponed.contains(&id) {
+            statements.push(inboxes::postpone_removals(id, observation.now));
+        } else if observation.postponed_since.contains_key(&id) {
+            statements.push(inboxes::end_postponement(id));
+        }
+    }
+    if statements.is_empty() {
+        return Ok(());
+    }
+    store::write(session, statements).await
+}

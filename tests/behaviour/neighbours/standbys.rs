@@ -1,0 +1,200 @@
+//! A standby replays the exclusive lock of a removal, which would cancel a dump that runs there.
+
+use std::process::Stdio;
+
+use chrono::TimeDelta;
+use tokio::process::{Child, Command};
+
+use crate::support::{
+    Database, Server,
+    postgres::programs,
+    scenario::{FIRST_PARTITION, Scenario, commit},
+};
+
+const FILTERS: &str = "select count(*) from pg_class where relname ~ '^inbox_filter_[0-9]+$'";
+const WAITING: &str =
+    "select from pg_stat_activity where usename = 'app' and query ~ 'oldest_needed'";
+
+struct Standby {
+    database: Database,
+    server: Server,
+}
+
+impl Standby {
+    /// Starts a standby with feedback. It cancels a query as soon as replay has to wait for it.
+    async fn of(scenario: &Scenario, slot: Option<&str>) -> Self {
+        for setting in [
+            "hot_standby_feedback = on",
+            "wal_receiver_status_interval = 1",
+            "max_standby_streaming_delay = 0",
+            // Vacuum can cancel queries too, and is not the subject.
+            "autovacuum = off",
+            // The clock of the primary jumps by days.
+            "wal_sender_timeout = 0",
+            "wal_receiver_timeout = 0",
+        ] {
+            let alter = format!("alter system set {setting}");
+            scenario.admin.execute(&alter).await;
+        }
+        if let Some(slot) = slot {
+            let create = format!("select pg_create_physical_replication_slot('{slot}')");
+            scenario.admin.execute(&create).await;
+            let alter = format!("alter system set primary_slot_name = {slot}");
+            scenario.admin.execute(&alter).await;
+        }
+        scenario.admin.execute("select pg_reload_conf()").await;
+
+        let server = scenario.server.standby();
+        let feedback = "select from pg_stat_replication where backend_xmin is not null
+            union all select from pg_replication_slots where xmin is not null";
+        scenario.wait_for(feedback).await;
+        Self {
+            database: Database::on_port(server.port, "postgres"),
+            server,
+        }
+    }
+
+    /// Starts a dump, which stays open until its output is read.
+    async fn dump(&self) -> Child {
+        let dump = Command::new(programs().join("pg_dump"))
+            .arg(&self.database.url)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let copying = "select from pg_stat_activity
+            where application_name = 'pg_dump' and query ~ '^COPY'";
+        self.database.wait_for(copying).await;
+        dump
+    }
+
+    /// Waits until all that the primary has done so far is replayed.
+    async fn catch_up(&self, scenario: &Scenario) {
+        let position = "select pg_current_wal_insert_lsn()::text from pg_current_xact_id()";
+        let position: String = scenario.admin.value(position).await;
+        let replayed = format!("select where pg_last_wal_replay_lsn() >= '{position}'");
+        self.database.wait_for(&replayed).await;
+    }
+
+    fn has_cancelled_a_query(&self) -> bool {
+        self.server.log().contains("conflict with recovery")
+    }
+}
+
+/// An inbox whose first day is removed by tomorrow's run, and a table that fills a pipe.
+async fn first_day_due_tomorrow() -> Scenario {
+    let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
+    let large = "create table orders as select repeat('x', 1000) from generate_series(1, 2000)";
+    scenario.app.execute(large).await;
+    scenario.live_days(1).await;
+    scenario
+}
+
+#[tokio::test]
+async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
+    let scenario = first_day_due_tomorrow().await;
+    let standby = Standby::of(&scenario, None).await;
+    let dump = standby.dump().await;
+
+    scenario.skip_days(1);
+    let run = tokio::spawn(scenario.inboxd(&["run", "--json"]).run());
+    scenario.wait_for(WAITING).await;
+    assert!(scenario.exists("inbox_2027_03_10").await);
+    assert_eq!(scenario.admin.value::<i64>(FILTERS).await, 2);
+
+    let run = run.await.unwrap().success();
+    let steps = ["create inbox_2027_03_10", "open inbox", "filter inbox"];
+    assert_eq!(run.steps(), steps);
+    assert_eq!(run.failures(), [""; 0]);
+    assert!(run.stdout.contains("postponed"), "{run:?}");
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    // A repair does not wait for the standby, so it leaves the removals to a later run.
+    let repair = scenario.ok(&["repair", "--json"]).await;
+    assert_eq!(repair.steps(), ["filter inbox"]);
+    assert!(!repair.stdout.contains("postponed"), "{repair:?}");
+
+    standby.catch_up(&scenario).await;
+    let dump = dump.wait_with_output().await.unwrap();
+    assert!(dump.status.success() && !standby.has_cancelled_a_query());
+
+    assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
+    assert_eq!(scenario.admin.value::<i64>(FILTERS).await, 1);
+    let postponed = "select count(postponed_since) from inboxd.inboxes";
+    assert_eq!(scenario.admin.value::<i64>(postponed).await, 0);
+}
+
+/// The dump begins during the wait, as when it has the same schedule as inboxd.
+#[tokio::test]
+async fn a_standby_that_is_never_idle_ends_in_a_warning_and_then_in_the_removal() {
+    let scenario = first_day_due_tomorrow().await;
+    let standby = Standby::of(&scenario, Some("standby")).await;
+    let report = "begin isolation level repeatable read; select";
+    let mut earlier_query = standby.database.connect().await;
+    sqlx::raw_sql(report)
+        .execute(&mut earlier_query)
+        .await
+        .unwrap();
+
+    scenario.skip_days(1);
+    let run = tokio::spawn(scenario.inboxd(&["run", "--json"]).run());
+    scenario.wait_for(WAITING).await;
+    standby.catch_up(&scenario).await;
+    let _dump = standby.dump().await;
+    commit(earlier_query).await;
+    assert_eq!(run.await.unwrap().success().done("detach"), [""; 0]);
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    let warning = "inbox: removals are waiting for a standby".to_owned();
+    scenario.server.clock.step(TimeDelta::hours(23));
+    assert!(!scenario.problems().await.contains(&warning));
+    scenario.server.clock.step(TimeDelta::hours(1));
+    assert!(scenario.problems().await.contains(&warning));
+    assert!(!standby.has_cancelled_a_query());
+
+    scenario.skip_days(1);
+    assert_eq!(scenario.run().await.done("drop")[0], FIRST_PARTITION);
+    assert_eq!(scenario.problems().await, [""; 0]);
+    standby.catch_up(&scenario).await;
+    assert!(standby.has_cancelled_a_query());
+}
+
+#[tokio::test]
+async fn the_dry_runs_of_adoption_and_undo_say_that_they_do_not_wait_for_a_standby() {
+    let scenario = Scenario::inbox().await;
+    let table = "create table events (id uuid primary key)";
+    scenario.app.execute(table).await;
+    let notes = async || {
+        let mut count = 0;
+        for command in [
+            ["adopt", "--dry-run", "--inbox=events", "--retention=7d"],
+            ["adopt", "--dry-run", "--inbox=inbox", "--undo"],
+        ] {
+            count += scenario
+                .ok(&command)
+                .await
+                .stdout
+                .matches("a standby")
+                .count();
+        }
+        count
+    };
+    assert_eq!(notes().await, 0);
+    let _standby = Standby::of(&scenario, None).await;
+    assert_eq!(notes().await, 2);
+}
+
+#[tokio::test]
+async fn no_vacuum_truncates_a_table_that_inboxd_writes_to() {
+    let scenario = Scenario::inbox().await;
+    let truncated = "select array(
+        select relname::text from pg_class
+        where relnamespace = 'inboxd'::regnamespace and relkind = 'r' and exists (
+          select from pg_class as part where part.oid in (pg_class.oid, pg_class.reltoastrelid)
+            and ('vacuum_truncate=false' = any (part.reloptions)) is not true))";
+    assert_eq!(
+        scenario.admin.value::<Vec<String>>(truncated).await,
+        [""; 0]
+    );
+}
