@@ -226,6 +226,9 @@ relations as materialized (
         where toast.oid = pg_class.reltoastrelid
       ) as storage_parameters,
       pg_stat_get_last_vacuum_time(member.oid) as vacuumed_at,  -- only runs use it, uncached
+      -- From about 1,000 rows on, the planner prefers an index. version.sql has this test too.
+      reltuples between 0 and 500 and pg_stat_get_live_tuples(member.oid) >= 1000
+        as has_outgrown_statistics,
       (select count(*) from pg_index where indrelid = member.oid) as index_count,
       array(select facts from unique_indexes where oid = member.oid order by indexrelid)
         as unique_indexes,

@@ -71,6 +71,7 @@ fn simulate(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
 
         // `assume_repaired` covers these.
         Action::Freeze(_)
+        | Action::Analyze(_)
         | Action::RemoveFilter { .. }
         | Action::SetPrivileges
         | Action::Adjust { .. }

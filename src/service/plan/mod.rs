@@ -1,5 +1,6 @@
 //! The planner: a pure function from the state of an inbox to the maintenance steps that are due.
 
+mod analyze;
 mod count;
 mod create;
 mod expire;

@@ -1,6 +1,8 @@
 //! The rules by which a run is planned. They are listed on [`plan`].
 
-use super::{Action, Conditions, Phase, Step, count, create, expire, freeze, guard, repair};
+use super::{
+    Action, Conditions, Phase, Step, analyze, count, create, expire, freeze, guard, repair,
+};
 use crate::service::inbox::{Inbox, Stage};
 
 /// Decides what a run does with one inbox, by these rules.
@@ -22,6 +24,7 @@ use crate::service::inbox::{Inbox, Stage};
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
 ///    The filter that it replaces is removed. `run/standbys.rs` can postpone all removals.
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
+///    Today is analysed once it has outgrown statistics that say it is almost empty.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
 /// 11. After an exposure, the doubled messages are counted as soon as the guard has a filter again.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
@@ -42,6 +45,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
             steps.extend(guard::close(inbox, conditions.now));
             steps.extend(guard::remove_old_filters(inbox));
         }
+        steps.extend(analyze::analyze(inbox, conditions.now));
         steps.extend(expire::remove(inbox, conditions));
         steps.extend(freeze::freeze(inbox, conditions));
     }

@@ -65,6 +65,7 @@ impl Step {
             | Action::Drop(target)
             | Action::Keep(target)
             | Action::Freeze(target)
+            | Action::Analyze(target)
             | Action::RestoreKey(target) => Some(target),
 
             Action::StorePolicy
@@ -137,6 +138,8 @@ pub(crate) enum Action {
     Keep(Target),
     /// Vacuum a day while that is cheap, so that a vacuum against wraparound has less to do.
     Freeze(Target),
+    /// Update the planner's statistics of a day.
+    Analyze(Target),
     SetPrivileges,
     /// Set a table's row-level security and replica identity to what the inbox needs.
     Adjust {
@@ -174,6 +177,7 @@ impl Action {
             Self::Drop(_) => "drop",
             Self::Keep(_) => "keep",
             Self::Freeze(_) => "freeze",
+            Self::Analyze(_) => "analyze",
             Self::SetPrivileges => "set privileges for",
             Self::Adjust { .. } => "adjust",
             Self::RepairGuard => "repair the guard of",
@@ -214,6 +218,7 @@ pub(crate) enum Phase {
     RestoreKey,
     /// Let inserts use the new days.
     Open,
+    Analyze,
     /// Repairs that need a short lock on a table which is in use.
     Adjust,
     Remove,

@@ -2,10 +2,11 @@
 
 use chrono::TimeDelta;
 use serde_json::{Value, json};
+use sqlx::Row;
 
 use crate::support::{
-    Server,
-    scenario::{Scenario, insert},
+    Server, eventually,
+    scenario::{Scenario, attempt, attempt_on, insert},
 };
 
 async fn scenario() -> Scenario {
@@ -121,4 +122,37 @@ async fn a_freeze_gives_way_to_a_migration() {
     };
     let (run, ()) = tokio::join!(scenario.run(), migration);
     assert!(run.failures()[0].contains("57014"), "{run:?}");
+}
+
+#[tokio::test]
+async fn a_day_that_was_frozen_or_analysed_while_empty_gets_index_scans_once_it_has_rows() {
+    let scenario = scenario().await;
+    scenario.ok(&["init"]).await;
+    scenario.app.execute("vacuum freeze inbox_2027_03_02").await;
+    scenario.app.execute("analyze inbox_2027_03_03").await;
+
+    for day in ["inbox_2027_03_02", "inbox_2027_03_03"] {
+        scenario.live_days(1).await;
+        let _service = scenario.serve().await;
+        let mut consumer = scenario.app.connect().await;
+        let prepare = "set plan_cache_mode = force_generic_plan;
+            prepare finish as update inbox set topic = 'done' where message_id = $1";
+        attempt_on(&mut consumer, prepare).await.unwrap();
+        let mut scans_sequentially = async || {
+            let explain = sqlx::raw_sql("explain execute finish(gen_random_uuid())");
+            let plan = explain.fetch_all(&mut consumer).await.unwrap();
+            let scan = format!("Seq Scan on {day} ");
+            plan.iter()
+                .any(|line| line.get::<&str, _>(0).contains(&scan))
+        };
+        assert!(scans_sequentially().await);
+
+        let messages =
+            "insert into inbox select gen_random_uuid(), '' from generate_series(1, 1500)";
+        attempt(&scenario.app, messages).await.unwrap();
+        eventually("the plan uses the index", async || {
+            (!scans_sequentially().await).then_some(())
+        })
+        .await;
+    }
 }

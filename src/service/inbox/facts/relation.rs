@@ -27,6 +27,8 @@ pub(crate) struct Relation {
     pub(crate) storage_parameters: Vec<String>,
     /// The last vacuum other than autovacuum. The server forgets it in a crash.
     pub(crate) vacuumed_at: Option<DateTime<Utc>>,
+    /// Whether the planner's statistics say that the table is almost empty, and it no longer is.
+    pub(crate) has_outgrown_statistics: bool,
     pub(crate) index_count: u64,
     pub(crate) unique_indexes: Vec<Index>,
     pub(crate) is_unlogged: bool,

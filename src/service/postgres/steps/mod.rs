@@ -6,6 +6,7 @@
 mod kind;
 mod store_policy;
 mod days {
+    pub(super) mod analyze;
     pub(super) mod attach;
     pub(super) mod close;
     pub(super) mod create;
@@ -26,7 +27,7 @@ mod repairs {
 }
 
 use self::{
-    days::{attach, close, create, detach, drop_or_keep, freeze, open, remove_filter},
+    days::{analyze, attach, close, create, detach, drop_or_keep, freeze, open, remove_filter},
     repairs::{
         adjust, count_doubled, repair_guard, repair_triggers, reset_guard, restore_key,
         set_privileges,
@@ -56,6 +57,7 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
         Action::Drop(_) => drop_or_keep::DROP,
         Action::Keep(_) => drop_or_keep::KEEP,
         Action::Freeze(_) => freeze::KIND,
+        Action::Analyze(_) => analyze::KIND,
         Action::SetPrivileges => set_privileges::KIND,
         Action::Adjust { .. } => adjust::KIND,
         Action::RepairGuard => repair_guard::KIND,
@@ -101,6 +103,7 @@ async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Resul
         Action::Drop(day) => drop_or_keep::drop_day(session, inbox, day).await,
         Action::Keep(day) => drop_or_keep::keep_day(session, inbox, day).await,
         Action::Freeze(day) => freeze::apply(session, inbox, day).await,
+        Action::Analyze(day) => analyze::apply(session, inbox, day).await,
         Action::SetPrivileges => set_privileges::apply(session, inbox).await,
         Action::Adjust { table } => adjust::apply(session, inbox, table).await,
         Action::RepairGuard => repair_guard::apply(session, inbox).await,

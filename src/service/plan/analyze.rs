@@ -1,0 +1,29 @@
+//! Decides when today is analysed, which is otherwise left to autovacuum.
+
+use chrono::{DateTime, Utc};
+
+use super::{Action, Phase, Step, Target};
+use crate::service::inbox::Inbox;
+
+/// Plans to analyse the day that takes the inserts, if the planner still takes it for almost empty.
+///
+/// A vacuum or an analyze of a future day records that it has no rows. A prepared statement then
+/// scans that day sequentially, and keeps its plan until the statistics change. Autovacuum would
+/// take up to a minute to change them. Analysing earlier would only confirm the sequential scan.
+pub(super) fn analyze(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
+    let insert_time = inbox.insert_time(now);
+    let today = inbox
+        .attached()
+        .find(|day| day.range.contains(insert_time))?;
+    let table = inbox
+        .parent
+        .attached()
+        .find(|table| table.oid == today.oid)?;
+    if !table.has_outgrown_statistics {
+        return None;
+    }
+
+    let action = Action::Analyze(Target::from(today));
+    let reason = "the planner takes it for almost empty, and would scan it sequentially";
+    Some(Step::new(inbox, Phase::Analyze, action, reason))
+}

@@ -1,0 +1,22 @@
+//! Step: analyses a day that has outgrown its statistics, so that cached plans are made again.
+//!
+//! It reads a sample of the rows, and takes no lock that blocks an insert, an update or a read.
+
+use crate::service::{
+    error::Result,
+    inbox::Inbox,
+    plan::Target,
+    postgres::{History, Kind, Session, WaitsFor, sql},
+};
+
+pub(crate) const KIND: Kind = Kind {
+    retries: 0,
+    waits_for: WaitsFor::Writers,
+    reads_whole_days: false,
+    history: History::Summary("analysed"),
+};
+
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    let analyze = sql!("analyze {day}", day = day.partition);
+    session.execute_as(&inbox.parent.owner, vec![analyze]).await
+}
