@@ -4,8 +4,9 @@
 
 use crate::service::{
     error::Result,
+    inbox::Inbox,
     plan::Action,
-    postgres::{advisory_locks, steps, store},
+    postgres::{Session, advisory_locks, steps, store},
     run::{Context, control_schema, record},
 };
 
@@ -22,13 +23,18 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
     for inbox in &observation.inboxes {
         let name = inbox.name();
         if inbox.parent.is_guarded() {
-            steps::apply(&mut session, &Action::RepairGuard, inbox)
+            repair_guard(&mut session, inbox)
                 .await
                 .map_err(|error| error.context(format!("repair the guard of {name}")))?;
-            steps::request_filter(&mut session, name).await?;
         }
         let event = context.event(Some(name), format!("repair {name}"));
         store::write(&mut session, vec![event]).await?;
     }
     Ok(())
+}
+
+async fn repair_guard(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    steps::require_room_for_filter(session, inbox).await?;
+    steps::apply(session, &Action::RepairGuard, inbox).await?;
+    steps::request_filter(session, inbox.name()).await
 }

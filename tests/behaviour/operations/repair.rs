@@ -44,6 +44,36 @@ async fn a_repair_builds_the_filter_again_while_consumers_go_on_also_during_a_pa
 }
 
 #[tokio::test]
+async fn a_repair_that_would_exceed_the_limit_on_temporary_files_keeps_the_intact_filter() {
+    let scenario = Scenario::inbox().await;
+    let messages = "insert into inbox select gen_random_uuid(), '' from generate_series(1, 5000)";
+    for _ in 0..10 {
+        scenario.app.execute(messages).await;
+    }
+    scenario.live_days(1).await;
+    let limit = |size| {
+        format!(
+            "alter role app set work_mem = '1MB'; alter role app set temp_file_limit = '{size}'"
+        )
+    };
+    let state = "select obj_description('inbox_guard'::regproc)";
+    let before: String = scenario.app.value(state).await;
+
+    scenario.admin.execute(&limit("100kB")).await;
+    let repair = scenario.inboxd(&["repair"]).run().await;
+    repair.fails(1, "temp_file_limit");
+    repair.fails(1, "the old filter stays in use");
+    assert_eq!(scenario.app.value::<String>(state).await, before);
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    // This limit is low enough for a trial, which succeeds.
+    scenario.admin.execute(&limit("8MB")).await;
+    let repair = scenario.ok(&["repair", "--json"]).await;
+    assert_eq!(repair.steps(), ["filter inbox", "remove_filter inbox"]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
 async fn a_repair_over_http_is_exact_at_once_and_starts_the_run_for_the_filter() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;

@@ -29,6 +29,10 @@ const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
 /// counter to count duplicates.
 const MIN_BUCKETS: i64 = 1_024;
 
+/// A build spills at most a key and a hash of each row, so its temporary files stay well below this
+/// multiple of the size of the days.
+const MAX_SPILL_FACTOR: i64 = 4;
+
 /// Builds and installs the filter. No open transaction may still insert into a closed day.
 /// `oldest` is the start of the inbox's oldest partition.
 pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound) -> Result<()> {
@@ -58,6 +62,33 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     let now = catalog::server_state(session).await?.now.max(clock::now());
     guard.state.use_filter(filter, now, oldest);
     statements.extend(guard.save());
+    scan(session, &guard.parent, statements).await
+}
+
+/// Fails if a filter cannot be built from all days within `temp_file_limit`. If that is in doubt,
+/// it builds one and drops it again, because only the server knows how much its plan spills.
+pub(crate) async fn try_full_build(session: &mut Session, guard: &Guard) -> Result<()> {
+    let query = sql!(
+        "select setting::bigint >= 0 and setting::bigint * 1024 < {MAX_SPILL_FACTOR} * (
+           select sum(pg_relation_size(relid)) from pg_partition_tree({inbox}::oid::regclass)
+         )
+         from pg_settings where name = 'temp_file_limit'",
+        MAX_SPILL_FACTOR,
+        inbox = guard.parent.oid,
+    );
+    let may_exceed_limit: bool = session.fetch_value(&Role::Login, query).await?;
+    if !may_exceed_limit {
+        return Ok(());
+    }
+
+    let filter = Filter {
+        number: free_number(guard),
+        buckets: count_buckets(session, guard).await?,
+        until: guard.state.closed_before,
+        ..Filter::default()
+    };
+    let mut statements = create_and_fill(guard, &filter, None);
+    statements.extend(lock_limits::drop_table(&guard.names.filter(filter.number)));
     scan(session, &guard.parent, statements).await
 }
 

@@ -39,7 +39,8 @@ use crate::service::{error::Result, inspect::Inbox, plan::Action};
 pub(crate) use self::{
     kind::{History, Kind},
     repairs::{
-        count_doubled::doubled_messages, repair_guard::guard_repair_script,
+        count_doubled::doubled_messages,
+        repair_guard::{guard_repair_script, require_room_for_filter},
         reset_guard::request_filter,
     },
 };

@@ -9,7 +9,7 @@ use crate::service::{
     postgres::{
         History, Kind, Role, Script, Session, Sql, WaitsFor, catalog,
         ddl::{lock_limits, schemas},
-        guard::{self, Guard},
+        guard::{self, Guard, filter},
         sql,
     },
 };
@@ -25,6 +25,24 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
     let today = catalog::today(session).await?;
     session.execute(&guard_repair_script(inbox, today)).await
+}
+
+/// Fails if a repair would discard an intact filter, and could not build a new one.
+pub(crate) async fn require_room_for_filter(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    if inbox.filter().is_none() || inbox.guard_defects().next().is_some() {
+        return Ok(());
+    }
+
+    let guard = Guard::load(session, inbox.name()).await?;
+    session.yields_to_migrations = true;
+    let result = filter::try_full_build(session, &guard).await;
+    session.yields_to_migrations = false;
+    result.map_err(|error| {
+        error.context("a trial of the new filter has failed").with_hint(
+            "Nothing was changed, and the old filter stays in use. Remove the cause, for example \
+             with a higher temp_file_limit for inboxd's role, and repair again",
+        )
+    })
 }
 
 /// Replaces a damaged guard in one transaction. The new guard searches all partitions
