@@ -157,13 +157,24 @@ async fn the_next_run_follows_a_renamed_column_of_the_key() {
 async fn the_next_run_resets_a_damaged_sequence_or_filter() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
+    let reset = "reset inbox, filter inbox, remove_filter inbox";
     let damages = [
-        "drop table inbox_filter_2",
-        "drop sequence inbox_latest",
-        "select setval('inbox_latest', 1000000000000)",
-        "begin; insert into inbox values (gen_random_uuid(), '', null, current_date + 7); rollback",
+        (
+            "drop table inbox_filter_2",
+            "repair_guard inbox, filter inbox, count_doubled inbox",
+        ),
+        (
+            "drop sequence inbox_latest",
+            "repair_guard inbox, filter inbox, remove_filter inbox, count_doubled inbox",
+        ),
+        ("select setval('inbox_latest', 1000000000000)", reset),
+        (
+            "begin; insert into inbox values (gen_random_uuid(), '', null, current_date + 7);
+             rollback",
+            reset,
+        ),
     ];
-    for (number, damage) in (2..).zip(damages) {
+    for (number, (damage, steps)) in (2..).zip(damages) {
         scenario.app.execute(damage).await;
         if !damage.starts_with("drop") {
             assert_eq!(
@@ -171,16 +182,7 @@ async fn the_next_run_resets_a_damaged_sequence_or_filter() {
                 Ok(1)
             );
         }
-        let repair = if damage.starts_with("drop") {
-            "repair_guard inbox"
-        } else {
-            "reset inbox"
-        };
-        let mut steps = vec![repair, "filter inbox"];
-        if !damage.starts_with("drop table") {
-            steps.push("remove_filter inbox");
-        }
-        assert_eq!(scenario.run().await.steps(), steps, "{damage}");
+        assert_eq!(scenario.run().await.steps().join(", "), steps, "{damage}");
         assert_eq!(
             (scenario.deliver(1).await, scenario.deliver(number).await),
             (Ok(0), Ok(1))
