@@ -119,8 +119,11 @@ impl ErrorKind {
             code if code.starts_with("57P") => Self::Unreachable,
             // invalid_authorization_specification, invalid_password
             "28000" | "28P01" => Self::LoginRefused,
+            // invalid_catalog_name
             "3D000" => Self::NoDatabase,
+            // too_many_connections
             "53300" => Self::NoFreeConnection,
+            // inboxd's own codes: a row matches `keep_while`, and the test insert was accepted.
             "IX004" => Self::UnfinishedWork,
             "IX005" => Self::AcceptedTwice,
             // A `raise` without a code, and the other codes that inboxd's own functions raise.
@@ -163,6 +166,7 @@ impl From<sqlx::Error> for Error {
 /// Whether to retry without TLS: the handshake failed, or pg_hba.conf rejected the connection.
 pub(crate) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
     match error {
+        // invalid_authorization_specification
         sqlx::Error::Database(error) => error.code().as_deref() == Some("28000"),
         sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::InvalidData,
         other => matches!(other, sqlx::Error::Tls(_)),

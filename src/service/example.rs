@@ -423,7 +423,7 @@ pub(crate) fn partition(number: u32) -> Relation {
         attach_version: format!("{}:1", 100 + number),
         guard_version: Some("1".into()),
         unique_indexes: vec![primary_key(&day_name(number))],
-        triggers: vec![Trigger::change_on_day(&names())],
+        triggers: vec![Trigger::of_day_changes(&names())],
         ..relation(day_name(number))
     }
 }
@@ -462,7 +462,7 @@ fn filter_table() -> Relation {
     let columns = inspect::FILTER_COLUMNS.map(|(name, kind)| (id(name), kind.into()));
     Relation {
         columns: columns.into(),
-        triggers: vec![Trigger::change_on_filter(&names())],
+        triggers: vec![Trigger::of_filter_changes(&names())],
         ..relation(ours("filter_1"))
     }
 }

@@ -224,7 +224,7 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
             schema = table.schema,
             breaking_kinds = kinds_query(table),
         ));
-        statements.push(grants::revoke_all_on_function(&function, ""));
+        statements.push(grants::revoke_all_on_function(&function));
         statements
     }
 

@@ -67,6 +67,28 @@ impl GuardState {
             .map(|(_, at)| *at)
     }
 
+    /// The day whose inserts may take the guard's fast path. `None` unless the filter covers all
+    /// closed days.
+    pub(crate) fn fast_day(&self) -> Option<Day> {
+        let until = self.filter.as_ref()?.until;
+        (until == self.closed_before).then_some(until)
+    }
+
+    /// The newest day in the filter, usually yesterday. `None` if the guard does not know that day.
+    pub(crate) fn last_filtered_day(&self) -> Option<Day> {
+        let day = self.filter.as_ref()?.until.plus(-1);
+        self.known_days.contains(&day).then_some(day)
+    }
+
+    /// The latest `inbox_day` that the guard accepts in a new row.
+    pub(crate) fn last_accepted_day(&self) -> Option<Day> {
+        if self.is_pinned {
+            Some(self.closed_before)
+        } else {
+            self.known_days.last().copied()
+        }
+    }
+
     /// The days that inserts may use: the unbroken series of attached partitions around today.
     ///
     /// If today's partition is detached, keep sending inserts to it, so that they fail. In another
@@ -143,10 +165,8 @@ impl GuardState {
         self.accept_days(attached);
         self.is_pinned = true;
 
-        if self
-            .filter
-            .as_ref()
-            .is_some_and(|filter| filter.until > day)
+        if let Some(filter) = &self.filter
+            && filter.until > day
         {
             self.filter = None;
         }

@@ -140,22 +140,23 @@ impl Inbox {
 
     /// Why the inbox could accept a duplicate right now. `None` if it refuses all duplicates.
     pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
-        if let Some(defect) = self
+        let defect = self
             .defects
             .iter()
-            .find(|defect| defect.can_double_messages())
-        {
+            .find(|defect| defect.can_double_messages());
+        if let Some(defect) = defect {
             return Some(defect.to_string());
         }
 
         let day = self.lost(now).next()?;
-        Some(match day.stage {
+        let cause = match day.stage {
             Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
             Stage::Attached | Stage::Gone => format!(
                 "{} was dropped or truncated. Unless it is restored, its messages count as new",
                 day.name
             ),
-        })
+        };
+        Some(cause)
     }
 
     /// Whether an exposure could leave a message in two days. A day that was dropped or truncated
@@ -192,7 +193,8 @@ impl Inbox {
                 .and_then(|guard| guard.closed_at(day.range));
             day.retained_from = match (closed_at, day.range.to) {
                 (Some(closed_at), Bound::At(end)) => Some(closed_at.max(end)),
-                _ => None,
+                // The partition can still get rows.
+                (None, _) | (_, Bound::Min | Bound::Max) => None,
             };
         }
     }
@@ -230,6 +232,7 @@ impl Inbox {
         is_lost && self.policy().retains(day, now)
     }
 
+    /// The days that are lost. See [`Inbox::is_lost`].
     pub(crate) fn lost(&self, now: DateTime<Utc>) -> impl Iterator<Item = &Partition> {
         self.partitions
             .iter()

@@ -31,7 +31,9 @@ impl Key {
         }
     }
 
-    /// Prefers the columns of the trigger `inboxd_key` to the stored names, because they follow
+    /// Finds the key of an inbox that is partitioned by `inbox_day`.
+    ///
+    /// The columns of the trigger `inboxd_key` come before the stored names, because they follow
     /// renames. Somebody may have replaced that trigger, so a partition's index must confirm it.
     fn of_guarded_inbox(table: &Parent) -> Option<Self> {
         let of_trigger = Self::new(table, &table.key_trigger_columns);
@@ -43,8 +45,10 @@ impl Key {
         Self::stored(table).or(of_trigger)
     }
 
-    /// Prefers the stored key if it still has an index, and then any other unique key. The id alone
-    /// is the last resort, because a key that is too narrow would skip new messages.
+    /// Finds the key of a UUIDv7 inbox.
+    ///
+    /// The stored key comes first if it still has an index, and then any other unique key. The id
+    /// alone is the last resort, because a key that is too narrow would skip new messages.
     fn of_uuid_inbox(table: &Parent) -> Option<Self> {
         let stored = Self::stored(table);
         let indexed = Self::all_with_id(table);

@@ -10,6 +10,8 @@ use strum::Display;
 use super::{Identifier, Partition};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// PostgreSQL truncates longer names.
+const MAX_NAME_BYTES: usize = 63;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -72,7 +74,8 @@ impl Policy {
     /// The number of days that an inbox has once the first has expired. `None` if none expires.
     pub(crate) fn partition_count(&self) -> Option<u64> {
         let past = (self.retention? + self.removal_delay).as_secs() / DAY.as_secs();
-        Some(past + 1 + u64::from(self.ahead))
+        let today = 1;
+        Some(past + today + u64::from(self.ahead))
     }
 
     /// The fallback when the stored policy is lost: partitions are created, and none is removed.
@@ -88,6 +91,7 @@ impl Policy {
         Some(partition.retained_from? + self.retention?)
     }
 
+    /// Whether the partition has not expired yet.
     pub(crate) fn retains(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
         self.expires_at(partition).is_none_or(|end| now < end)
     }
@@ -103,7 +107,10 @@ impl Policy {
                 changes.push(format!("{key} changes from {} to {value}", old[key]));
             }
         }
-        (!changes.is_empty()).then(|| changes.join(", "))
+        if changes.is_empty() {
+            return None;
+        }
+        Some(changes.join(", "))
     }
 
     /// The settings that are out of range, each with its accepted range.
@@ -120,8 +127,9 @@ impl Policy {
         if self.removal_delay > 366 * DAY {
             problems.push(("removal_delay", "use 0s to 366d"));
         }
+        // A name with `=` or `/` may be a misplaced connection string, which must not be logged.
         let schema = &self.partition_schema.0;
-        if !(1..=63).contains(&schema.len())
+        if !(1..=MAX_NAME_BYTES).contains(&schema.len())
             || schema.starts_with("pg_")
             || schema == "inboxd"
             || schema.contains(['\0', '=', '/'])

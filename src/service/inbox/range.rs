@@ -97,8 +97,9 @@ impl Range {
     pub(crate) fn day(self) -> Option<Day> {
         match (self.from, self.to) {
             (Bound::At(from), _) => Some(Day::containing(from)),
+            // The upper bound is exclusive.
             (_, Bound::At(to)) => Some(Day::containing(to - TimeDelta::microseconds(1))),
-            _ => None,
+            (Bound::Min | Bound::Max, Bound::Min | Bound::Max) => None,
         }
     }
 
@@ -128,7 +129,7 @@ impl From<Day> for Range {
     }
 }
 
-/// The lowest UUIDv7 for a point in time.
+/// The lowest UUIDv7 for a point in time. A time before 1970 counts as 1970.
 pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
     let milliseconds = u128::try_from(instant.timestamp_millis()).unwrap_or(0);
     Uuid::from_u128(milliseconds << BITS_AFTER_TIME)

@@ -66,7 +66,7 @@ impl StoredPolicy {
     /// Whether the stored values are in range. Somebody may have edited the comment by hand.
     pub(crate) fn is_valid(&self) -> bool {
         let former = Policy {
-            retention: self.shortened.map(|was| was.from),
+            retention: self.shortened.map(|shortened| shortened.from),
             ..Policy::default()
         };
         self.version <= marker::VERSION

@@ -14,6 +14,8 @@ const SETTING: &str = "autovacuum_freeze_max_age";
 /// A higher limit would leave the vacuum too little time before the server refuses writes.
 const HIGHEST_LIMIT: i64 = 1_000_000_000;
 const DAY_SECONDS: i64 = 86_400;
+/// The advice assumes that a day is frozen on the day before it begins.
+const DAYS_FROZEN_EARLY: u16 = 1;
 
 /// How fast the server uses transaction ids, and the age at which it vacuums a table.
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -58,7 +60,7 @@ impl Wraparound {
         let mut helped = Vec::new();
         let mut beyond_help = Vec::new();
         for (name, policy) in inboxes {
-            match self.excess_age(policy, 1) {
+            match self.excess_age(policy, DAYS_FROZEN_EARLY) {
                 Some(age) if age <= HIGHEST_LIMIT => helped.push((name, age)),
                 Some(age) => beyond_help.push((name, age)),
                 None => {}

@@ -155,7 +155,7 @@ fn has_filter_table(objects: &OwnObjects, filter: &Filter) -> bool {
         && table.is_marked()
         && table
             .triggers
-            .contains(&Trigger::change_on_filter(&objects.names))
+            .contains(&Trigger::of_filter_changes(&objects.names))
         && !table.may_hide_or_add_rows
         && table.marker().is_none_or(|marker| !marker.is_damaged)
 }

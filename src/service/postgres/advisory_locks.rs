@@ -108,8 +108,10 @@ pub(crate) async fn hand_over_webhook_lock(
     Ok(())
 }
 
-/// Polls for the lock. A blocking call would hold a snapshot, which the lock holder's concurrent
-/// detach would wait for.
+/// Polls for the lock. Returns `false` without the lock if `stop` is cancelled first.
+///
+/// A blocking call would hold a snapshot, and a concurrent detach by the holder of the lock would
+/// wait for that snapshot.
 async fn acquire(
     session: &mut Session,
     lock: i64,

@@ -44,13 +44,16 @@ pub(super) fn lock_before_detach(table: &Parent) -> Vec<Sql> {
     }
 }
 
-/// The columns that an insert must name for Citus to find a shard. Each unique key has them.
+/// The columns that an insert must name for Citus to find a shard. Each unique key contains them.
+/// `None` if the inbox is not distributed.
 pub(super) fn routing_columns(inbox: &Inbox) -> Option<Vec<Identifier>> {
     inbox.parent.is_distributed().then(|| inbox.key.names())
 }
 
-/// Fails if the table's schema is distributed. The inbox would stay on the coordinator, away from
-/// the consumers' tables, because its partitions are in another schema.
+/// Returns whether Citus is installed, for a table that is about to be created.
+///
+/// Fails if Citus distributes the table's schema. The inbox would stay on the coordinator, away
+/// from the consumers' tables, because its partitions are in another schema.
 pub(crate) async fn of_new_table(session: &mut Session, table: &QualifiedName) -> Result<Citus> {
     if !session.backend.has_citus {
         return Ok(Citus::Absent);

@@ -44,8 +44,10 @@ pub(crate) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
     lock
 }
 
-/// Avoids PostgreSQL's own hashes where they collide: they XOR the halves of a 64-bit value, and
-/// ignore a numeric's sign. Keys such as `partition << 32 | offset` would then share locks.
+/// Hashes one column, with `seed` as the hash so far.
+///
+/// PostgreSQL's own hashes XOR the halves of a 64-bit value, and ignore a numeric's sign. Keys such
+/// as `partition << 32 | offset` would then share locks, so those types are hashed in parts.
 fn hash_column(column: &Column, value: &Sql, seed: &Sql) -> Sql {
     if column.base_type.schema != "pg_catalog" {
         return unless_null(value, &hash_row(value, seed));
@@ -58,6 +60,7 @@ fn hash_column(column: &Column, value: &Sql, seed: &Sql) -> Sql {
         ),
         "text" | "varchar" => sql!("pg_catalog.hashtextextended({value}, {seed})", value, seed),
         "int2" | "int4" => sql!("pg_catalog.hashint8extended({value}, {seed})", value, seed),
+        // Hash the low 32 bits and the high 32 bits separately.
         "int8" => sql!(
             "pg_catalog.hashint8extended({value} operator(pg_catalog.&) 4294967295, \
              pg_catalog.hashint8extended({value} operator(pg_catalog.>>) 32, {seed}))",
@@ -77,6 +80,7 @@ fn hashed_fields(built_in_type: &str, value: &Sql) -> Sql {
         "pg_lsn" => sql!("pg_catalog.pg_lsn_send({value})", value),
         "xid8" => sql!("pg_catalog.xid8send({value})", value),
         "numeric" => sql!("{value}, {value} operator(pg_catalog.<) 0", value),
+        // Other types are hashed as they are.
         _ => value.clone(),
     }
 }
@@ -99,6 +103,8 @@ pub(super) fn matches(key: &Key, values: &[Sql]) -> Sql {
     Sql::join(conditions, " and ")
 }
 
+/// Compares a column of the row `stored` with a value.
+///
 /// An extension type such as citext has its `=` in its own schema. The casts force an exact match,
 /// so that nobody can substitute an overloaded operator there.
 fn equals(column: &Column, value: &Sql) -> Sql {

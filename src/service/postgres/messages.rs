@@ -33,6 +33,7 @@ pub(crate) enum Deletion {
     InProgress,
 }
 
+/// Finds the message whose key has the values `texts`. The result leaves out possible payloads.
 pub(crate) async fn find(
     session: &mut Session,
     inbox: &Inbox,

@@ -93,9 +93,10 @@ const fn is_equal(left: &[u8], right: &[u8]) -> bool {
 /// Panics with both texts. A `const fn` can panic with only one string, so this joins them.
 const fn fail(mistake: &str, name: &str) -> ! {
     const MAX_NAME_BYTES: usize = 60;
+    const MAX_MESSAGE_BYTES: usize = 128;
     let (name, _) = name.split_at(name.floor_char_boundary(MAX_NAME_BYTES));
 
-    let mut buffer = [0; 128];
+    let mut buffer = [0; MAX_MESSAGE_BYTES];
     let (message, _) = buffer.split_at_mut(mistake.len() + name.len());
     let (start, end) = message.split_at_mut(mistake.len());
     start.copy_from_slice(mistake.as_bytes());
@@ -103,6 +104,7 @@ const fn fail(mistake: &str, name: &str) -> ! {
 
     match str::from_utf8(message) {
         Ok(message) => panic!("{}", message),
+        // Both parts are strings, and the name was cut at a character boundary.
         Err(_) => unreachable!(),
     }
 }

@@ -38,6 +38,7 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
         Defect::HarmfulSetting(setting) => {
             vec![reset(setting)]
         }
+        // A run repairs the other defects, or their remedy needs a decision by the operator.
         _ => Vec::new(),
     }
 }
@@ -121,6 +122,7 @@ fn hand_over(
     statements
 }
 
+/// Returns the statement that gives a role the access that it lacks. `None` if no grant can.
 fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Option<Sql> {
     let statement = match access {
         MissingAccess::Existence | MissingAccess::ExemptionFrom(_) => return None,
@@ -158,6 +160,7 @@ fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Op
     Some(statement)
 }
 
+/// Returns the statements that remove a setting from its role or database.
 fn reset(setting: &SessionSetting) -> Sql {
     let scope = match (&setting.role, &setting.database) {
         (Some(role), Some(database)) => sql!("role {role} in database {database}", role, database),

@@ -76,8 +76,8 @@ impl Script {
         )
     }
 
-    /// The statements of [`Self::as_login`]. They hardly wait for a lock, because inserts may be
-    /// waiting for this transaction by then.
+    /// The statements of [`Self::as_login`]. Their lock timeout is very short, because inserts may
+    /// be waiting for this transaction by then.
     pub(super) fn ending(&self) -> Vec<Sql> {
         if self.as_login.is_empty() {
             return Vec::new();

@@ -45,8 +45,10 @@ async fn new_transaction_id(session: &mut Session) -> Result<String> {
     session.fetch_value(&Role::Login, query).await
 }
 
-/// A standby's report is stored in its slot if it has one, and otherwise in its WAL sender. The
-/// senders of logical replication have a database, and their subscribers replay no locks.
+/// Whether no standby needs a transaction as old as `id` any more.
+///
+/// A standby's report is stored in its slot if it has one, and otherwise in its WAL sender. Senders
+/// with a database are left out: they serve logical replication, which replays no locks.
 async fn have_passed(session: &mut Session, id: &str) -> Result<bool> {
     let query = sql!(
         "select not exists (

@@ -48,8 +48,8 @@ macro_rules! sql_file {
 pub(crate) use {sql, sql_file};
 
 impl Sql {
-    /// The work of [`sql!`], which has checked that each placeholder has a value. It makes only one
-    /// pass, so that a value is never taken for a placeholder.
+    /// Fills in a template for [`sql!`], which has checked that each placeholder has a value. It
+    /// makes only one pass, so that a value is never taken for a placeholder.
     pub(crate) fn render(template: &'static str, values: &[(&str, Self)]) -> Self {
         let mut dollar_quote = DOLLAR_QUOTE.to_owned();
         while values

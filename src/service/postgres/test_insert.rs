@@ -28,9 +28,11 @@ pub(crate) enum TestOutcome {
     Skipped,
 }
 
-/// A superuser does not test another role's table, because the insert runs that role's triggers.
+/// Whether this session may run the test insert. A superuser does not test another role's table,
+/// because the insert runs that role's triggers.
 pub(crate) fn may_test(session: &Session, inbox: &Inbox) -> bool {
-    let (owner, login) = (&inbox.parent.owner, &session.backend.login);
+    let owner = &inbox.parent.owner;
+    let login = &session.backend.login;
     owner.is_available && (!login.is_superuser || login.name == owner.name)
 }
 
@@ -82,10 +84,11 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
     match session.execute_as(&inbox.parent.owner, statements).await {
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
         // Other errors are ignored: the next test insert fails too, and repeats this report.
-        _ => Ok(()),
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 
+/// Builds the test insert, which repeats a stored row if it finds one.
 fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let columns: Vec<&Identifier> = inbox
         .parent

@@ -116,9 +116,14 @@ impl ManagedDatabase {
         inbox: Option<QualifiedName>,
         reason: impl Into<String>,
     ) -> Context {
-        let mut context = self.context.clone().limited_to(inbox);
+        let mut context = self.context_for(inbox);
         context.audit.reason = reason.into();
         context
+    }
+
+    /// The context for a request that needs no reason, on one inbox or on all.
+    pub(super) fn context_for(&self, inbox: Option<QualifiedName>) -> Context {
+        self.context.clone().limited_to(inbox)
     }
 
     /// Runs a command, after waiting until fewer than [`MAX_REQUESTS`] others are running.

@@ -66,6 +66,7 @@ impl Snapshots {
     pub(super) async fn refresh(&self) {
         let (waiter, dropped) = oneshot::channel();
         if self.refreshes.send(waiter).await.is_ok() {
+            // Nothing is sent. The observer drops the waiter, so the result is always an error.
             let _ = dropped.await;
         }
     }
@@ -132,6 +133,7 @@ impl Observer {
 
             let snapshot = Arc::new(self.observe().await);
             self.latest.send_replace(Some(Arc::clone(&snapshot)));
+            // Dropping the waiters wakes them.
             waiters.clear();
             self.update_webhook(&snapshot).await;
             if let Ok(Err(error)) = timeout(RENEWAL_TIMEOUT, self.renew_connection()).await {
@@ -151,7 +153,8 @@ impl Observer {
     async fn observe(&mut self) -> Snapshot {
         let deadline = Instant::now() + TIMEOUT;
         let mut result = self.check(deadline).await;
-        while self.throttle.should_run(self.reasons_to_run(&result)) {
+        while self.throttle.try_start(self.reasons_to_run(&result)) {
+            // A run that takes too long goes on in the background.
             let _ = timeout_at(deadline - SECOND_CHECK, self.runs.run_to_end()).await;
             // If there is no time left for another check, the earlier result is reported.
             if let Ok(checked) = self.check(deadline).await {
@@ -204,8 +207,9 @@ impl Observer {
 
     /// Replaces a connection whose backend has grown, to free its memory on the server.
     ///
-    /// The old connection stays until the new one works, which takes a turn. If none is free, this
-    /// is repeated after the next check. If it fails, it is repeated after the next growth.
+    /// Both connections are open for a moment, so the renewal needs a turn. Without a free turn, it
+    /// is tried again after the next check. After a failure, it waits until the backend grows
+    /// again.
     async fn renew_connection(&mut self) -> Result<()> {
         let database = &self.context.database;
         if let Some(checker) = &mut self.checker
@@ -261,7 +265,8 @@ impl Observer {
         {
             let mut problem = connections::runs_cannot_start(&failure.error);
             problem.since = snapshot.observed_at.unwrap_or_default();
-            // It replaces the failure of an earlier run, which the history could not tell from it.
+            // Remove the failure of an earlier run. Both problems are of the same kind, so the
+            // history would confuse them.
             snapshot
                 .problems
                 .retain(|other| other.kind != ProblemKind::RunFailed);
@@ -324,6 +329,6 @@ async fn check_or_reconnect(
 async fn end_of_post(webhook: Option<&Webhook>) {
     match webhook {
         Some(webhook) if webhook.is_posting() => webhook.wait_for_post().await,
-        _ => pending().await,
+        Some(_) | None => pending().await,
     }
 }

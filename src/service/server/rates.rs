@@ -15,6 +15,8 @@ use crate::service::{
 
 /// Running totals are kept this long: an hour for the chart, and a margin for its first minute.
 const KEEP_TOTALS: TimeDelta = TimeDelta::minutes(62);
+const CHART_MINUTES: i64 = 60;
+const MILLISECONDS_PER_MINUTE: u64 = 60_000;
 
 /// The counts of new messages and duplicates in each inbox since this process started.
 #[derive(Default)]
@@ -67,7 +69,11 @@ impl Rates {
     }
 
     fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> Counts {
-        let growth_of = |oid| Some(growth(self.last_statistics.get(oid)?, statistics.get(oid)?));
+        let growth_of = |oid| {
+            let before = self.last_statistics.get(oid)?;
+            let now = statistics.get(oid)?;
+            Some(growth(before, now))
+        };
         let days: Vec<Statistics> = inbox
             .attached()
             .filter_map(|day| growth_of(&day.oid))
@@ -110,7 +116,7 @@ impl Timeline {
 
     /// The new messages in each whole minute of the last hour, the oldest first.
     fn last_hour(&self, now: DateTime<Utc>) -> Vec<u64> {
-        let totals: Vec<Total> = (0..=60)
+        let totals: Vec<Total> = (0..=CHART_MINUTES)
             .rev()
             .filter_map(|minutes_ago| self.total_at(now - TimeDelta::minutes(minutes_ago)))
             .collect();
@@ -178,7 +184,7 @@ fn per_minute(count: u64, elapsed: TimeDelta) -> Result<u64, &'static str> {
     if milliseconds == 0 {
         return Err("Counting has just begun.");
     }
-    Ok(count * 60_000 / milliseconds)
+    Ok(count * MILLISECONDS_PER_MINUTE / milliseconds)
 }
 
 fn current_filter_table(inbox: &Inbox) -> Option<&Relation> {

@@ -89,7 +89,7 @@ impl Recorder {
         }
 
         let mut store = Store::open(session).await?;
-        let mut events = store.events(None, None, MAX_NEW_EVENTS).await?;
+        let mut events = store.latest_events(MAX_NEW_EVENTS).await?;
         self.log_new(&events);
 
         events.truncate(Snapshot::EVENTS.into());

@@ -87,8 +87,9 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Remembers the current reasons, and returns whether the caller should start a run for them.
-    pub(super) fn should_run(&mut self, reasons: Vec<RunReason>) -> bool {
+    /// Returns whether the caller may start a run for these reasons. Remembers the reasons, and the
+    /// time if the answer is `true`.
+    pub(super) fn try_start(&mut self, reasons: Vec<RunReason>) -> bool {
         let has_new_reason = reasons.iter().any(|reason| !self.known.contains(reason));
         let has_waited = self
             .last_run_at

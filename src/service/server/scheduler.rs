@@ -136,37 +136,27 @@ impl Scheduler {
         database.connect_without_turn().await
     }
 
+    /// Executes one run for these requests. Operators get its id or its error as soon as it begins.
     async fn run_once(
         &self,
         session: Result<Session>,
         requests: &mut [Request],
     ) -> Result<RunRecord> {
-        let run = match session {
-            Ok(session) => {
-                Run::begin(&self.context, session, started_by(requests, &self.cron)).await
-            }
-            Err(error) => Err(error),
-        };
-
-        let id = match &run {
+        match self.begin(session, requests).await {
             Ok(run) => {
                 self.runs.note_beginning(run.id);
-                Ok(run.id)
+                answer_operators(requests, &Ok(run.id));
+                finish_in_own_task(run).await
             }
-            Err(error) => Err(error.clone()),
-        };
-        for request in requests {
-            if let Some(operator) = request.begun.take() {
-                let _ = operator.send(id.clone());
+            Err(error) => {
+                answer_operators(requests, &Err(error.clone()));
+                Err(error)
             }
         }
+    }
 
-        // Spawn the run as a separate task, so that a panic in it does not end the scheduler.
-        let task = tokio::spawn(run?.finish().in_current_span());
-        match task.await {
-            Ok(result) => result,
-            Err(panic) => Err(Error::bug(panic)),
-        }
+    async fn begin(&self, session: Result<Session>, requests: &[Request]) -> Result<Run> {
+        Run::begin(&self.context, session?, started_by(requests, &self.cron)).await
     }
 }
 
@@ -196,6 +186,7 @@ impl Runs {
             _ended: Some(sender),
             ..Request::default()
         });
+        // Nothing is sent. The scheduler drops the sender, so the result is always an error.
         let _ = ended.await;
     }
 
@@ -261,6 +252,26 @@ pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Res
     Ok(jobs)
 }
 
+/// Sends the id of a run, or the reason why it could not begin, to the operators who requested it.
+fn answer_operators(requests: &mut [Request], answer: &Result<i64>) {
+    for request in requests {
+        if let Some(operator) = request.begun.take() {
+            // The operator may have disconnected.
+            let _ = operator.send(answer.clone());
+        }
+    }
+}
+
+/// Finishes a run in a separate task, so that a panic in it does not end the scheduler.
+async fn finish_in_own_task(run: Run) -> Result<RunRecord> {
+    match tokio::spawn(run.finish().in_current_span()).await {
+        Ok(result) => result,
+        Err(panic) => Err(Error::bug(panic)),
+    }
+}
+
+/// Decides what has started a run.
+///
 /// A run counts as scheduled for ten minutes after each time of the schedule. So a restart does not
 /// miss that time, and the run that closes a day can freeze it while its pages are in memory.
 fn started_by(requests: &[Request], cron: &Cron) -> StartedBy {

@@ -35,10 +35,11 @@ pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) 
 /// Sets up the database if it needs that. An attempt can fail after it has created the schema
 /// `inboxd`, so `needs_init` stays set for the next one.
 async fn attempt(context: &Context, needs_init: &mut bool) -> Result<()> {
-    let Some(is_set_up) = context.stop.run_until_cancelled(is_set_up(context)).await else {
+    let Some(checked) = context.stop.run_until_cancelled(is_set_up(context)).await else {
         return Ok(());
     };
-    if !is_set_up? {
+    let is_set_up = checked?;
+    if !is_set_up {
         *needs_init = true;
     }
 

@@ -129,7 +129,7 @@ impl Webhook {
         tokio::spawn(post_and_note(log, message, verdict).in_current_span());
     }
 
-    /// Keeps this process the one that posts, if it is, when its health check changes the session.
+    /// Moves the webhook's lock to the health check's new session, if this process has the lock.
     pub(super) async fn change_session(&self, old: &mut Session, new: &mut Session) -> Result<()> {
         advisory_locks::hand_over_webhook_lock(old, new, self.receiver_id).await
     }
@@ -188,6 +188,7 @@ fn text(database: &Database, snapshot: &Snapshot) -> String {
     lines.join("\n")
 }
 
+/// Posts the message, and remembers its verdict if the post succeeds.
 async fn post_and_note(mut log: OwnedMutexGuard<PostLog>, message: Value, verdict: String) {
     match log.receiver.post_with_retries(&message).await {
         Ok(()) => {

@@ -88,7 +88,7 @@ impl Parent {
         self.guard_relations().filter(|relation| {
             relation.is_marked()
                 && relation.owner == self.owner.name
-                && relation.limits.is_none()
+                && !relation.is_sequence()
                 && !relation.is_partitioned
         })
     }
@@ -113,7 +113,8 @@ impl Parent {
     }
 
     pub(crate) fn guard_state(&self) -> Option<GuardState> {
-        marker::decode(self.guard_function()?.comment.as_ref()?)
+        let comment = self.guard_function()?.comment.as_ref()?;
+        marker::decode(comment)
     }
 
     pub(crate) fn is_distributed(&self) -> bool {
@@ -125,7 +126,8 @@ impl Parent {
         matches!(&self.range_column, Some(name) if name.0 == DAY_COLUMN)
     }
 
-    /// `None` unless the table is partitioned by range on `inbox_day` or on a UUID column.
+    /// How the table is partitioned. `None` unless it is by range on `inbox_day` or on a UUID
+    /// column.
     pub(crate) fn partition_by(&self) -> Option<PartitionBy> {
         let column = self.column(self.range_column.as_ref()?)?;
         if column.name.0 == DAY_COLUMN {
@@ -208,7 +210,7 @@ impl Parent {
     pub(crate) fn has_change_trigger(&self, day: &Relation) -> bool {
         self.objects.as_ref().is_some_and(|objects| {
             day.triggers
-                .contains(&Trigger::change_on_day(&objects.names))
+                .contains(&Trigger::of_day_changes(&objects.names))
         })
     }
 
@@ -281,8 +283,15 @@ impl Parent {
         match self.needed_identity() {
             ReplicaIdentity::Nothing => ReplicaIdentity::Nothing,
             ReplicaIdentity::Default if has_index => ReplicaIdentity::Default,
-            _ if has_index && self.has_unpublished_column() => ReplicaIdentity::Default,
-            _ => ReplicaIdentity::Full,
+            // `full` would make updates fail, so the index has to do.
+            ReplicaIdentity::Full | ReplicaIdentity::Index
+                if has_index && self.has_unpublished_column() =>
+            {
+                ReplicaIdentity::Default
+            }
+            ReplicaIdentity::Default | ReplicaIdentity::Full | ReplicaIdentity::Index => {
+                ReplicaIdentity::Full
+            }
         }
     }
 

@@ -48,7 +48,11 @@ pub(crate) struct Relation {
 }
 
 impl Relation {
-    /// `None` for a default partition, and for a relation that is no partition.
+    pub(crate) fn is_sequence(&self) -> bool {
+        self.limits.is_some()
+    }
+
+    /// The range of a partition. `None` for a default partition, and for any other relation.
     pub(crate) fn range(&self) -> Option<Range> {
         Range::parse(self.bound.as_ref()?)
     }

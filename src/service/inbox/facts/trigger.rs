@@ -50,14 +50,16 @@ impl Trigger {
         ]
     }
 
-    pub(crate) fn change_on_day(names: &ObjectNames) -> Self {
+    /// The trigger that records the truncation of a partition.
+    pub(crate) fn of_day_changes(names: &ObjectNames) -> Self {
         Self::new("inboxd_change", names.note_change(), BEFORE | TRUNCATE)
     }
 
-    pub(crate) fn change_on_filter(names: &ObjectNames) -> Self {
+    /// The trigger that records any change of a filter table.
+    pub(crate) fn of_filter_changes(names: &ObjectNames) -> Self {
         Self {
             kind: BEFORE | INSERT | UPDATE | DELETE | TRUNCATE,
-            ..Self::change_on_day(names)
+            ..Self::of_day_changes(names)
         }
     }
 
@@ -120,8 +122,8 @@ mod tests {
             (day, 19),
             (update, 16),
             (delete, 8),
-            (Trigger::change_on_day(&names), 34),
-            (Trigger::change_on_filter(&names), 62),
+            (Trigger::of_day_changes(&names), 34),
+            (Trigger::of_filter_changes(&names), 62),
         ] {
             assert_eq!(trigger.kind, tgtype, "{}", trigger.name);
         }

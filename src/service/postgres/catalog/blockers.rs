@@ -140,6 +140,7 @@ async fn lasting(
     Ok(blockers)
 }
 
+/// Returns the locks of other transactions that meet the SQL condition `matches`.
 async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
     let query = sql!(
         "select array(select to_json(lock) from ({locks}) as lock where {matches})",

@@ -72,6 +72,7 @@ pub(crate) async fn recent_wraparound(session: &mut Session) -> Option<Wraparoun
     rows.pop()
 }
 
+/// Whether the role may create objects in the schema.
 pub(crate) async fn may_create_in(
     session: &mut Session,
     role: &Identifier,
@@ -85,6 +86,7 @@ pub(crate) async fn may_create_in(
     session.fetch_value(&Role::Login, query).await
 }
 
+/// Fails if one of these consumer roles does not exist.
 pub(crate) async fn require_roles(session: &mut Session, roles: &[Identifier]) -> Result<()> {
     let names: Vec<&String> = roles.iter().map(|role| &role.0).collect();
     let query = sql!(

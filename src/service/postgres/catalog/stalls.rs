@@ -35,6 +35,7 @@ impl Writer {
     pub(crate) const PREPARED: i32 = 0;
 }
 
+/// Returns the open transactions that write to the tables with these oids.
 pub(crate) async fn writers(session: &mut Session, inboxes: &[u32]) -> Result<Vec<Writer>> {
     let tables = [("tables", Sql::array(inboxes.to_vec()))];
     session

@@ -33,6 +33,7 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
+    /// A number that differs whenever the table was written to or vacuumed.
     fn changes(&self) -> i64 {
         self.inserted + self.deleted + self.dead + self.vacuums
     }
@@ -62,6 +63,7 @@ pub(crate) async fn update(
     }
     rows.extend(request.send(session).await?);
 
+    // A table that was not measured keeps its last known size.
     for row in &mut rows {
         if row.bytes.is_none() {
             row.bytes = known.get(&row.oid).and_then(|last| last.bytes);
@@ -101,21 +103,26 @@ impl Request {
             if day.range.contains(inbox.insert_time(now)) {
                 self.add_with_size(day.oid);
             } else {
-                self.add(day.oid, known.get(&day.oid));
+                self.add_if_changed(day.oid, known.get(&day.oid));
             }
         }
         for filter in inbox.parent.filters() {
-            self.add(filter.oid, None);
+            self.add(filter.oid);
         }
     }
 
-    fn add(&mut self, table: u32, last: Option<&Statistics>) {
+    fn add(&mut self, table: u32) {
+        self.tables.push(table);
+        self.changes.push(None);
+    }
+
+    fn add_if_changed(&mut self, table: u32, last: Option<&Statistics>) {
         self.tables.push(table);
         self.changes.push(last.map(Statistics::changes));
     }
 
     fn add_with_size(&mut self, table: u32) {
-        self.add(table, None);
+        self.add(table);
         self.sizes.push(table);
     }
 

@@ -90,6 +90,7 @@ async fn read(
         sequences = sql!(sql_file!("catalog/sequences")),
         all = extent == Extent::All,
     );
+    // The queries read this as the setting `inboxd.only_names`.
     let only_names = match extent {
         Extent::All => "off",
         Extent::OnlyNames => "on",
@@ -112,6 +113,7 @@ fn take<T>(rows: &mut Vec<(u32, T)>, table: u32) -> Vec<T> {
         .collect()
 }
 
+/// Formats names as the catalog queries expect them: `[["public", "inbox"]]`.
 fn to_json(names: &[QualifiedName]) -> String {
     let pairs = names.iter().map(|name| json!([name.schema, name.name]));
     Value::Array(pairs.collect()).to_string()

@@ -70,7 +70,7 @@ impl Deadline<'_> {
         tokio::select! {
             biased;
             response = response => return Ok(response),
-            _ = timeout(statement_timeout + GRACE, self.silence()) => {}
+            _ = timeout(statement_timeout + GRACE, self.wait_until_lost()) => {}
         }
 
         let seconds = start.elapsed().as_secs();
@@ -81,7 +81,7 @@ impl Deadline<'_> {
     }
 
     /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
-    async fn silence(&self) {
+    async fn wait_until_lost(&self) {
         let is_working = sql!(
             "case when {yields} and exists (
                select from pg_locks as waiting

@@ -16,6 +16,7 @@ const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKEND: &str = "set local statement_timeout = 0; set local search_path = pg_catalog;
     select pg_backend_pid(), source = 'client' from pg_settings where name = 'TimeZone'";
 
+/// Fails unless this connection has a backend to itself for the whole session.
 pub(crate) async fn require_own_backend(
     connection: &mut PgConnection,
     options: &PgConnectOptions,

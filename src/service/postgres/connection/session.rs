@@ -101,7 +101,8 @@ impl Session {
         Ok(())
     }
 
-    /// Outside a transaction, settings last for the session. They are reset even after an error.
+    /// Executes a statement outside a transaction. Its settings would last for the session, so they
+    /// are reset afterwards, even after an error.
     async fn execute_standalone(&mut self, script: &Script, statement: &Sql) -> Result<()> {
         let settings = script.settings(Scope::Session);
         let usual_settings = Script::new(Role::Login, Vec::new()).settings(Scope::Session);

@@ -53,7 +53,8 @@ impl Turns {
     }
 
     pub(super) async fn wait(self, length: TurnLength) -> Result<Turn> {
-        // In the opposite order, those who wait for a long turn would block all short ones.
+        // Take the long permit first. Otherwise the sessions that wait for one could hold all
+        // ordinary permits, and block the short turns.
         let long_permit = match length {
             TurnLength::Short => None,
             TurnLength::Long => Some(acquire(&self.long).await?),

@@ -109,6 +109,8 @@ impl ConnectionString {
 }
 
 impl Host {
+    /// The host's name. Without one, Debian's socket directory if it has the socket, or else
+    /// `/tmp`.
     fn name_or_default_socket(&self) -> &str {
         const USUAL: &str = "/var/run/postgresql";
         match self.name.as_str() {
@@ -119,6 +121,7 @@ impl Host {
     }
 }
 
+/// Pairs the comma-separated host names with their ports. A single port applies to all hosts.
 fn hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, String> {
     let names: Vec<&str> = names.unwrap_or_default().split(',').collect();
     let ports: Vec<u16> = ports
@@ -152,6 +155,7 @@ fn port(text: &str) -> Result<u16, &'static str> {
 fn connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
     match seconds.map(str::parse) {
         None => Ok(DEFAULT_CONNECT_TIMEOUT),
+        // In libpq, 0 means no limit. inboxd never waits without one.
         Some(Ok(0)) => Ok(MAX_CONNECT_TIMEOUT),
         Some(Ok(seconds)) => Ok(Duration::from_secs(seconds).min(MAX_CONNECT_TIMEOUT)),
         Some(Err(_)) => Err("connect_timeout must be a number of seconds".into()),

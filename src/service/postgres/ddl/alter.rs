@@ -31,9 +31,12 @@ fn storage_parameter(text: &str) -> Option<Sql> {
     Some(sql!("{name} = {value}", name, value))
 }
 
-pub(crate) fn row_security(table: &QualifiedName, is_enabled: bool) -> Sql {
-    let verb = Sql::fixed(if is_enabled { "enable" } else { "disable" });
-    sql!("alter table {table} {verb} row level security", table, verb)
+pub(crate) fn enable_row_security(table: &QualifiedName) -> Sql {
+    sql!("alter table {table} enable row level security", table)
+}
+
+pub(crate) fn disable_row_security(table: &QualifiedName) -> Sql {
+    sql!("alter table {table} disable row level security", table)
 }
 
 /// Sets a replica identity. `using index` becomes `default`, because the index is another table's.

@@ -39,6 +39,7 @@ pub(crate) fn replace_policy(table: &Parent, stored: &StoredPolicy) -> Sql {
     replace_comment(&table.name, table.range_column.as_ref(), old, &new)
 }
 
+/// Removes the policy from the column comment, and keeps the user's own lines.
 pub(crate) fn remove_policy(table: &Parent) -> Sql {
     let old = table.policy_comment.as_deref();
     let new = marker::users_lines(old).join("\n");
@@ -54,6 +55,8 @@ pub(crate) fn replace_marker(partition: &Partition, new: &PartitionMarker) -> Sq
     )
 }
 
+/// Replaces the comment on a column, or on the table if `column` is `None`. The statement fails if
+/// the comment is no longer `old`.
 fn replace_comment(
     table: &QualifiedName,
     column: Option<&Identifier>,

@@ -50,7 +50,9 @@ fn create_parent(inbox: &Inbox, last_line: Sql) -> Sql {
 /// An example insert for users. Its id is a UUIDv7 from today, which every kind of inbox accepts.
 pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
     let milliseconds = today.start().timestamp_millis().unsigned_abs();
-    let id: Uuid = uuid::Builder::from_unix_timestamp_millis(milliseconds, &[7; 10]).into_uuid();
+    // Any bytes will do. Fixed ones give the same example all day.
+    let random_bytes = [7; 10];
+    let id = uuid::Builder::from_unix_timestamp_millis(milliseconds, &random_bytes).into_uuid();
     let table = if *inbox == QualifiedName::default_inbox() {
         inbox.short()
     } else {
@@ -59,7 +61,7 @@ pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
     format!("{};", insert(&table, id, "orders"))
 }
 
-/// The caller must already have quoted `table` as SQL requires.
+/// Returns the insert of one message. The caller must already have quoted `table` as SQL requires.
 pub(crate) fn insert(table: &str, id: Uuid, topic: &str) -> Sql {
     sql!(
         "insert into {table} (message_id, topic) values ({id}, {topic}) on conflict do nothing",

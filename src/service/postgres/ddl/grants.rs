@@ -56,10 +56,16 @@ pub(crate) fn revoke_all_on_new_control_tables() -> Sql {
     })
 }
 
-/// Otherwise another role could use our `security definer` function in a trigger on its own table.
-pub(crate) fn revoke_all_on_function(function: &QualifiedName, arguments: &str) -> Sql {
+/// Lets only the owner execute a function without arguments. Otherwise another role could use our
+/// `security definer` function in a trigger on its own table.
+pub(crate) fn revoke_all_on_function(function: &QualifiedName) -> Sql {
+    revoke_all_on_signature(format!("{}()", function.quoted()))
+}
+
+/// Like [`revoke_all_on_function`], for a function with arguments, such as `name(regclass)`.
+pub(crate) fn revoke_all_on_signature(signature: String) -> Sql {
     revoke_all(Objects {
-        function: Some(format!("{}({arguments})", function.quoted())),
+        function: Some(signature),
         ..Objects::default()
     })
 }

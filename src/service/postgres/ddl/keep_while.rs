@@ -35,11 +35,11 @@ pub(crate) fn compile(inbox: &Inbox, condition: Option<&str>) -> Vec<Sql> {
     vec![
         validate(inbox.name(), condition),
         sql!(sql_file!("partitions/keep_while"), function, condition),
-        grants::revoke_all_on_function(&function, "regclass"),
+        grants::revoke_all_on_signature(format!("{}(regclass)", function.quoted())),
     ]
 }
 
-/// Whether the settings have a condition whose function is missing, or has another condition.
+/// Whether the settings have a condition that the `keep_while` function does not contain yet.
 pub(crate) async fn needs_compiling(
     session: &mut Session,
     inbox: &Inbox,
@@ -69,7 +69,8 @@ pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
     }
 }
 
-/// The function is named after the inbox's id, so that renaming the inbox does not lose it.
+/// Returns the name of the `keep_while` function. It contains the inbox's id, so that renaming the
+/// inbox does not lose the function.
 pub(crate) fn function(names: &ObjectNames, stored: &StoredPolicy) -> QualifiedName {
     names
         .prefix
@@ -94,6 +95,7 @@ pub(crate) async fn keeps(
     }
 }
 
+/// Returns a statement that fails if a row of the day matches the condition.
 fn call(inbox: &Inbox, day: &QualifiedName) -> Sql {
     let function = function(&inbox.object_names(), &inbox.stored);
     sql!(

@@ -11,6 +11,7 @@ use crate::service::{
     postgres::{Sql, ToSql, key_sql, sql, sql_file},
 };
 
+/// The definition of the column `inbox_day`, padded to line up in a `create table`.
 pub(crate) fn day_column(inbox: &Inbox) -> Sql {
     sql!(
         "inbox_day    date not null default {function}()",
@@ -59,14 +60,14 @@ pub(crate) fn create(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     }
 
     if parent.has_row_security {
-        statements.push(alter::row_security(partition, true));
+        statements.push(alter::enable_row_security(partition));
     }
     statements.extend(grants::restrict(parent, vec![partition]));
     statements
 }
 
-/// Creates the table of a partition, and marks it as ours. If it replaces a lost day, the marker
-/// says so.
+/// Creates the table of a partition, and marks it as ours. If it replaces a lost day, it is also
+/// marked as damaged.
 fn create_table(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     let partition = &target.partition;
     let replaces_lost_day = inbox
@@ -143,6 +144,7 @@ pub(crate) fn attach_partition(target: &Target, inbox: &Inbox) -> Sql {
     )
 }
 
+/// Formats a bound as a value of the column by which the inbox is partitioned.
 fn literal(bound: Bound, partition_by: PartitionBy) -> Sql {
     match (bound, partition_by) {
         (Bound::Min, _) => sql!("minvalue"),

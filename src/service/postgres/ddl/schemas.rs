@@ -76,9 +76,9 @@ pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<O
 
 /// Chooses the schema for the partitions of a new inbox, and fails if its names are taken there.
 ///
-/// Unless a setting names a schema, it is `inboxd_partitions`. If that has the same names already
-/// or is closed to the owner, the inbox `sales.inbox` gets `inboxd_partitions_sales`. `planned` has
-/// the prefixes of other inboxes that do not exist yet.
+/// Unless a setting names a schema, it is `inboxd_partitions`. If that schema is not usable, the
+/// inbox `sales.inbox` gets `inboxd_partitions_sales`. `planned` has the prefixes of other inboxes
+/// that do not exist yet.
 pub(crate) async fn choose(
     session: &mut Session,
     inbox: &mut Inbox,
@@ -95,7 +95,8 @@ pub(crate) async fn choose(
     require_free_names(session, inbox).await
 }
 
-/// Whether the inbox's present schema for partitions is open to its owner, and has its names free.
+/// Whether the inbox can keep its partitions in the schema that its policy names. The owner must
+/// have access to that schema, and no other inbox may use the same object names there.
 async fn is_usable(
     session: &mut Session,
     inbox: &Inbox,
@@ -113,6 +114,7 @@ async fn is_usable(
 /// The schema for the partitions of the inboxes in `table_schema`. It ends in a hash if the name
 /// would be too long, or not a valid setting.
 fn own_schema(table_schema: &str) -> Identifier {
+    // A name has at most 63 bytes, and `inboxd_partitions_` takes 18.
     const MAX_SUFFIX_BYTES: usize = 45;
     let usual = Policy::default().partition_schema.0;
     if table_schema.len() > MAX_SUFFIX_BYTES || table_schema.contains(['=', '/']) {
@@ -153,11 +155,13 @@ async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> 
 
 /// If somebody has dropped all of inboxd's objects for an inbox, recreates their schema if needed.
 pub(crate) async fn restore(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    if inbox.parent.objects.is_none() {
-        require_free_names(session, inbox).await?;
-        if let Some(create) = create_for(session, inbox).await? {
-            session.execute(&create).await?;
-        }
+    if inbox.parent.objects.is_some() {
+        return Ok(());
+    }
+
+    require_free_names(session, inbox).await?;
+    if let Some(create) = create_for(session, inbox).await? {
+        session.execute(&create).await?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use crate::service::{
     postgres::{Sql, sql, sql_file},
 };
 
+/// Creates the function that the change triggers call, if the inbox can have triggers.
 pub(crate) fn create_change_function(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();
@@ -15,10 +16,11 @@ pub(crate) fn create_change_function(inbox: &Inbox) -> Vec<Sql> {
     let function = inbox.object_names().note_change();
     vec![
         sql!(NOTE_CHANGE, function),
-        grants::revoke_all_on_function(&function, ""),
+        grants::revoke_all_on_function(&function),
     ]
 }
 
+/// Creates the change trigger of a partition. `None` if the inbox cannot have triggers.
 pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
     if !inbox.parent.takes_triggers() {
         return None;
@@ -34,7 +36,8 @@ pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
     sql!("drop trigger if exists inboxd_change on {day}", day)
 }
 
-/// The trigger is `enable always`, because cleanup scripts often set `session_replication_role`.
+/// Creates the change trigger for these events. It is `enable always`, because cleanup scripts
+/// often set `session_replication_role`.
 fn trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> Sql {
     sql!(
         "create or replace trigger inboxd_change before {events} on {table}
@@ -55,7 +58,7 @@ pub(crate) fn create_ctid_check(inbox: &Inbox) -> Vec<Sql> {
     let function = inbox.object_names().check_ctid();
     vec![
         sql!(CHECK_CTID, function),
-        grants::revoke_all_on_function(&function, ""),
+        grants::revoke_all_on_function(&function),
         sql!(
             sql_file!("partitions/ctid_triggers"),
             inbox = inbox.name(),

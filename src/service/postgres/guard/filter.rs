@@ -59,7 +59,8 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     statements.extend(attach(&guard, filter.number));
 
     // Retention counts from this time. Use the later clock, so a slow one cannot shorten it.
-    let now = catalog::server_state(session).await?.now.max(clock::now());
+    let server = catalog::server_state(session).await?;
+    let now = server.now.max(clock::now());
     guard.state.use_filter(filter, now, oldest);
     statements.extend(guard.save());
     scan(session, &guard.parent, statements).await
@@ -81,9 +82,10 @@ pub(crate) async fn try_full_build(session: &mut Session, guard: &Guard) -> Resu
         return Ok(());
     }
 
+    let buckets = count_buckets(session, guard).await?;
     let filter = Filter {
         number: free_number(guard),
-        buckets: count_buckets(session, guard).await?,
+        buckets,
         until: guard.state.closed_before,
         ..Filter::default()
     };
@@ -98,11 +100,11 @@ pub(crate) async fn drop_old(
     guard: &Guard,
     table: &QualifiedName,
 ) -> Result<()> {
-    if !guard
+    let is_old = guard
         .parent
         .old_filters(&guard.state)
-        .any(|old| old.name == *table)
-    {
+        .any(|old| old.name == *table);
+    if !is_old {
         return Ok(());
     }
 
@@ -173,6 +175,7 @@ fn attach(guard: &Guard, number: u32) -> Vec<Sql> {
     statements
 }
 
+/// Whether the partitioned table that groups the filters exists, and is ours.
 fn has_filter_parent(inbox: &Parent) -> bool {
     inbox.guard_relations().any(|table| {
         table.is_partitioned && table.is_marked() && table.typed_columns().eq(FILTER_COLUMNS)
@@ -201,7 +204,7 @@ fn create_table(inbox: &Parent, name: &QualifiedName, options: Sql) -> Vec<Sql> 
         sql!("comment on table {name} is {comment}", name, comment),
     ];
     if inbox.has_row_security {
-        statements.push(alter::row_security(name, true));
+        statements.push(alter::enable_row_security(name));
     }
     statements.extend(grants::restrict(inbox, vec![name]));
     statements
@@ -233,6 +236,7 @@ async fn filter_to_copy(session: &mut Session, guard: &Guard) -> Result<Option<F
         return Ok(None);
     }
 
+    // Each message has a fingerprint of 4 bytes.
     let query = sql!(
         "select count(*) = {buckets} and sum(octet_length(fingerprints)) / 4 + ({new}) <= {room}
          from {filter}",

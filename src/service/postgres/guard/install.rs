@@ -47,8 +47,8 @@ pub(crate) fn create_objects(guard: &mut Guard) -> Vec<Sql> {
     let names = &guard.names;
     statements.extend([
         sql!(KEEP_KEY, function = names.keep_key()),
-        grants::revoke_all_on_function(&names.guard(), ""),
-        grants::revoke_all_on_function(&names.keep_key(), ""),
+        grants::revoke_all_on_function(&names.guard()),
+        grants::revoke_all_on_function(&names.keep_key()),
         sql!(
             "grant execute on function {function}() to public",
             function = names.day_function()

@@ -95,18 +95,15 @@ impl Guard {
         let state = &self.state;
         let new_key = key_sql::fields(&self.key, "new");
 
+        let hash = key_sql::hash(&self.key, &new_key, state.seed);
+        let lock = key_sql::lock(&self.key, &new_key, sql!("hash"));
+        let conflict_target = format!("({})", self.key.names().to_sql());
+        let has_keyless_day = self.parent.partitions.iter().any(|day| day.is_partitioned);
+
         let filter = state.filter.as_ref();
-        let filter_until = filter.map(|filter| filter.until);
-        // The fast path is only open while the filter covers all closed days.
-        let fast_day = filter_until.filter(|day| *day == state.closed_before);
-        let yesterday = filter_until
-            .map(|day| day.plus(-1))
-            .filter(|day| state.known_days.contains(day));
-        let last_accepted_day = if state.is_pinned {
-            Some(&state.closed_before)
-        } else {
-            state.known_days.last()
-        };
+        let last_bucket = filter.map_or(0, |filter| filter.buckets - 1);
+        let filter_until = filter.map_or(state.closed_before, |filter| filter.until);
+        let fast_day = state.fast_day();
 
         sql!(
             sql_file!("guard/guard"),
@@ -114,25 +111,25 @@ impl Guard {
             day_function = self.names.day_function(),
             inbox = self.parent.name,
             name = self.parent.name.quoted(),
-            hash = key_sql::hash(&self.key, &new_key, state.seed),
-            lock = key_sql::lock(&self.key, &new_key, sql!("hash")),
+            hash,
+            lock,
             bypassed = BYPASSED,
             report_bypass = report_bypass(&self.names),
             same_key = key_sql::matches(&self.key, &new_key),
-            conflict_target = format!("({})", self.key.names().to_sql()),
+            conflict_target,
             first_open = state.open.first_open,
             last_day = state.open.last_day,
             closed_before = state.closed_before,
             days = state.known_days,
             is_pinned = state.is_pinned,
-            last_accepted_day,
-            has_keyless_day = self.parent.partitions.iter().any(|day| day.is_partitioned),
+            last_accepted_day = state.last_accepted_day(),
+            has_keyless_day,
             latest = self.names.sequence().quoted(),
             sequence_locks = SEQUENCE_LOCKS,
             filter = filter::source(&self.names, filter),
-            last_bucket = filter.map_or(0, |filter| filter.buckets - 1),
-            filter_until = filter_until.unwrap_or(state.closed_before),
-            yesterday,
+            last_bucket,
+            filter_until,
+            yesterday = state.last_filtered_day(),
             fast_day,
             fast_day_number = fast_day.map(|day| day.number()),
         )

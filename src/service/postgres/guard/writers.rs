@@ -29,11 +29,20 @@ struct Transaction {
 /// Waits until no transaction that has written with an older guard is open.
 pub(crate) async fn wait_for_writers(session: &mut Session, guard: &mut Guard) -> Result<()> {
     let old = old_transactions(session, guard).await?;
-    wait_while(session, &guard.parent, &old, |one| one.is_writer).await?;
+    wait_while(session, &guard.parent, &old, |transaction| {
+        transaction.is_writer
+    })
+    .await?;
 
     // `prepare transaction` changes a transaction's id here, so also wait for prepared ones.
-    let prepared = transaction_ids(session, &guard.parent, |one| one.is_prepared).await?;
-    wait_while(session, &guard.parent, &prepared, |one| one.is_writer).await
+    let prepared = transaction_ids(session, &guard.parent, |transaction| {
+        transaction.is_prepared
+    })
+    .await?;
+    wait_while(session, &guard.parent, &prepared, |transaction| {
+        transaction.is_writer
+    })
+    .await
 }
 
 /// Waits until no transaction that may have seen an older guard is executing a statement.
@@ -42,7 +51,10 @@ pub(crate) async fn wait_for_active_sessions(
     guard: &mut Guard,
 ) -> Result<()> {
     let old = old_transactions(session, guard).await?;
-    wait_while(session, &guard.parent, &old, |one| one.is_active).await
+    wait_while(session, &guard.parent, &old, |transaction| {
+        transaction.is_active
+    })
+    .await
 }
 
 /// Returns the transactions that may use the old guard. They are listed once per guard change.

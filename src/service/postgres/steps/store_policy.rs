@@ -16,23 +16,21 @@ pub(super) fn kind(inbox: &Inbox) -> Kind {
     // The stored policy includes bookkeeping, such as removed days. A change to that gets no event.
     let is_same = |old: StoredPolicy| old.policy == *inbox.policy() && old.table == *inbox.name();
     let is_routine = inbox.parent.stored_policy().is_some_and(is_same);
+    let history = if is_routine {
+        History::Routine
+    } else {
+        History::Policy
+    };
+
     Kind {
         retries: 1,
         waits_for: WaitsFor::Users,
         reads_whole_days: false,
-        history: if is_routine {
-            History::Routine
-        } else {
-            History::Policy
-        },
+        history,
     }
 }
 
 pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    lock_limits::execute(
-        session,
-        &inbox.parent,
-        Part::Transaction(comments::store_policy(inbox)),
-    )
-    .await
+    let statements = comments::store_policy(inbox);
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
 }

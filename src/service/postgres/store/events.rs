@@ -88,7 +88,12 @@ impl Event {
         let level = match kind {
             EventKind::Exposure => Level::Error,
             EventKind::Repair => Level::Warning,
-            _ => Level::Info,
+            EventKind::ProblemBegan
+            | EventKind::ProblemEnded
+            | EventKind::Count
+            | EventKind::Run
+            | EventKind::Policy
+            | EventKind::Command => Level::Info,
         };
         Self {
             kind,
@@ -100,6 +105,7 @@ impl Event {
         }
     }
 
+    /// Attributes the event to the author of a change, with the reason if there is one.
     pub(crate) fn by(mut self, audit: &Audit) -> Self {
         self.actor.clone_from(&audit.actor);
         if !audit.reason.is_empty() {

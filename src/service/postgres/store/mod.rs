@@ -103,6 +103,11 @@ impl<'a> Store<'a> {
         self.read(events::select(inbox, before, limit)).await
     }
 
+    /// Returns the latest events of all inboxes, newest first.
+    pub(crate) async fn latest_events(&mut self, limit: u32) -> Result<Vec<Event>> {
+        self.read(events::select(None, None, limit)).await
+    }
+
     /// Returns the policies of the inboxes that runs have seen.
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>> {
         let rows: Vec<inboxes::Row> = self.read(inboxes::select()).await?;
@@ -207,7 +212,9 @@ impl<'a> Store<'a> {
         let start = Instant::now();
         match self.session.execute(&script).await {
             Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
-            _ => Ok(start.elapsed() < limit),
+            // Only the time counts: a commit that timed out reports success, and a quick error is
+            // no evidence that commits are stuck.
+            Ok(()) | Err(_) => Ok(start.elapsed() < limit),
         }
     }
 

@@ -57,7 +57,8 @@ impl OpenProblem {
     }
 }
 
-/// The key contains the inbox's id and not its name, so that renaming the inbox keeps the row.
+/// Returns the key of an inbox's exposure. It contains the id and not the name, so that renaming
+/// the inbox keeps the row.
 pub(crate) fn exposure_key(inbox: &Inbox) -> String {
     format!("{EXPOSURE}{}", inbox.stored.id)
 }
@@ -66,6 +67,7 @@ pub(super) fn select() -> Sql {
     sql!("select key, inbox, title, since from inboxd.problems order by since, title")
 }
 
+/// Opens these problems, and inserts the event unless all of them were open already.
 pub(crate) fn begin(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     let insert = sql!(
         "insert into inboxd.problems (key, inbox, title, since)
@@ -76,6 +78,7 @@ pub(crate) fn begin(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     with_event(insert, event)
 }
 
+/// Closes these problems, and inserts the event if any of them was open.
 pub(crate) fn end(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     let keys: Vec<&String> = problems.iter().map(|problem| &problem.key).collect();
     let delete = sql!("delete from inboxd.problems where key in ({keys})", keys);

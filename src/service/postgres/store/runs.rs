@@ -102,16 +102,20 @@ pub(super) fn finish(id: i64, steps: &[StepRecord], error: Option<&Error>) -> Sq
 }
 
 pub(super) fn select_by_id(id: i64) -> Sql {
-    select(sql!("id = {id}", id), 1)
+    select_newest(sql!("id = {id}", id))
 }
 
 pub(super) fn select_last_finished() -> Sql {
-    select(sql!("finished_at is not null"), 1)
+    select_newest(sql!("finished_at is not null"))
 }
 
 pub(super) fn select_with_work(limit: u32) -> Sql {
     let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
     select(had_work, limit)
+}
+
+fn select_newest(condition: Sql) -> Sql {
+    select(condition, 1)
 }
 
 fn select(condition: Sql, limit: u32) -> Sql {

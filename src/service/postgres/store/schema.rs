@@ -150,6 +150,8 @@ fn grant(role: &Identifier, access: Access) -> Sql {
         Some(name) => sql!("inboxd.{name}", name = Sql::fixed(name)),
         None => sql!("all tables in schema inboxd"),
     };
+    // A role that has the last privilege of the list was already granted all of them.
+    let last_privilege = privileges.rsplit(' ').next();
     sql!(
         sql_file!("privileges/share_control_schema"),
         role,
@@ -157,6 +159,6 @@ fn grant(role: &Identifier, access: Access) -> Sql {
         privileges = Sql::fixed(privileges),
         only_table,
         tables,
-        last_privilege = privileges.rsplit(' ').next(),
+        last_privilege,
     )
 }

@@ -129,7 +129,8 @@ fn find_token<'a>(tokens: &'a [Token], secret: &SecretString) -> Option<&'a Toke
         .max_by_key(|token| token.may_change)
 }
 
-/// Compares in constant time. A token whose file is missing or empty matches nothing.
+/// Whether the token has this secret, compared in constant time. A token whose file is missing or
+/// empty matches nothing.
 fn has_secret(token: &Token, given: &SecretString) -> bool {
     let Ok(expected) = token.secret() else {
         return false;
@@ -150,7 +151,8 @@ fn is_forwarded(headers: &HeaderMap) -> bool {
         .any(|name| name.contains("forwarded") || name.ends_with("-ip") || name == "via")
 }
 
-/// Protects against CSRF: a browser also adds the saved password to requests from other sites.
+/// Whether the request does not come from another web site. This protects against CSRF: a browser
+/// also adds the saved password to requests from other sites.
 fn is_same_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = header_text(headers, "sec-fetch-site") {
         return site == "same-origin";
@@ -166,8 +168,8 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     authority == header_text(headers, "host")
 }
 
-/// Protects against DNS rebinding. A web site can point its own name at this host, but it cannot
-/// change what the browser sends as `Host`.
+/// Whether the `Host` header names this machine. This protects against DNS rebinding: a web site
+/// can point its own name at this host, but the browser still sends that name.
 fn names_localhost(headers: &HeaderMap) -> bool {
     let uri = header_text(headers, "host").and_then(|text| text.parse::<Uri>().ok());
     let Some(host) = uri.as_ref().and_then(Uri::host) else {

@@ -62,7 +62,7 @@ pub(super) async fn find_message(
     database: Authorized,
     Query(query): Query<MessageQuery>,
 ) -> ApiResult<Json<Items<Message>>> {
-    let context = database.command_context(query.inbox()?, "");
+    let context = database.context_for(query.inbox()?);
     let key = query.key();
     let items = database.request(message::find(&context, &key)).await?;
     Ok(Json(Items { items }))

@@ -38,6 +38,7 @@ pub(super) async fn health(
     for (name, snapshot) in snapshots(&databases).await? {
         status = status.max(snapshot.status);
         for problem in &snapshot.problems {
+            // The database of `DATABASE_URL` has no name.
             if name.is_empty() {
                 titles.push(problem.title.clone());
             } else {

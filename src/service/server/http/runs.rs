@@ -72,9 +72,8 @@ pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord
 pub(super) async fn start_run(database: Authorized) -> ApiResult<RunStarted> {
     let id = database.runs.request().await?;
     let description = format!("start run {id}");
-    let context = database.command_context(None, "");
     database
-        .request(history::record(&context, description))
+        .request(history::record(&database.context, description))
         .await?;
     Ok(RunStarted::new(&database, id))
 }
@@ -184,7 +183,7 @@ pub(super) async fn events(
     database: Authorized,
     Query(EventQuery { inbox, before }): Query<EventQuery>,
 ) -> ApiResult<Json<Events>> {
-    let context = database.command_context(inbox, "");
+    let context = database.context_for(inbox);
     let items = database
         .request(history::events(&context, before, EVENTS_PER_PAGE.into()))
         .await?;
@@ -192,7 +191,7 @@ pub(super) async fn events(
     let is_full_page = items.len() == usize::from(EVENTS_PER_PAGE);
     let next_cursor = match items.last() {
         Some(oldest) if is_full_page => Some(oldest.id),
-        _ => None,
+        Some(_) | None => None,
     };
     Ok(Json(Events { items, next_cursor }))
 }

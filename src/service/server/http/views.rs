@@ -132,6 +132,7 @@ async fn run_page(
     Ok(RunPage { frame, run })
 }
 
+/// Collects the data that all pages share.
 async fn frame(database: &ManagedDatabase) -> ApiResult<Frame> {
     Ok(Frame {
         snapshot: database.snapshot().await?,

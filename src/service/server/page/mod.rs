@@ -218,6 +218,7 @@ impl InboxPage<'_> {
     fn policy(&self) -> Vec<(String, String)> {
         let mut settings = match serde_json::json!(self.inbox.policy) {
             Value::Object(settings) => settings,
+            // A policy is a struct, so it always becomes an object.
             _ => Map::new(),
         };
         settings.insert("retention".into(), self.inbox.retention().into());

@@ -15,6 +15,7 @@ const CHART_BASELINE: f64 = 20.0;
 
 /// Returns the SVG points of a chart of messages per minute, the oldest at the left.
 pub(super) fn polyline(minutes: &[u64]) -> String {
+    // Both are divisors, so neither may be 0.
     let highest = minutes.iter().max().copied().unwrap_or_default().max(1);
     let segments = minutes.len().saturating_sub(1).max(1);
 

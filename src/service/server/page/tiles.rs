@@ -59,6 +59,7 @@ fn runway(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
         return Tile {
             value: DASH.into(),
             label: "partitions ready".into(),
+            // The runway has no measure of its own, so it takes the reason of the size.
             unknown: why_unknown(inboxes, Measure::Bytes),
             ..Tile::default()
         };

@@ -82,7 +82,8 @@ pub(super) fn read(
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Parameters, String> {
     let written = parse_url(url.trim()).ok_or(SYNTAX)?;
-    if may_reveal_password(url, &written) || written.iter().any(|(_, value)| value.contains('\0')) {
+    let has_nul = written.iter().any(|(_, value)| value.contains('\0'));
+    if has_nul || may_reveal_password(url, &written) {
         return Err(SYNTAX.into());
     }
 
@@ -149,6 +150,7 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
     ];
     for parameter in query.split_terminator('&') {
         match parameter.split_once('=')? {
+            // libpq accepts this spelling from JDBC.
             ("ssl", "true") => pairs.push(("sslmode", "require")),
             pair => pairs.push(pair),
         }
@@ -178,6 +180,7 @@ fn split_port(host: &str) -> (&str, &str) {
     (name.trim_matches(['[', ']']), port)
 }
 
+/// Percent-decodes a value. `None` if it is not UTF-8, or has an `@` that does not belong there.
 fn decode(key: &str, value: &str) -> Option<String> {
     if value.contains('@') && !MAY_CONTAIN_AT.contains(&key) {
         return None;
@@ -195,6 +198,7 @@ fn check_support(key: &str, value: &str) -> Result<(), String> {
         return Err(format!("this {key} is not supported: use {values}"));
     }
 
+    // Any other key may be a part of a password, so the error must not quote it.
     let is_word = key
         .chars()
         .all(|c| c.is_ascii_alphabetic() || c == '_' || c == '-');

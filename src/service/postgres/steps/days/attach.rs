@@ -21,15 +21,17 @@ pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
         .partitions
         .iter()
         .any(|day| day.name == target.partition && day.is_removing());
+    let history = if is_routine {
+        History::Routine
+    } else {
+        History::Repair
+    };
+
     Kind {
         retries: 4,
         waits_for: WaitsFor::Users,
         reads_whole_days: false,
-        history: if is_routine {
-            History::Routine
-        } else {
-            History::Repair
-        },
+        history,
     }
 }
 
@@ -46,9 +48,8 @@ pub(super) async fn execute_and_attach(
     mut statements: Vec<Sql>,
 ) -> Result<()> {
     // The filter may lack this partition's messages, so the guard must stop trusting it first.
-    if inbox
-        .filter()
-        .is_some_and(|filter| filter.covers(day.range))
+    if let Some(filter) = inbox.filter()
+        && filter.covers(day.range)
     {
         reset_guard::apply(session, inbox, None).await?;
     }

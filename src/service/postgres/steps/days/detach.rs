@@ -62,9 +62,14 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     lock_limits::execute(session, parent, part).await
 }
 
-/// `finalize` locks the partition, and then waits for all older snapshots. Inserts that still see
-/// the partition would queue behind that lock, so the timeout is 80 ms if any such may exist.
+/// Finishes an interrupted detach.
+///
+/// The statement locks the partition, and then waits for all older snapshots. Inserts that still
+/// see the partition would queue behind that lock. If there can be such inserts, the timeout is 80
+/// ms.
 pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    // Without a filter, every insert searches all partitions and could be blocked.
+    let visits_all = inbox.guard.is_some() && inbox.filter().is_none();
     let limit_wait = sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
          from pg_inherits, pg_stat_activity
@@ -73,8 +78,7 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
            and (age(backend_xmin) >= age(pg_inherits.xmin) or {visits_all})",
         timeout = SHORT_LOCK_TIMEOUT,
         partition = day.partition.quoted(),
-        // Without a filter, every insert searches all partitions and could be blocked.
-        visits_all = inbox.guard.is_some() && inbox.filter().is_none(),
+        visits_all,
     );
 
     let mut statements = lock_limits::lock_if_unused(&day.partition);

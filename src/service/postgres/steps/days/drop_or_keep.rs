@@ -54,7 +54,9 @@ async fn check_and_execute(
     let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await;
 
     // A row began to match `keep_while` during the detach. Reattach, so that workers can find it.
-    if matches!(&result, Err(error) if error.kind == ErrorKind::UnfinishedWork) {
+    if let Err(error) = &result
+        && error.kind == ErrorKind::UnfinishedWork
+    {
         attach::apply(session, inbox, day).await?;
     }
     result

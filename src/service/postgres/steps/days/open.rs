@@ -4,9 +4,11 @@
 //! happen after several attaches in a row. So the step waits for the sessions that use the inbox,
 //! and then invalidates their caches. It takes no lock that blocks an insert.
 
+use std::collections::BTreeSet;
+
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::OpenDays,
+    inbox::{Day, OpenDays},
     inspect::Inbox,
     postgres::{
         History, Kind, Session, WaitsFor, catalog,
@@ -44,6 +46,16 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDay
     statements.push(guard.raise_latest_day());
     session.execute_as(&guard.parent.owner, statements).await?;
 
+    require_partitions(days, planned, &attached, today)
+}
+
+/// Fails if the open `days` end before the planned ones, or if new rows have no partition.
+fn require_partitions(
+    days: OpenDays,
+    planned: OpenDays,
+    attached: &BTreeSet<Day>,
+    today: Day,
+) -> Result<()> {
     if days.last_day < planned.last_day {
         let message = format!("there is no partition after {}", days.last_day);
         return Err(Error::new(ErrorKind::Refused, message));

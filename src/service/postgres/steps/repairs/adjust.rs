@@ -31,8 +31,10 @@ pub(crate) async fn apply(
         if adjustment.table != *table {
             continue;
         }
-        if let Some(is_enabled) = adjustment.row_security {
-            statements.push(alter::row_security(table, is_enabled));
+        match adjustment.row_security {
+            Some(true) => statements.push(alter::enable_row_security(table)),
+            Some(false) => statements.push(alter::disable_row_security(table)),
+            None => {}
         }
         if let Some(identity) = adjustment.replica_identity {
             statements.push(alter::replica_identity(table, identity));

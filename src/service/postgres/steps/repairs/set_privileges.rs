@@ -33,7 +33,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
         }
     }
     for function in inspect::functions_with_wrong_privileges(parent) {
-        statements.push(grants::revoke_all_on_function(&function.name, ""));
+        statements.push(grants::revoke_all_on_function(&function.name));
     }
     let names = relations.iter().map(|relation| &relation.name).collect();
     statements.extend(grants::restrict(parent, names));

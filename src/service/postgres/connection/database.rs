@@ -72,6 +72,7 @@ impl Database {
         self.connect_in(turn).await
     }
 
+    /// Waits for a turn on the server, and keeps the heartbeat going meanwhile.
     pub(crate) async fn wait_for_turn(&self, length: TurnLength) -> Result<Turn> {
         let mut turn = pin!(self.turns().wait(length));
         loop {
@@ -133,7 +134,8 @@ impl Database {
     }
 
     async fn open_in_time(&self, url: &ConnectionString, host: &Host) -> Result<Session> {
-        let open = (|| self.open(url, host))
+        let attempt = || self.open(url, host);
+        let open = attempt
             .retry(OPEN_RETRIES)
             .when(|error| error.kind == ErrorKind::Busy);
         let limit = url.connect_timeout;
@@ -160,7 +162,7 @@ impl Database {
     }
 }
 
-/// Makes one error of those of all hosts. It keeps their kind, if they all have the same.
+/// Combines the errors of all hosts into one. It keeps their kind if they agree on it.
 fn combine(mut errors: Vec<Error>) -> Error {
     if errors.len() == 1 {
         return errors.remove(0);
@@ -168,7 +170,7 @@ fn combine(mut errors: Vec<Error>) -> Error {
     let reasons: Vec<String> = errors.iter().map(Error::to_string).collect();
     let kind = match errors.split_first() {
         Some((first, others)) if others.iter().all(|other| other.kind == first.kind) => first.kind,
-        _ => ErrorKind::Unreachable,
+        Some(_) | None => ErrorKind::Unreachable,
     };
     Error::new(kind, reasons.join("; "))
 }
