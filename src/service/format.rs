@@ -76,6 +76,16 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
+/// Formats a duration as the value of a flag, rounded up to whole hours: `7d` or `36h`.
+pub(crate) fn duration_argument(duration: Duration) -> String {
+    let hours = duration.as_secs().div_ceil(3_600);
+    if hours.is_multiple_of(24) {
+        format!("{}d", hours / 24)
+    } else {
+        format!("{hours}h")
+    }
+}
+
 /// Lists the first three items and counts the rest: `a, b, c and 2 more`.
 pub(crate) fn list(items: &[impl Display]) -> String {
     const SHOWN: usize = 3;

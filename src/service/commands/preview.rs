@@ -44,15 +44,14 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
 
 /// Applies the settings to the observed inboxes, in memory only.
 fn pretend_settings(observation: &mut Observation, scope: &Scope) {
-    let conditions = observation.conditions();
     for inbox in &mut observation.inboxes {
         let settings = scope.settings_for(inbox.name());
         if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
             tracing::warn!("a setting is ignored: {error}");
         }
-        *inbox = change_policy::preview(inbox, &settings, conditions.now);
-        inbox.stored.removed_until = plan::removed_until(inbox, conditions);
+        *inbox = change_policy::preview(inbox, &settings, observation.now);
     }
+    observation.advance_removed_until();
 }
 
 /// The expired days that `keep_while` keeps at present.

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::{Variables, input};
 use crate::service::inbox::{QualifiedName, Settings};
 
-/// Each setting is also an environment variable, such as `INBOXD_RETENTION`.
+/// Each setting is also an environment variable: `retention` is `INBOXD_RETENTION`.
 const KEYS: [&str; 9] = [
     "table",
     "retention",

@@ -19,7 +19,7 @@ use super::{
 use crate::clock;
 use crate::service::{
     error::{Error, Result},
-    inbox::QualifiedName,
+    inbox::{QualifiedName, Scope},
     inspect::Parent,
     postgres::{
         OpenProblem, RunRecord, Session, Store,
@@ -137,38 +137,23 @@ impl Checker {
         last_run: Option<i64>,
         last_event: Option<i64>,
     ) -> Result<Observation> {
-        let session = &mut self.session;
-        let server = catalog::server_state(session).await?;
+        let scope = &context.scope;
+        let server = catalog::server_state(&mut self.session).await?;
         let version = Version {
-            catalog: catalog::version(session, &context.scope.named_tables()).await?,
+            catalog: catalog::version(&mut self.session, &scope.named_tables()).await?,
             last_run,
             last_event,
         };
-
-        let cache = self.cache.take();
-        if cache
+        let has_changed = self
+            .cache
             .as_ref()
-            .is_none_or(|cache| version.affects_inserts(&cache.version))
-        {
-            self.test_inserts.repeat_all();
-        }
-        let current_cache = cache.filter(|cache| cache.version == version);
-        let has_changed = current_cache.is_none();
-        let metadata = match current_cache {
-            Some(cache) => cache.metadata,
-            None => {
-                self.has_large_backend = true;
-                Metadata::read(session, &context.scope).await?
-            }
-        };
-        self.cache = Some(Cache {
-            version,
-            metadata: metadata.clone(),
-        });
+            .is_none_or(|cache| cache.version != version);
+        let metadata = self.metadata(version, scope).await?;
 
-        let observation = metadata.observe(session, context, server).await?;
+        let observation = metadata.observe(&mut self.session, scope, server).await?;
+        context.note_exact_inboxes(&observation);
         statistics::update(
-            session,
+            &mut self.session,
             &mut self.statistics,
             &observation.inboxes,
             observation.now,
@@ -176,6 +161,23 @@ impl Checker {
         )
         .await?;
         Ok(observation)
+    }
+
+    /// Returns the metadata of this version from the cache, or else reads it.
+    async fn metadata(&mut self, version: Version, scope: &Scope) -> Result<Metadata> {
+        match &self.cache {
+            Some(cache) if cache.version == version => return Ok(cache.metadata.clone()),
+            Some(cache) if !version.affects_inserts(&cache.version) => {}
+            Some(_) | None => self.test_inserts.repeat_all(),
+        }
+
+        self.has_large_backend = true;
+        let metadata = Metadata::read(&mut self.session, scope).await?;
+        self.cache = Some(Cache {
+            version,
+            metadata: metadata.clone(),
+        });
+        Ok(metadata)
     }
 
     /// Adds to an observation what the consumers wait for, and whether they could connect.

@@ -9,7 +9,9 @@ const CONNECTIONS_PER_DUPLICATE: u64 = 4;
 
 pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
     // Only the guard searches all partitions.
-    inbox.guard.as_ref()?;
+    if !inbox.parent.is_guarded() {
+        return None;
+    }
 
     let days = inbox.policy().partition_count()?;
     let indexes = inbox.parent.attached().map(|day| day.index_count).max()?;

@@ -39,7 +39,7 @@ struct Waiting {
 }
 
 impl Queues {
-    /// Takes in one poll of all writers, and returns the waits that are not a normal queue.
+    /// Adds one poll of all writers, and returns the waits that are not a normal queue.
     pub(super) fn abnormal_waits(&mut self, writers: &[Writer], now: Instant) -> Waits {
         self.heads
             .retain(|head, _| writers.iter().any(|writer| writer.id == head.transaction));
@@ -82,8 +82,8 @@ impl Queues {
         waiting.seen_at = now;
     }
 
-    /// How long the server says that `waiter` has waited for `head`. It counts only for the time
-    /// since the last poll, so that a jump of the server's clock raises no alarm.
+    /// The wait of `waiter` for `head`, by the server's clock. It is limited to the time since the
+    /// last poll, so that a jump of that clock raises no alarm.
     fn reported_wait(&self, waiter: &Writer, head: &Writer, now: Instant) -> Duration {
         if !waiter.blockers.contains(&head.pid) {
             return Duration::ZERO;

@@ -62,7 +62,7 @@ pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> 
         .with("policy")
         .with_inbox(inbox.name())
         .with("--retention")
-        .with(format::duration(change.from).replace(' ', ""));
+        .with(format::duration_argument(change.from));
 
     let problem = Problem::warning(ProblemKind::ShortenedRetention, summary)
         .detail(detail)

@@ -52,6 +52,7 @@ struct Suspect {
     polls_without_wait: u32,
     /// The inbox's rows when a poll first saw a writer.
     committed_rows: Option<i64>,
+    has_committed: bool,
 }
 
 /// Finds the stalled inboxes. It polls for two seconds only if a transaction seems to be waiting.
@@ -107,7 +108,8 @@ async fn watch(
         let mut polls = poll(session, inboxes, queues).await?;
         suspects.retain(|inbox, suspect| {
             let current = polls.remove(inbox).unwrap_or_default();
-            suspect.is_still_stalled(current)
+            suspect.add_poll(current);
+            suspect.is_stalled()
         });
     }
     Ok(suspects)
@@ -156,21 +158,21 @@ impl Suspect {
             waits: first.waits.clone(),
             polls_without_wait: 0,
             committed_rows: first.committed_rows(),
+            has_committed: false,
             previous: first,
         }
     }
 
-    /// Takes in one more poll.
-    fn is_still_stalled(&mut self, current: Poll) -> bool {
-        if current.has_commit_since(&self.previous) {
-            return false;
-        }
+    fn add_poll(&mut self, current: Poll) {
         // Short transactions can begin and commit between two polls. The row count reveals them.
-        if let Some(rows) = current.committed_rows()
-            && rows != *self.committed_rows.get_or_insert(rows)
-        {
-            return false;
+        let has_other_rows = match (self.committed_rows, current.committed_rows()) {
+            (Some(before), Some(now)) => before != now,
+            (None, _) | (_, None) => false,
+        };
+        if has_other_rows || current.has_commit_since(&self.previous) {
+            self.has_committed = true;
         }
+        self.committed_rows = self.committed_rows.or(current.committed_rows());
 
         if current.seems_stuck() {
             self.waits = current.waits.clone();
@@ -179,7 +181,10 @@ impl Suspect {
             self.polls_without_wait += 1;
         }
         self.previous = current;
-        self.polls_without_wait <= MAX_GAP
+    }
+
+    fn is_stalled(&self) -> bool {
+        !self.has_committed && self.polls_without_wait <= MAX_GAP
     }
 }
 

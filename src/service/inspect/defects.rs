@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{access, adjustments, guard_defects};
+use super::{adjustments, consumer_access, guard_defects};
 use crate::service::inbox::{
     Defect, GuardState, Key, Parent, PartitionBy, QualifiedName, Relation, StoredPolicy,
     TableObject, Trigger, marker,
@@ -265,7 +265,7 @@ fn default_partition(table: &Parent) -> Option<Defect> {
 fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
     let mut defects = Vec::new();
 
-    let missing = access::missing(table, stored);
+    let missing = consumer_access::missing(table, stored);
     if !missing.is_empty() {
         defects.push(Defect::NoAccess(missing));
     }
@@ -273,7 +273,7 @@ fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
         defects.push(Defect::ClosedDatabase(table.database.clone()));
     }
 
-    for setting in access::harmful_settings(table, stored) {
+    for setting in consumer_access::harmful_settings(table, stored) {
         defects.push(Defect::HarmfulSetting(setting.clone()));
     }
     defects

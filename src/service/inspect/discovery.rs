@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::{access, defects, fit, partitions};
+use super::{consumer_access, defects, fit, partitions};
 use crate::service::inbox::{
     Defect, Doubled, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation,
     Stage, StoredPolicy,
@@ -48,6 +48,18 @@ impl Discovered {
     fn has_table(&self, name: &QualifiedName) -> bool {
         self.inboxes.iter().any(|inbox| inbox.name() == name)
             || self.unusable_tables.iter().any(|table| table.name == *name)
+    }
+
+    /// Adds each expected table that was not found as an unusable one.
+    fn add_missing_tables<'a>(&mut self, expected: impl Iterator<Item = &'a QualifiedName>) {
+        for name in expected {
+            if !self.has_table(name) {
+                self.unusable_tables.push(UnusableTable {
+                    name: name.clone(),
+                    defect: Defect::NoTable,
+                });
+            }
+        }
     }
 
     fn has_id(&self, id: Uuid) -> bool {
@@ -111,14 +123,7 @@ pub(crate) fn discover(
     }
 
     let unmatched = remembered.inboxes.iter().map(|copy| &copy.table);
-    for name in named.iter().chain(unmatched) {
-        if !found.has_table(name) {
-            found.unusable_tables.push(UnusableTable {
-                name: name.clone(),
-                defect: Defect::NoTable,
-            });
-        }
-    }
+    found.add_missing_tables(named.iter().chain(unmatched));
     found.inboxes.sort_by(|a, b| a.name().cmp(b.name()));
     found
 }
@@ -192,7 +197,7 @@ fn assemble(
         stored.other_keys = key.count_other_keys(&table);
     }
     stored.key = key.names();
-    stored.logins = access::logins(&table, &stored);
+    stored.logins = consumer_access::logins(&table, &stored);
 
     let abandoned_days = detached
         .iter()

@@ -1,12 +1,12 @@
 //! Finds the inboxes among the catalog's facts, and their defects. Nothing here reads a clock or a
 //! database.
 
-mod access;
+mod consumer_access;
 mod defects;
 mod discovery;
 mod guard_defects;
+mod object_privileges;
 mod partitions;
-mod privileges;
 mod properties;
 mod subscribers;
 
@@ -17,7 +17,7 @@ pub(crate) use self::{
         CHECK_CTID, FILTER_COLUMNS, KEEP_KEY, NOTE_CHANGE, body_checksum, guard_signature,
         has_other_day_function,
     },
-    privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
+    object_privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
     properties::adjustments,
     subscribers::{SubscriberRisk, publications_of, risky_publications},
 };

@@ -9,9 +9,11 @@ use chrono::{DateTime, Utc};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::{Metadata, Observation};
 use crate::service::{
-    inbox::{QualifiedName, Scope},
-    postgres::{Audit, Database, Event, EventKind, Sql},
+    error::Result,
+    inbox::{Inbox, QualifiedName, Scope},
+    postgres::{Audit, Database, Event, EventKind, Session, Sql, catalog},
 };
 
 /// A database that this process maintains. Clones share the same in-memory state.
@@ -50,6 +52,32 @@ impl Context {
     pub(crate) fn limited_to(mut self, inbox: Option<QualifiedName>) -> Self {
         self.scope.only = inbox;
         self
+    }
+
+    /// Reads the server and the inboxes in the scope.
+    pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
+        let server = catalog::server_state(session).await?;
+        let metadata = Metadata::read(session, &self.scope).await?;
+        let observation = metadata.observe(session, &self.scope, server).await?;
+        self.note_exact_inboxes(&observation);
+        Ok(observation)
+    }
+
+    /// Connects, and returns the inbox that the command names, or else the database's only inbox.
+    pub(crate) async fn open_inbox(&self) -> Result<(Session, Inbox)> {
+        let mut session = self.database.connect().await?;
+        let inbox = self.observe(&mut session).await?.only_inbox(&self.scope)?;
+        Ok((session, inbox))
+    }
+
+    /// Remembers which inboxes refuse all duplicates now. A later exposure is dated from that time.
+    pub(crate) fn note_exact_inboxes(&self, observation: &Observation) {
+        let mut memory = self.memory();
+        for inbox in &observation.inboxes {
+            if inbox.exposure(observation.now).is_none() {
+                memory.exact_at.insert(inbox.stored.id, observation.now);
+            }
+        }
     }
 
     /// The statement that records a command in the history, with its author and reason.

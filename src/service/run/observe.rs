@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use chrono::{DateTime, TimeDelta, Utc};
 use uuid::Uuid;
 
-use super::Context;
 use crate::service::{
     error::{Error, Result},
     inbox::{Advice, Scope, Wraparound},
@@ -45,21 +44,6 @@ pub(crate) struct Metadata {
     wraparound: Option<Wraparound>,
 }
 
-impl Context {
-    pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
-        let server = catalog::server_state(session).await?;
-        let metadata = Metadata::read(session, &self.scope).await?;
-        metadata.observe(session, self, server).await
-    }
-
-    /// Connects, and returns the inbox that the command names, or else the database's only inbox.
-    pub(crate) async fn open_inbox(&self) -> Result<(Session, Inbox)> {
-        let mut session = self.database.connect().await?;
-        let inbox = self.observe(&mut session).await?.only_inbox(&self.scope)?;
-        Ok((session, inbox))
-    }
-}
-
 impl Metadata {
     pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
@@ -88,15 +72,15 @@ impl Metadata {
         })
     }
 
-    /// Read `server` before the metadata, so the observation is not dated later than its facts.
+    /// Finds the inboxes in the metadata. Read `server` before the metadata, so that the
+    /// observation is not dated later than its facts.
     pub(crate) async fn observe(
         self,
         session: &mut Session,
-        context: &Context,
+        scope: &Scope,
         server: ServerState,
     ) -> Result<Observation> {
         let now = server.now;
-        let scope = &context.scope;
         let Discovered {
             mut inboxes,
             mut unusable_tables,
@@ -113,19 +97,21 @@ impl Metadata {
             inboxes,
             unusable_tables,
         };
-
-        let conditions = observation.conditions();
-        for inbox in &mut observation.inboxes {
-            inbox.stored.removed_until = plan::removed_until(inbox, conditions);
-            if inbox.exposure(now).is_none() {
-                context.memory().exact_at.insert(inbox.stored.id, now);
-            }
-        }
+        observation.advance_removed_until();
         Ok(observation)
     }
 }
 
 impl Observation {
+    /// Counts the days that are due for removal as removed already. The plan then stores that before
+    /// it removes them, so that no later run creates them again.
+    pub(crate) fn advance_removed_until(&mut self) {
+        let conditions = self.conditions();
+        for inbox in &mut self.inboxes {
+            inbox.stored.removed_until = plan::removed_until(inbox, conditions);
+        }
+    }
+
     /// The difference between the clocks of database and host, if it is beyond the tolerance.
     pub(crate) fn clock_difference(&self) -> Option<TimeDelta> {
         let difference = (self.server.now - self.server.host_time).abs();

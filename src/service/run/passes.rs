@@ -16,9 +16,12 @@ use crate::service::{
     inspect::Inbox,
     plan::{self, Action, Phase, Step},
     postgres::{
-        Event, History, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks, catalog,
-        steps,
-        store::{self, runs::StepOutcome},
+        Event, History, Kind, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks,
+        catalog, steps,
+        store::{
+            self,
+            runs::{Retry, StepOutcome},
+        },
     },
 };
 
@@ -141,8 +144,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns whether the run may scan or wait for long. After one refusal it does not ask again in
-    /// this turn, or a drop could be taken without the detach that was put off before it.
+    /// Returns whether the run may scan or wait for long. One refusal holds for the rest of the
+    /// turn. Otherwise the run could put off a detach, and then try the drop that follows it.
     fn try_long_turn(&mut self) -> bool {
         if !self.needs_long_turn && !self.session.try_long_turn() {
             self.needs_long_turn = true;
@@ -208,7 +211,13 @@ impl Run {
         Ok(())
     }
 
-    /// Plans, and applies the steps that have not already failed in this run.
+    /// Plans, and applies each step that is due, except for these:
+    ///
+    /// 1. A removal on a server with a standby, which comes at the end of the run.
+    /// 2. A removal after the first pass, or before the configured settings are stored.
+    /// 3. A step that belongs to a change which has already failed in this run.
+    /// 4. A step that waits for the schedule, in a run that the service has started outside it.
+    /// 5. A step that can take long, until the run has a long turn.
     async fn pass(&mut self, observation: &Observation, number: u32) -> Result<()> {
         for (inbox, step) in due_steps(observation) {
             if self.context.stop.is_cancelled() {
@@ -336,16 +345,9 @@ impl Run {
             Err(error) if error.kind == ErrorKind::UnfinishedWork => StepOutcome::Kept(error),
             Err(error) => {
                 tracing::debug!(%error, "could not {step}");
-                let took = start.elapsed();
-                let now = catalog::server_state(&mut self.session).await?.now;
-                retry = backoff::after_failure(
-                    &step,
-                    &kind,
-                    &error,
-                    took,
-                    &self.steps_of_last_run,
-                    now,
-                );
+                retry = self
+                    .next_attempt(&step, &kind, &error, start.elapsed())
+                    .await?;
                 StepOutcome::Failed(error)
             }
         };
@@ -354,6 +356,21 @@ impl Run {
             outcome,
             retry,
         })
+    }
+
+    /// When a later run may try a failed step again. `None` if the next run may.
+    async fn next_attempt(
+        &mut self,
+        step: &Step,
+        kind: &Kind,
+        error: &Error,
+        took: Duration,
+    ) -> Result<Option<Retry>> {
+        let now = catalog::server_state(&mut self.session).await?.now;
+        let last_run = &self.steps_of_last_run;
+        Ok(backoff::after_failure(
+            step, kind, error, took, last_run, now,
+        ))
     }
 
     async fn record_success(&mut self, step: &Step, history: History) -> Result<()> {

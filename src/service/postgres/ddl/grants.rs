@@ -1,4 +1,4 @@
-//! The `grant` and `revoke` statements. `inspect/privileges.rs` decides which role gets what.
+//! The `grant` and `revoke` statements. `inspect/object_privileges.rs` decides who gets what.
 
 use std::collections::BTreeSet;
 
