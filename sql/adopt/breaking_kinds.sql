@@ -7,8 +7,9 @@ from concat(
   regexp_replace(lower({table}), '\W', '.', 'g'), '"?(?![\w.])(.*)'
 ) as table_and_rest
 -- The patterns would take seconds on a large batch. Its values are in the middle, and are left out.
+-- The text of a function is read whole.
 cross join lateral (
-  select sent.text where octet_length(sent.text) <= 8000
+  select sent.text where octet_length(sent.text) <= 8000 or {is_function}
   union all
   select case when length(rest) <= 8000 then rest else left(rest, 4000) || right(rest, 4000) end
   from (
@@ -16,7 +17,7 @@ cross join lateral (
       with ordinality as pieces (piece, number)
     where number % 2 = 1
   ) as without_literals (rest)
-  where octet_length(sent.text) > 8000
+  where octet_length(sent.text) > 8000 and not {is_function}
 ) as short (text)
 -- Comments and literals may contain any word.
 cross join regexp_replace(lower(short.text), $pattern$(?x)

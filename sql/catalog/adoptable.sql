@@ -91,24 +91,21 @@ called as materialized (
   ))
 ),
 
--- The objects that can stand in the way of an adoption.
+-- The objects that cannot follow the table's name to an inbox. Those that can, but would be a
+-- defect there, are found by src/service/inspect/defects.rs.
 dependent (kind, name) as (
   select 'incoming_foreign_key', format('%I of %s', conname, conrelid::regclass)
   from tree join pg_constraint on confrelid = tree.oid and conparentid = 0
   union
-  select case
-      when contype = 'x' then 'exclusion_constraint'
-      when condeferrable and contype <> 'f' then 'deferrable_key'
-      else 'partial_constraint'
-    end,
-    quote_ident(conname)
+  select 'partial_constraint', quote_ident(conname)
   from source join pg_constraint on conrelid = source.oid and conname <> 'inboxd_adopt'
-  where contype = 'x' or contype in ('p', 'u') and condeferrable or not convalidated
-    or contype = 'c' and connoinherit
+  where not convalidated or contype = 'c' and connoinherit
   union
-  select case tgtype & 1 when 1 then 'row_trigger' else 'update_trigger' end, quote_ident(tgname)
-  from tree join pg_trigger on tgrelid = tree.oid
-  where not tgisinternal and tgname !~ '^inboxd_' and tgtype & 17 > 0  -- 1: each row, 16: update
+  -- A trigger that only one of the table's partitions has.
+  select 'partition_trigger', pg_describe_object('pg_trigger'::regclass, pg_trigger.oid, 0)
+  from source, tree join pg_trigger on tgrelid = tree.oid
+  where tgrelid <> source.oid and tgparentid = 0 and not tgisinternal and tgname !~ '^inboxd_'
+    and tgtype & 1 = 1  -- for each row
   union
   -- A function without its own search_path, whose text names a user's object without the schema.
   select 'unqualified_function', oid::regprocedure::text
@@ -173,6 +170,16 @@ select
       )
   ) as unique_indexes,
   array(
+    select case
+      when conname is null then pg_get_indexdef(indexrelid)
+      else format('alter table %s add constraint %I %s',
+        indrelid::regclass, conname, pg_get_constraintdef(pg_constraint.oid))
+    end
+    from pg_index
+    left join pg_constraint on conindid = indexrelid and contype in ('p', 'u')
+    where indrelid = source.oid and indisunique and indisvalid
+  ) as key_definitions,
+  array(
     select json_build_object(
       'name', oid::regclass,
       'indexes', array(select to_json(index) from index where indrelid = oid),
@@ -185,6 +192,11 @@ select
     select from index where indrelid = source.oid and is_valid and not is_unique
   ) as has_plain_index,
   (select sum(pg_table_size(oid))::bigint from tree) as bytes,
+  -- A table that was emptied has no size either, but its inserts are still counted.
+  (
+    select bool_and(pg_relation_size(oid) = 0 and pg_stat_get_tuples_inserted(oid) = 0) from tree
+  ) as is_unused,
+  (select sum(pg_stat_get_tuples_inserted(oid))::bigint from tree) as inserted_rows,
   (select sum(pg_stat_get_tuples_updated(oid))::bigint from tree) as updated_rows,
   array(
     select distinct pubname from pg_publication_tables, tree

@@ -19,7 +19,8 @@ class Archive(DeploymentTest):
             create table processed_events (event_id text primary key);
             insert into processed_events values ('old')""")
 
-        self.complete(["inboxd", "adopt", "--inbox", "processed_events", "--yes"], environment)
+        flags = ["--inbox=processed_events", "--retention=7d", "--watch=0s", "--yes"]
+        self.complete(["inboxd", "adopt", *flags], environment)
 
         self.assert_page(Service(self, ["inboxd", "serve"], environment), "processed_events")
         self.assertEqual("new", postgres.sql("""insert into processed_events

@@ -10,28 +10,29 @@ use super::{
     choose_key::choose_key,
     facts::{Definitions, Source},
     refusals,
-    report::{Readiness, Report},
+    report::{Finding, Readiness, Report},
     standby,
     step::{AdoptionStep, lock_adoptions},
+    stored_rows,
     switch::Switch,
+    traffic::Traffic,
     warnings,
     watch::{self, Watch},
     worth::{self, Worth},
 };
 use crate::service::{
     error::{Error, Result},
-    format,
     inbox::{
         Bound, Day, Identifier, PartitionBy, Policy, QualifiedName, Range, Settings, StoredPolicy,
     },
-    inspect::{Inbox, Key, Parent, Relation, fit},
+    inspect::{Inbox, Key, Parent, Relation, ReplicaIdentity, fit},
     postgres::{
         Part, Session, Store, advisory_locks, catalog,
         ddl::{comments, keep_while, schemas},
         sql_file,
         store::{self, inboxes},
     },
-    run::Context,
+    run::{Context, command::Command},
 };
 
 pub(crate) struct Adoption {
@@ -56,46 +57,68 @@ pub(crate) struct AdoptionPlan {
     pub(crate) report: Report,
     pub(crate) key: Vec<Identifier>,
     pub(crate) bytes: i64,
+    /// What the operator is told before the adoption. The report's notes are for the dry run.
+    pub(crate) consequences: Vec<String>,
+    /// What only the watch can tell. `None` if consumers go on with the table that they have.
+    pub(crate) watch: Option<String>,
     /// `None` if the table is refused, or has partitions already.
     pub(crate) worth: Option<Worth>,
-    /// Empty if the table is refused, or is an inbox already.
+    /// Empty if the table is refused, has no key yet, or is an inbox already.
     pub(crate) steps: Vec<AdoptionStep>,
-    /// The facts about a table that the adoption replaces. `None` if it has an inbox's shape.
-    #[serde(skip)]
-    source: Option<Source>,
+}
+
+impl AdoptionPlan {
+    /// Whether the table is an inbox already.
+    pub(crate) fn is_done(&self) -> bool {
+        self.report.is_ready() && self.steps.is_empty()
+    }
+
+    /// The plan for a table whose findings leave no steps to plan.
+    fn without_steps(report: Report, source: &Source) -> Self {
+        Self {
+            report,
+            bytes: source.bytes,
+            ..Self::default()
+        }
+    }
 }
 
 impl Adoption {
-    /// Plans the adoption for `--dry-run`, which has no watch and so reports if it is blind.
-    pub(crate) async fn dry_run(&self, session: &mut Session) -> Result<AdoptionPlan> {
-        let mut plan = self.look(session).await?;
-        if self.will_watch()
-            && let Some(source) = &plan.source
-        {
-            let visibility = Visibility::read(session, source).await?;
-            plan.report.add(visibility.finding());
-        }
-        Ok(plan)
-    }
-
-    /// Plans the adoption, and looks for statements that would break. It changes nothing.
+    /// Plans the adoption, and collects all the evidence that needs no watch. It changes nothing,
+    /// and the dry run and the adoption both begin with it.
+    ///
+    /// An adoption goes on only with evidence that it does no harm:
+    ///
+    /// 1. A table with rows needs a retention, so that no default deletes them.
+    /// 2. No function, and no statement that is in use, may break.
+    /// 3. The watch must see an insert, unless the table has never had a row or the operator has
+    ///    switched the watch off. [`Self::apply`] checks that.
     pub(crate) async fn look(&self, session: &mut Session) -> Result<AdoptionPlan> {
-        let mut plan = self.plan(session).await?;
-        let Some(source) = &plan.source else {
+        let table = catalog::table(session, &self.name).await?;
+        let mut plan = self.plan(session, &table).await?;
+        if plan.is_done() || plan.report.readiness == Readiness::Refused {
             return Ok(plan);
-        };
-
-        let visibility = Visibility::read(session, source).await?;
-        if !self.will_watch() {
-            plan.report.add(visibility.finding());
         }
 
-        let search = self.search();
-        if let Some(schema) = visibility.schema() {
-            plan.report
-                .add(search.in_statistics(session, schema).await?);
+        if self.settings.retention.is_none()
+            && let Some(finding) = stored_rows::require_retention(session, &table).await?
+        {
+            plan.report.add([finding]);
+            // They describe the default retention, which will not apply.
+            plan.consequences.clear();
         }
-        plan.report.add(search.in_functions(session).await?);
+
+        if self.replaces(&table) {
+            let source = Source::read(session, &table).await?;
+            let visibility = Visibility::read(session, &source).await?;
+            let search = self.search();
+            if let Some(schema) = visibility.schema() {
+                plan.report
+                    .add(search.in_statistics(session, schema).await?);
+            }
+            plan.report.add(search.in_functions(session).await?);
+            plan.watch = Some(self.explain_watch(&source, &visibility));
+        }
         Ok(plan)
     }
 
@@ -106,24 +129,41 @@ impl Adoption {
         watch::remove_all(session, self.lock_timeout).await?;
 
         let table = catalog::table(session, &self.name).await?;
-        let will_replace_table =
-            self.next_step(session).await?.is_some() && fit(&table, None).is_err();
-        let max_silence = if will_replace_table && self.will_watch() {
-            let watch = self.watch(&table);
-            watch
-                .look(session, &self.search(), self.watch, &progress)
-                .await?
-        } else {
-            None
-        };
-
+        let traffic = self.watch_consumers(session, &table, &progress).await?;
         self.apply_steps(session, &table, &progress).await?;
-
-        if let Some(max_silence) = max_silence {
-            progress("confirm that inserts go on");
-            self.confirm_inserts(session, max_silence).await?;
+        if let Some(traffic) = traffic
+            && traffic.inserts > 0
+        {
+            self.confirm_inserts(session, &traffic, &progress).await?;
         }
         Ok(())
+    }
+
+    /// The command that makes the inbox an ordinary table again.
+    pub(crate) fn undo_command(&self) -> Command {
+        self.command().with("adopt --undo").with_inbox(&self.name)
+    }
+
+    /// Returns what the watch has seen, or `None` if the table needs no watch.
+    async fn watch_consumers(
+        &self,
+        session: &mut Session,
+        table: &Parent,
+        progress: &impl Fn(&str),
+    ) -> Result<Option<Traffic>> {
+        if !self.replaces(table) {
+            return Ok(None);
+        }
+        let source = Source::read(session, table).await?;
+        let Some(length) = self.watch_length(&source) else {
+            return Ok(None);
+        };
+
+        let watch = self.watch(table);
+        let traffic = watch
+            .look(session, &source, &self.search(), length, progress)
+            .await?;
+        Ok(Some(traffic))
     }
 
     async fn apply_steps(
@@ -148,20 +188,33 @@ impl Adoption {
         store::write(session, vec![event]).await
     }
 
-    /// Fails if the new inbox gets no insert within `max_silence`.
-    async fn confirm_inserts(&self, session: &mut Session, max_silence: Duration) -> Result<()> {
+    /// Waits for an insert into the new inbox. Fails if the watch gave reason to expect one, and
+    /// none succeeds.
+    async fn confirm_inserts(
+        &self,
+        session: &mut Session,
+        traffic: &Traffic,
+        progress: &impl Fn(&str),
+    ) -> Result<()> {
+        let max_silence = traffic.max_silence();
+        let seconds = max_silence.as_secs();
+        progress(&format!(
+            "confirm that inserts go on, for up to {seconds} s"
+        ));
+
         let inbox = catalog::table(session, &self.name).await?;
-        match self.watch(&inbox).sees_insert(session, max_silence).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(self.inserts_have_stopped(&inbox, max_silence)),
-            Err(error) => {
-                tracing::warn!(
-                    "{} is adopted, but check yourself that its inserts go on: {error}",
-                    self.name
-                );
-                Ok(())
+        let reason = match self.watch(&inbox).sees_insert(session, max_silence).await {
+            Ok(true) => return Ok(()),
+            Ok(false) if traffic.is_silence_a_failure() => {
+                return Err(self.inserts_have_stopped(&inbox, max_silence));
             }
-        }
+            Ok(false) => "no insert has arrived, but the watch saw too few to expect one".into(),
+            Err(error) => error.to_string(),
+        };
+        progress(&format!(
+            "  NOT CONFIRMED: {reason}. Look for errors in the consumers' logs."
+        ));
+        Ok(())
     }
 
     fn inserts_have_stopped(&self, inbox: &Parent, silence: Duration) -> Error {
@@ -174,15 +227,53 @@ impl Adoption {
 
         let mut hint = String::from("Look for errors in the consumers' logs. Then ");
         if inbox.is_guarded() {
-            let flag = format::inbox_flag(&self.name);
-            hint += &format!("go back at once with `inboxd adopt --undo {flag}`, or ");
+            hint += &format!("go back at once with {}, or ", self.undo_command());
         }
-        hint += "correct the consumers and run `inboxd run`";
+        hint += &format!(
+            "correct the consumers and run {}",
+            self.command().with("run")
+        );
         Error::refused(message, hint)
     }
 
-    fn will_watch(&self) -> bool {
-        self.watch != Some(Duration::ZERO)
+    /// Whether a new table must take the name of this one, which can break the consumers.
+    fn replaces(&self, table: &Parent) -> bool {
+        fit(table, self.settings.partition_by).is_err()
+    }
+
+    /// How long to watch the consumers. `None` for not at all.
+    fn watch_length(&self, source: &Source) -> Option<Duration> {
+        match self.watch {
+            Some(Duration::ZERO) => None,
+            Some(length) => Some(length),
+            None if source.is_unused => None,
+            None => Some(watch::DEFAULT_LENGTH),
+        }
+    }
+
+    fn explain_watch(&self, source: &Source, visibility: &Visibility<'_>) -> String {
+        if source.is_unused {
+            return "The table has never had a row, so the adoption needs no watch.".into();
+        }
+
+        let mut text = match self.watch_length(source) {
+            Some(length) => format!(
+                "Only the watch can tell whether the consumers' statements fit. The adoption \
+                 stops if one would fail, or if no insert arrives within {} s (--watch).",
+                length.as_secs()
+            ),
+            None => {
+                "With --watch 0s, the adoption does not watch the consumers' statements.".into()
+            }
+        };
+        if let Some(limit) = visibility.limit() {
+            text += &format!(" {limit}");
+        }
+        text
+    }
+
+    fn command(&self) -> Command {
+        Command::for_database(&self.context.database)
     }
 
     fn search(&self) -> Search<'_> {
@@ -201,19 +292,21 @@ impl Adoption {
     }
 
     async fn next_step(&self, session: &mut Session) -> Result<Option<AdoptionStep>> {
-        let AdoptionPlan { report, steps, .. } = self.plan(session).await?;
+        let table = catalog::table(session, &self.name).await?;
+        let AdoptionPlan { report, steps, .. } = self.plan(session, &table).await?;
         report.require_ready(format!("{} cannot be adopted as it is now.", self.name))?;
         Ok(steps.into_iter().next())
     }
 
-    /// Decides from the catalog alone, and changes nothing.
-    async fn plan(&self, session: &mut Session) -> Result<AdoptionPlan> {
-        let table = catalog::table(session, &self.name).await?;
-        if let Ok(key) = fit(&table, self.settings.partition_by) {
-            let key = self.key_of_partitioned(&table, key)?;
-            return self.plan_to_manage(session, table, key).await;
+    /// Decides whether the table fits, and plans the steps that are left. It changes nothing.
+    async fn plan(&self, session: &mut Session, table: &Parent) -> Result<AdoptionPlan> {
+        match fit(table, self.settings.partition_by) {
+            Ok(key) => {
+                let key = self.key_of_partitioned(table, key)?;
+                self.plan_to_manage(session, table, key).await
+            }
+            Err(_) => self.plan_to_replace(session, table).await,
         }
-        self.plan_to_replace(session, &table).await
     }
 
     /// For a table that does not have the shape of an inbox, so that a new one must take its name.
@@ -221,18 +314,18 @@ impl Adoption {
         let source = Source::read(session, table).await?;
         let mut report = Report::default();
         let Some(key) = self.decide(table, &source, &mut report) else {
-            return Ok(AdoptionPlan {
-                report,
-                bytes: source.bytes,
-                ..AdoptionPlan::default()
-            });
+            return Ok(AdoptionPlan::without_steps(report, &source));
         };
 
         let settings = self.settings_for(table, &source);
         let mut inbox = self.describe(table, &source, key, &settings);
+        if let Some(refusal) = check_ids(session, &inbox).await? {
+            report.add([refusal]);
+            return Ok(AdoptionPlan::without_steps(report, &source));
+        }
         schemas::choose(session, &mut inbox, &settings, &[]).await?;
-        let server = catalog::server_state(session).await?;
 
+        let server = catalog::server_state(session).await?;
         let mut steps = prepare(session, &inbox).await?;
         let switch = Switch {
             table,
@@ -249,7 +342,8 @@ impl Adoption {
 
         report.add(warnings::of_usage(&inbox, &source));
         report.add(warnings::of_structure(&inbox, &source));
-        report.notes = warnings::notes(&inbox, &source, &server);
+        report.add(warnings::of_lock_table(&inbox, &source, &server));
+        report.notes = warnings::notes(&inbox, &source, &server, &self.undo_command());
         report.notes.extend(standby::note(&server));
         report.notes.extend(wraparound_notes(session, &inbox).await);
 
@@ -257,9 +351,10 @@ impl Adoption {
             report,
             key: inbox.key.names(),
             bytes: source.bytes,
+            consequences: warnings::consequences(&inbox),
+            watch: None,
             worth: worth::assess(session, table, &source, &self.settings).await?,
             steps,
-            source: Some(source),
         })
     }
 
@@ -290,7 +385,9 @@ impl Adoption {
 
     /// Adds all refusals to the report. Returns the key, unless the table is refused.
     fn decide(&self, table: &Parent, source: &Source, report: &mut Report) -> Option<Key> {
+        let partition_by = self.settings.partition_by.unwrap_or_default();
         report.add(refusals::of_table(table, source));
+        report.add(refusals::of_future_defects(table, partition_by));
         report.add(refusals::of_schema(table, source, &self.settings));
         if !self.are_subscribers_ready {
             report.add(refusals::of_subscribers(source));
@@ -303,7 +400,7 @@ impl Adoption {
                 return None;
             }
         };
-        match self.settings.partition_by.unwrap_or_default() {
+        match partition_by {
             PartitionBy::MessageId => report.add(refusals::of_uuid_key(&key, source)),
             PartitionBy::InboxDay => report.add(refusals::of_publication(table, &key, source)),
         }
@@ -335,6 +432,14 @@ impl Adoption {
         };
         let mut inbox = Inbox::planned(parent, key, stored, settings);
 
+        // A UUIDv7 inbox keeps its key, but not a replica identity that names the key's index.
+        if inbox.partition_by == PartitionBy::MessageId {
+            inbox.parent.unique_indexes = table.unique_indexes.clone();
+            if table.replica_identity == ReplicaIdentity::Index {
+                inbox.parent.replica_identity = ReplicaIdentity::Default;
+            }
+        }
+
         // The policy is added to the comment that the column has already.
         if let Some(name) = &inbox.parent.range_column
             && let Some(column) = table.column(name)
@@ -353,7 +458,7 @@ impl Adoption {
     async fn plan_to_manage(
         &self,
         session: &mut Session,
-        table: Parent,
+        table: &Parent,
         key: Key,
     ) -> Result<AdoptionPlan> {
         if table.is_managed() {
@@ -363,25 +468,34 @@ impl Adoption {
             });
         }
 
-        let source = Source::read(session, &table).await?;
-        let today = catalog::today(session).await?;
-        let mut inbox = self.describe_partitioned(table, key, today);
+        let source = Source::read(session, table).await?;
+        let server = catalog::server_state(session).await?;
+        let mut inbox = self.describe_partitioned(table.clone(), key, Day::containing(server.now));
+
+        let mut report = Report::default();
+        report.add(refusals::of_owner(table));
+        if report.is_ready() {
+            report.add(check_ids(session, &inbox).await?);
+        }
+        if !report.is_ready() {
+            return Ok(AdoptionPlan::without_steps(report, &source));
+        }
+        report.add(warnings::of_lock_table(&inbox, &source, &server));
+
         if inbox.parent.objects.is_none() {
             schemas::choose(session, &mut inbox, &self.settings, &[]).await?;
         }
-
         let mut steps = prepare(session, &inbox).await?;
         steps.push(manage(&inbox));
 
-        let mut report = Report::default();
-        report.notes = vec![
-            warnings::expiry(&inbox, "Each partition"),
-            "The comments of its partitions are replaced.".into(),
-        ];
         Ok(AdoptionPlan {
             report,
             key: inbox.key.names(),
             bytes: source.bytes,
+            consequences: vec![
+                warnings::expiry(&inbox, "Each partition"),
+                "The comments of its partitions are replaced.".into(),
+            ],
             steps,
             ..AdoptionPlan::default()
         })
@@ -408,6 +522,16 @@ impl Adoption {
             ..self.settings.clone()
         };
         Inbox::planned(table, key, stored, &settings)
+    }
+}
+
+/// Checks the stored ids of a table that will be partitioned by them.
+async fn check_ids(session: &mut Session, inbox: &Inbox) -> Result<Option<Finding>> {
+    match (inbox.partition_by, &inbox.parent.range_column) {
+        (PartitionBy::MessageId, Some(id)) => {
+            stored_rows::require_uuidv7(session, &inbox.parent, id).await
+        }
+        (PartitionBy::MessageId, None) | (PartitionBy::InboxDay, _) => Ok(None),
     }
 }
 

@@ -72,6 +72,13 @@ pub(super) struct Search<'a> {
 }
 
 impl BreakingKind {
+    pub(super) fn is_insert(self) -> bool {
+        match self {
+            Self::ConflictTarget | Self::Upsert => true,
+            Self::Ctid => false,
+        }
+    }
+
     fn description(self) -> &'static str {
         match self {
             Self::ConflictTarget => "an insert with a conflict target, such as `on conflict (id)`",
@@ -97,24 +104,36 @@ impl BreakingKind {
     }
 }
 
+/// What the query for the kinds of statement is applied to.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Text {
+    Statement,
+    Function,
+}
+
 /// `sql/adopt/breaking_kinds.sql` for one table.
-pub(super) fn kinds_query(table: &QualifiedName) -> Sql {
+pub(super) fn kinds_query(table: &QualifiedName, text: Text) -> Sql {
     sql!(
         sql_file!("adopt/breaking_kinds"),
         schema = table.schema,
-        table = table.name
+        table = table.name,
+        is_function = text == Text::Function,
     )
 }
 
 impl Search<'_> {
     /// A UUIDv7 inbox has a real key, so it takes conflict targets and upserts.
     pub(super) fn breaks(&self, kind: BreakingKind) -> bool {
-        self.partition_by == PartitionBy::InboxDay || kind == BreakingKind::Ctid
+        self.partition_by == PartitionBy::InboxDay || !kind.is_insert()
     }
 
     /// The finding for a statement that a role is sending now.
     pub(super) fn in_use(&self, role: &Identifier, kind: BreakingKind) -> Finding {
         let cause = format!("the role {role} sends {}", kind.description());
+        self.finding(cause, kind)
+    }
+
+    fn finding(&self, cause: String, kind: BreakingKind) -> Finding {
         if self.is_overridden {
             return Finding::warning(cause, kind.remedy());
         }
@@ -122,19 +141,12 @@ impl Search<'_> {
         Finding::change(cause, remedy)
     }
 
-    /// Finds the functions whose text has such a statement. They may no longer be called.
+    /// Finds the functions whose text has such a statement. The watch would miss one that is called
+    /// only when a consumer starts.
     pub(super) async fn in_functions(&self, session: &mut Session) -> Result<Vec<Finding>> {
         let query = sql!(
-            "select coalesce(
-               json_agg(distinct jsonb_build_object('name', name, 'kind', kind)), '[]')
-             from (
-               select oid::regprocedure::text as name,
-                 coalesce(pg_get_function_sqlbody(oid), prosrc) as text
-               from pg_proc where oid >= 16384 and probin is null and proname <> 'inboxd_watch'
-                 and coalesce(pg_get_function_sqlbody(oid), prosrc) ~* 'ctid|conflict'
-               offset 0
-             ) as sent, lateral ({kinds}) as breaking",
-            kinds = kinds_query(self.table),
+            sql_file!("adopt/breaking_functions"),
+            breaking_kinds = kinds_query(self.table, Text::Function),
         );
         let functions: Vec<FunctionUse> = session.fetch_value(&Role::Login, query).await?;
 
@@ -142,7 +154,7 @@ impl Search<'_> {
         for FunctionUse { name, kind } in functions {
             if self.breaks(kind) {
                 let cause = format!("the function {name} contains {}", kind.description());
-                found.push(Finding::warning(cause, kind.remedy()));
+                found.push(self.finding(cause, kind));
             }
         }
         Ok(found)
@@ -185,7 +197,7 @@ impl Search<'_> {
                 group by 1, 2 order by 1, 2
               ) as result",
             schema,
-            kinds = kinds_query(self.table),
+            kinds = kinds_query(self.table, Text::Statement),
         );
         let mut calls: Vec<Calls> = session.fetch_value(&Role::Login, query).await?;
         calls.retain(|calls| self.breaks(calls.kind));
@@ -242,28 +254,17 @@ impl<'a> Visibility<'a> {
         }
     }
 
-    /// Reports that statements may be missing. `None` if all of them are visible.
-    pub(super) fn finding(&self) -> Option<Finding> {
-        let (cause, remedy) = match self {
+    /// A sentence about the statements that a dry run cannot see. `None` if it sees all of them.
+    pub(super) fn limit(&self) -> Option<String> {
+        let cause = match self {
             Self::All { .. } => return None,
-            Self::OwnOnly { login, .. } => (
-                "those of other roles are hidden",
-                sql!("Run `grant pg_read_all_stats to {login}`", login).to_string(),
-            ),
-            Self::NotInstalled => (
-                "pg_stat_statements is not installed",
-                "Add it to shared_preload_libraries, and run `create extension pg_stat_statements`"
-                    .into(),
-            ),
-            Self::Unreadable { error } => {
-                (error.as_str(), "Make pg_stat_statements readable".into())
+            Self::OwnOnly { login, .. } => {
+                let grant = sql!("grant pg_read_all_stats to {login}", login);
+                format!("those of other roles are hidden until you run `{grant}`")
             }
+            Self::NotInstalled => "pg_stat_statements is not installed".into(),
+            Self::Unreadable { error } => format!("pg_stat_statements cannot be read: {error}"),
         };
-        Some(Finding::blind(
-            format!("a dry run cannot see the consumers' statements: {cause}"),
-            format!(
-                "{remedy}. The adoption itself watches the statements before it changes the table"
-            ),
-        ))
+        Some(format!("A dry run cannot see them, because {cause}."))
     }
 }

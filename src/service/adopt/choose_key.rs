@@ -32,7 +32,7 @@ pub(super) fn choose_key(
         [] if wanted.is_empty() => return Err(no_unique_key(source)),
         [] if source.is_partitioned => wanted,
         [] => {
-            return Err(Finding::refusal(
+            return Err(Finding::change(
                 format!("it has no unique key on {}", format::tuple(wanted)),
                 "Create it, or choose another --key",
             ));
@@ -41,7 +41,7 @@ pub(super) fn choose_key(
     };
 
     let Some(key) = Key::new(table, columns) else {
-        return Err(Finding::refusal(
+        return Err(Finding::change(
             "it has no unique key besides its time",
             "Name the columns that identify a message with --key",
         ));
@@ -142,7 +142,7 @@ fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Find
         position + 1,
         format::tuple(&names)
     );
-    Err(Finding::refusal(cause, "Correct --key"))
+    Err(Finding::change(cause, "Correct --key"))
 }
 
 fn check_index(index: &Index, table: &Parent) -> Result<(), Finding> {
@@ -186,25 +186,51 @@ fn check_column(column: &Column, source: &Source) -> Result<(), Finding> {
 }
 
 fn no_unique_key(source: &Source) -> Finding {
-    let remedy = if source.is_partitioned {
-        "Use --key to name the columns that identify a message"
+    let cause = "it has no unique key";
+    if source.is_partitioned {
+        Finding::change(
+            cause,
+            "Use --key to name the columns that identify a message",
+        )
     } else {
-        "Create one on the columns that identify a message"
-    };
-    Finding::refusal("it has no unique key", remedy)
+        Finding::refusal(cause, "Create one on the columns that identify a message")
+    }
 }
 
 fn several_keys(indexes: &[Index]) -> Finding {
-    let keys: Vec<String> = indexes
-        .iter()
-        .map(|index| format!("{} {}", index.name.name, format::tuple(&index.columns)))
-        .collect();
-    Finding::refusal(
+    let mut keys = Vec::new();
+    let mut flags = Vec::new();
+    for index in indexes {
+        keys.push(format!(
+            "{} {}",
+            index.name.name,
+            format::tuple(&index.columns)
+        ));
+        if !index.has_expressions && !index.is_partial {
+            flags.push(key_flag(&index.columns));
+        }
+    }
+    if flags.is_empty() {
+        flags.push("a plain unique key".into());
+    }
+
+    Finding::change(
         format!(
             "more than one unique key could be meant: {}",
             keys.join(" and ")
         ),
-        "Name the columns that identify a message with --key. The other keys will hold within a \
-         day only",
+        format!(
+            "Name the columns that identify a message: add {}. The other keys will hold within a \
+             day only",
+            flags.join(" or ")
+        ),
     )
+}
+
+fn key_flag(columns: &[Identifier]) -> String {
+    let names: Vec<String> = columns
+        .iter()
+        .map(|name| format::shell_word(&name.0))
+        .collect();
+    format!("`--key {}`", names.join(","))
 }

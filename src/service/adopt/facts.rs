@@ -22,12 +22,17 @@ pub(super) struct Source {
     pub(super) time_columns: Vec<Identifier>,
     /// The unique indexes of the table and of its newest partition.
     pub(super) unique_indexes: Vec<Index>,
+    /// The statements that give another table of this name the same unique keys, with their names.
+    pub(super) key_definitions: Vec<String>,
     /// The table itself, or the partitions that hold its rows.
     pub(super) leaves: Vec<Leaf>,
     pub(super) dependents: Vec<Dependent>,
     /// Whether it has an index that is not unique, which the inbox gets too.
     pub(super) has_plain_index: bool,
     pub(super) bytes: i64,
+    /// Whether it has never had a row, as far as its size and its statistics show.
+    pub(super) is_unused: bool,
+    pub(super) inserted_rows: i64,
     pub(super) updated_rows: i64,
     /// All publications that include it, also through its schema or as one of all tables.
     pub(super) publications: Vec<Identifier>,
@@ -69,11 +74,8 @@ pub(super) struct Dependent {
 #[serde(rename_all = "snake_case")]
 pub(super) enum DependentKind {
     IncomingForeignKey,
-    ExclusionConstraint,
-    DeferrableKey,
     PartialConstraint,
-    RowTrigger,
-    UpdateTrigger,
+    PartitionTrigger,
     UnqualifiedFunction,
     PartialPublication,
     ForbiddenReference,

@@ -3,11 +3,12 @@
 use super::{
     facts::{Dependent, DependentKind, Membership, Source},
     report::Finding,
+    watch,
 };
 use crate::service::{
     format,
-    inbox::Settings,
-    inspect::{Defect, Key, Parent},
+    inbox::{DAY_COLUMN, Identifier, PartitionBy, Settings, TableObject},
+    inspect::{self, Defect, Key, Parent},
     postgres::{remedy_sql, sql},
 };
 
@@ -19,7 +20,25 @@ const LATER: &str = "Remove it, and create it again after the adoption";
 
 /// The reasons that lie in the table, its owner, and the objects that use it.
 pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
-    let mut found: Vec<Finding> = source.dependents.iter().map(of_dependent).collect();
+    let mut found = Vec::new();
+    for dependent in &source.dependents {
+        // A rule on inserts or updates is a defect, which has the better remedy.
+        let is_defect = matches!(dependent.kind, DependentKind::Rule) && !table.rules.is_empty();
+        if !is_defect {
+            found.push(of_dependent(dependent));
+        }
+    }
+    for index in &table.unique_indexes {
+        if index.is_deferrable_or_exclusion {
+            found.push(Finding::refusal(
+                format!(
+                    "its constraint {} is deferrable, or an exclusion",
+                    index.origin.name
+                ),
+                "Neither can hold across days. Use an immediate unique key",
+            ));
+        }
+    }
 
     if !source.is_standalone {
         found.push(Finding::refusal(
@@ -60,6 +79,46 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
         found.extend(of_membership(table, membership));
     }
     found
+}
+
+/// The table's triggers and rules that the verdict would report once it is an inbox.
+pub(super) fn of_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
+    let mut inbox = table.clone();
+    inbox.partitions.clear();
+    inbox
+        .triggers
+        .retain(|trigger| trigger.name.0 != watch::NAME);
+    inbox.range_column = match partition_by {
+        PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
+        PartitionBy::MessageId => None,
+    };
+    inspect::of_triggers_and_rules(&inbox)
+        .iter()
+        .map(of_defect)
+        .collect()
+}
+
+fn of_defect(defect: &Defect) -> Finding {
+    let cause = match defect {
+        Defect::BeforeTriggers(triggers) => format!(
+            "its row trigger {} could drop or change messages, and would fire for duplicates",
+            names(triggers)
+        ),
+        Defect::AfterTriggers(triggers) => format!(
+            "its trigger {} would fire when a duplicate's row moves to today",
+            names(triggers)
+        ),
+        Defect::Rules(rules) => {
+            format!("its rule {} would rewrite inserts or updates", names(rules))
+        }
+        other => other.to_string(),
+    };
+    Finding::refusal(cause, IN_CONSUMER)
+}
+
+fn names(objects: &[TableObject]) -> String {
+    let names: Vec<&Identifier> = objects.iter().map(|object| &object.name).collect();
+    format::list(&names)
 }
 
 pub(super) fn of_owner(table: &Parent) -> Option<Finding> {
@@ -112,23 +171,12 @@ fn of_dependent(dependent: &Dependent) -> Finding {
             format!("the foreign key {name} references it, and the rows of an inbox expire"),
             "Give the consumer a table that nothing references",
         ),
-        DependentKind::ExclusionConstraint => Finding::refusal(
-            format!("its exclusion constraint {name} cannot hold across days"),
-            "Use a unique key",
-        ),
-        DependentKind::DeferrableKey => {
-            Finding::refusal(format!("its key {name} is deferrable"), "Make it immediate")
-        }
         DependentKind::PartialConstraint => Finding::refusal(
             format!("its constraint {name} is `not valid` or `no inherit`"),
             "Make it hold for all rows",
         ),
-        DependentKind::RowTrigger => Finding::refusal(
-            format!("its row trigger {name} would fire when a duplicate's row moves to today"),
-            IN_CONSUMER,
-        ),
-        DependentKind::UpdateTrigger => Finding::refusal(
-            format!("its trigger {name} on updates would fire for duplicates"),
+        DependentKind::PartitionTrigger => Finding::refusal(
+            format!("{name} would not fire for the new days"),
             IN_CONSUMER,
         ),
         DependentKind::UnqualifiedFunction => Finding::refusal(
@@ -146,10 +194,9 @@ fn of_dependent(dependent: &Dependent) -> Finding {
             format!("its owner may not create the foreign key to {name} again"),
             "Grant it `references` there",
         ),
-        DependentKind::Rule => Finding::refusal(
-            format!("{name} would rewrite the guard's statements"),
-            IN_CONSUMER,
-        ),
+        DependentKind::Rule => {
+            Finding::refusal(format!("{name} would stay with the old table"), LATER)
+        }
         DependentKind::View => {
             Finding::refusal(format!("the view {name} would not see the new days"), LATER)
         }
@@ -163,7 +210,8 @@ fn of_dependent(dependent: &Dependent) -> Finding {
 /// The inbox takes the names of the old table's indexes, so the two need different schemas.
 pub(super) fn of_schema(table: &Parent, source: &Source, settings: &Settings) -> Option<Finding> {
     let schema = settings.partition_schema.as_ref()?;
-    if *schema != table.name.schema || !source.has_plain_index {
+    let has_own_key = settings.partition_by == Some(PartitionBy::MessageId);
+    if *schema != table.name.schema || !(source.has_plain_index || has_own_key) {
         return None;
     }
     Some(Finding::refusal(
@@ -204,6 +252,15 @@ pub(super) fn of_subscribers(source: &Source) -> Option<Finding> {
 
 /// The reason why a table cannot be partitioned by its ids, with `partition_by = "message_id"`.
 pub(super) fn of_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
+    let uuids = key.columns.iter().filter(|column| column.is_uuid()).count();
+    if uuids > 1 && key.id_column().is_none() {
+        return Some(Finding::refusal(
+            format!("its key {key} has several UUIDs, and the rows would expire by one of them"),
+            "Rename the id of the message to message_id, or create the table with `partition by \
+             range` on that column. Or leave out --partition-by",
+        ));
+    }
+
     let cause = if key.id_column().is_none() {
         "its key has no UUID"
     } else if key.is_nullable() {
@@ -215,5 +272,5 @@ pub(super) fn of_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
     } else {
         return None;
     };
-    Some(Finding::refusal(cause, "Leave out partition_by"))
+    Some(Finding::refusal(cause, "Leave out --partition-by"))
 }

@@ -23,7 +23,7 @@ pub(crate) struct Report {
 pub(crate) enum Readiness {
     #[default]
     Ready,
-    /// The table fits, but its consumers, publications or subscribers must change first.
+    /// The table fits, but a flag, a consumer, a publication or a subscriber must change first.
     ReadyAfterChanges,
     Refused,
 }
@@ -41,7 +41,6 @@ pub(super) struct Finding {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "UPPERCASE")]
 enum Severity {
-    Blind,
     Refusal,
     Change,
     Warning,
@@ -60,50 +59,48 @@ impl Report {
         self.readiness == Readiness::Ready
     }
 
-    pub(crate) fn is_blind(&self) -> bool {
-        self.findings
-            .iter()
-            .any(|finding| finding.severity == Severity::Blind)
+    /// The findings, after an empty line and a heading. Empty if there are none.
+    pub(crate) fn findings_text(&self) -> String {
+        if self.findings.is_empty() {
+            return String::new();
+        }
+        let mut text = String::from("\nFound in this database:\n");
+        for finding in &self.findings {
+            text += &format!("  {:7}  {}\n", finding.severity, finding.cause);
+            text += &format!("           {}.\n", finding.remedy);
+        }
+        text
+    }
+
+    /// The notes, after an empty line and a heading. Empty if there are none.
+    pub(crate) fn notes_text(&self) -> String {
+        if self.notes.is_empty() {
+            return String::new();
+        }
+        let mut text = String::from("\nGood to know:\n");
+        for note in &self.notes {
+            text += &format!("  - {note}\n");
+        }
+        text
     }
 
     /// Fails with `summary` and the findings, unless the table is ready.
-    pub(super) fn require_ready(mut self, summary: impl fmt::Display) -> Result<()> {
+    pub(super) fn require_ready(self, summary: impl fmt::Display) -> Result<()> {
         if self.is_ready() {
             return Ok(());
         }
-        self.notes.clear();
-        let text = format!("{summary}\n{self}");
+        let text = format!("{summary}\n{}", self.findings_text());
         Err(Error::new(ErrorKind::Refused, text.trim_end()))
     }
 }
 
-/// The findings and the notes. Each of the two lists begins with an empty line.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.findings.is_empty() {
-            writeln!(f, "\nFound in this database:")?;
-        }
-        for finding in &self.findings {
-            writeln!(f, "  {:7}  {}", finding.severity, finding.cause)?;
-            writeln!(f, "           {}.", finding.remedy)?;
-        }
-
-        if !self.notes.is_empty() {
-            writeln!(f, "\nGood to know:")?;
-        }
-        for note in &self.notes {
-            writeln!(f, "  - {note}")?;
-        }
-        Ok(())
+        write!(f, "{}{}", self.findings_text(), self.notes_text())
     }
 }
 
 impl Finding {
-    /// The check could not see everything, so other findings may be missing.
-    pub(super) fn blind(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self::new(Severity::Blind, cause, remedy)
-    }
-
     /// The table itself does not fit.
     pub(super) fn refusal(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new(Severity::Refusal, cause, remedy)
@@ -133,7 +130,7 @@ impl Severity {
         match self {
             Self::Refusal => Readiness::Refused,
             Self::Change => Readiness::ReadyAfterChanges,
-            Self::Blind | Self::Warning => Readiness::Ready,
+            Self::Warning => Readiness::Ready,
         }
     }
 }

@@ -233,11 +233,7 @@ impl Switch<'_> {
 
     /// The inbox's replica identity. Logical replication sees a move as a delete, which needs one.
     fn replica_identity(&self) -> ReplicaIdentity {
-        if self.is_guarded() {
-            self.inbox.parent.needed_identity()
-        } else {
-            self.table.replica_identity
-        }
+        self.inbox.parent.needed_identity()
     }
 
     /// Sets `replica identity full` on the leaves that have no identity, or on all of them if the
@@ -258,7 +254,7 @@ impl Switch<'_> {
     fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
         let table = &self.table.name;
         let in_transit = table.sibling(IN_TRANSIT);
-        let mut statements = vec![
+        let mut replace = vec![
             rename(table, &in_transit),
             self.create_parent(&in_transit),
             alter::replica_identity(table, self.replica_identity()),
@@ -269,19 +265,15 @@ impl Switch<'_> {
 
         if self.is_guarded() {
             // The new table has copied this check, which only the old one needs.
-            statements.push(sql!(
+            replace.push(sql!(
                 "alter table {table} drop constraint inboxd_adopt",
                 table
             ));
         } else {
-            let key = self.inbox.key.names();
-            statements.push(sql!(
-                "alter table {table} add primary key ({key})",
-                table,
-                key
-            ));
+            // Consumers may name the key, as in `on conflict on constraint`.
+            replace.extend(statements(&self.source.key_definitions));
         }
-        statements
+        replace
     }
 
     /// Creates the partitioned table, with the columns and the checks of `model`.

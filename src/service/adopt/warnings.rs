@@ -1,4 +1,5 @@
-//! The warnings and the notes before an adoption. Each appears only if it applies to the table.
+//! The warnings and the notes before an adoption. A warning needs a reason in this table. What
+//! holds for most tables is a note, which only the dry run shows.
 //! docs/differences.md has all differences from an ordinary table.
 
 use super::{
@@ -9,18 +10,26 @@ use super::{
 use crate::service::{
     format,
     inbox::{OnExpiry, PartitionBy},
-    inspect::{Inbox, risky_publications},
-    postgres::catalog::ServerState,
+    inspect::{Inbox, Index, risky_publications},
+    postgres::{catalog::ServerState, lock_table::LockShortage},
+    run::command::Command,
 };
 
 /// Disk space is worth a note from this size of the table on.
 const LARGE_TABLE_BYTES: i64 = 100_000_000;
 
+/// A message is updated a few times while it is processed. A checkpoint is updated far more often.
+const MANY_UPDATES_PER_ROW: i64 = 10;
+
+/// Fewer updates than this show nothing about how the table is used.
+const MIN_UPDATES: i64 = 100;
+
 /// The warnings about the table's keys and partitions.
 pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     for index in candidates(source) {
-        if !inbox.key.is_within(&index.columns) {
+        let is_the_key = inbox.key.is_within(&index.columns);
+        if !is_the_key && !is_surrogate(&index, inbox) {
             found.push(Finding::warning(
                 format!(
                     "the unique key {} will hold within a day only",
@@ -28,7 +37,7 @@ pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
                 ),
                 "Make sure that nothing relies on it to refuse a value of an earlier day",
             ));
-        } else if is_filled_by_database(&index, &inbox.parent) {
+        } else if is_the_key && is_filled_by_database(&index, &inbox.parent) {
             found.push(Finding::warning(
                 "the key has a default, so only inserts that give its value are deduplicated",
                 "Make sure that consumers insert the id of the message",
@@ -57,19 +66,47 @@ pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
+/// Whether each row gets a new value for this index, from the database or from an ORM.
+fn is_surrogate(index: &Index, inbox: &Inbox) -> bool {
+    let is_row_id = matches!(index.columns.as_slice(), [only] if only.0.eq_ignore_ascii_case("id"));
+    is_row_id || is_filled_by_database(index, &inbox.parent)
+}
+
+/// The warning that the verdict would give about the lock table, once the inbox has all its days.
+pub(super) fn of_lock_table(
+    inbox: &Inbox,
+    source: &Source,
+    server: &ServerState,
+) -> Option<Finding> {
+    // Only the guard searches all partitions.
+    if inbox.partition_by != PartitionBy::InboxDay {
+        return None;
+    }
+    let indexes = source.leaves.iter().map(|leaf| leaf.indexes.len()).max()?;
+    let shortage = LockShortage::find(server, inbox.policy(), indexes as u64)?;
+    Some(Finding::warning(
+        LockShortage::SUMMARY,
+        format!(
+            "{}. {}, or choose a shorter --retention",
+            shortage.effect(),
+            shortage.remedy()
+        ),
+    ))
+}
+
 /// The warnings about the applications and publications that use the table.
 pub(super) fn of_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
-    if source.updated_rows > 0 {
-        let remedy = if inbox.policy().keep_while.is_some() {
-            "Make sure that keep_while matches every row that must stay"
-        } else {
-            "Do not adopt a table of checkpoints or offsets. If it holds unfinished work, set \
-             keep_while, as in --keep-while \"done_at is null\""
-        };
-        let cause = "its rows are updated, and an update does not renew a row: it expires with \
-                     the day of its insert";
-        found.push(Finding::warning(cause, remedy));
+    if source.updated_rows > MIN_UPDATES.max(source.inserted_rows * MANY_UPDATES_PER_ROW) {
+        found.push(Finding::warning(
+            format!(
+                "its rows are updated again and again: {} for {}",
+                format::count(format::round_number(source.updated_rows), "update"),
+                format::count(format::round_number(source.inserted_rows), "insert"),
+            ),
+            "Do not adopt a table of checkpoints or offsets. An update does not renew a row, which \
+             expires with the day of its insert",
+        ));
     }
 
     if source.is_rails && inbox.partition_by == PartitionBy::InboxDay {
@@ -95,9 +132,38 @@ pub(super) fn of_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
-/// The consequences of the adoption that need no action.
-pub(super) fn notes(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String> {
-    let mut notes = vec![expiry(inbox, "The old table")];
+/// What the operator must know even without a dry run: what expires, and what consumers notice.
+pub(super) fn consequences(inbox: &Inbox) -> Vec<String> {
+    let mut consequences = vec![expiry(inbox, "The old table")];
+    if inbox.partition_by == PartitionBy::InboxDay {
+        consequences.push(
+            "It gets the column inbox_day. Leave that out of your models and inserts \
+             (docs/orms.md). A prepared `select *` fails until it is prepared again."
+                .into(),
+        );
+    } else if let Some(id) = &inbox.parent.range_column {
+        consequences.push(format!(
+            "It is partitioned by the time in {id}, which must be a UUIDv7. There is no --undo."
+        ));
+    }
+    consequences
+}
+
+/// The further effects of the adoption, which need no action.
+pub(super) fn notes(
+    inbox: &Inbox,
+    source: &Source,
+    server: &ServerState,
+    undo: &Command,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    if source.updated_rows > 0 && inbox.policy().keep_while.is_none() {
+        notes.push(
+            "An update does not renew a row. If the table holds unfinished work, keep that with a \
+             condition, such as `--keep-while \"done_at is null\"`."
+                .into(),
+        );
+    }
     if source.bytes > LARGE_TABLE_BYTES {
         notes.push(format!(
             "The new days need disk space beside the old table. If that holds one retention, \
@@ -107,11 +173,7 @@ pub(super) fn notes(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec
     }
 
     if inbox.partition_by == PartitionBy::InboxDay {
-        notes.extend(of_guard(inbox, source, server));
-    } else if let Some(id) = &inbox.parent.range_column {
-        notes.push(format!(
-            "It is partitioned by the time in {id}, which must be a UUIDv7. There is no --undo."
-        ));
+        notes.extend(of_guard(inbox, source, server, undo));
     }
 
     if !inbox.parent.related_tables.is_empty() {
@@ -128,13 +190,8 @@ pub(super) fn notes(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec
 }
 
 /// The notes for an inbox that is partitioned by `inbox_day`.
-fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String> {
-    let mut notes = vec![
-        "It gets the column inbox_day. Leave that out of your models and inserts (docs/orms.md). \
-         A prepared `select *` fails until it is prepared again."
-            .to_owned(),
-    ];
-
+fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState, undo: &Command) -> Vec<String> {
+    let mut notes = Vec::new();
     let keys: Vec<&String> = source
         .unique_indexes
         .iter()
@@ -144,7 +201,7 @@ fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState) -> Vec<String>
         notes.push(format!(
             "Each day has its own keys, so the table loses {}. A duplicate raises 23505 with \
              another name, and a migration that names such a key fails. For that migration, run \
-             `inboxd adopt --undo`, migrate, and adopt again.",
+             {undo}, migrate, and adopt again.",
             format::list(&keys)
         ));
     }

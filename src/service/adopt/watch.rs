@@ -5,23 +5,21 @@
 //! A watch that was left behind is harmless. Its trigger has a deadline, and the next command that
 //! changes anything removes it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::Deserialize;
 use strum::VariantArray;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    breaking_statements::{BreakingKind, Search, kinds_query},
-    report::Report,
+    breaking_statements::{BreakingKind, Search, Text, kinds_query},
+    facts::Source,
+    report::{Finding, Report},
     step::AdoptionStep,
+    traffic::Traffic,
 };
 use crate::service::{
     error::{ErrorKind, Result},
-    format,
     inbox::{Identifier, QualifiedName},
     inspect::Parent,
     postgres::{
@@ -32,16 +30,18 @@ use crate::service::{
 };
 
 /// The name of the trigger and of its function, which is in the table's schema.
-const NAME: &str = "inboxd_watch";
+pub(super) const NAME: &str = "inboxd_watch";
 
-const DEFAULT_LENGTH: Duration = Duration::from_secs(60);
+pub(super) const DEFAULT_LENGTH: Duration = Duration::from_secs(60);
 
-/// The default watch ends after this time if the table gets no statement. Any watch ends this long
-/// after the first statement that would break.
-const SHORT_LENGTH: Duration = Duration::from_secs(3);
+/// A watch ends this long after the first statement that would break, since it cannot succeed.
+const TIME_AFTER_FINDING: Duration = Duration::from_secs(3);
+
+/// The longest watch that `--watch` accepts.
+const MAX_MINUTES: u64 = 7 * 24 * 60;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The trigger's deadline is this much later than the end of the watch, to allow for lock retries.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(60);
@@ -62,7 +62,7 @@ enum Events {
 }
 
 /// The values of the watch's sequences.
-#[derive(Default, Deserialize)]
+#[derive(Deserialize)]
 struct Reading {
     inserts: i64,
     others: i64,
@@ -70,62 +70,45 @@ struct Reading {
     roles: BTreeMap<BreakingKind, Option<Identifier>>,
 }
 
-/// What a watch has seen since it began.
-#[derive(Default)]
-struct Traffic {
-    elapsed: Duration,
-    inserts: i64,
-    /// The number of updates and deletes.
-    others: i64,
-    /// The value of `elapsed` when the last insert was seen.
-    last_insert: Duration,
-    /// The longest time without an insert, including that before the first and after the last.
-    longest_gap: Duration,
-    /// The statements that would break, with the roles that sent them.
-    breaking: BTreeSet<(Identifier, BreakingKind)>,
-}
-
 impl Watch<'_> {
-    /// Watches for `length`, or for the default time, and fails if a statement would break.
-    ///
-    /// If inserts were flowing, it returns how long a silence would mean that they have stopped.
+    /// Watches for `length`. It fails if a statement would break, and if a table that has been used
+    /// gets no insert.
     pub(super) async fn look(
         &self,
         session: &mut Session,
+        source: &Source,
         search: &Search<'_>,
-        length: Option<Duration>,
+        length: Duration,
         progress: &impl Fn(&str),
-    ) -> Result<Option<Duration>> {
-        let max_length = length.unwrap_or(DEFAULT_LENGTH);
-        self.begin(session, Events::AllChanges, max_length).await?;
+    ) -> Result<Traffic> {
+        self.begin(session, Events::AllChanges, length).await?;
+        let seconds = length.as_secs();
         progress(&format!(
-            "watch the consumers' statements for up to {} s (--watch)",
-            max_length.as_secs()
+            "watch the consumers' statements for {seconds} s (--watch)"
         ));
         let traffic = self
             .record_traffic(session, search, length, progress)
             .await?;
-        // A statement that would break is reported even if the trigger cannot be removed.
+        // The result of the watch is reported even if the trigger cannot be removed.
         let removal = self.end(session).await;
 
         let mut report = Report::default();
         for (role, kind) in &traffic.breaking {
             report.add([search.in_use(role, *kind)]);
         }
-        let warnings = report.to_string();
-        report.require_ready(format!(
-            "{} was not adopted, because these statements would fail.",
-            self.table.name
-        ))?;
+        if traffic.inserts == 0 && report.is_ready() && !source.is_unused {
+            report.add([no_insert(length)]);
+        }
+        let warnings = report.findings_text();
+        report.require_ready(format!("{} was not adopted.", self.table.name))?;
         removal?;
 
-        let limit = if traffic.is_idle() {
-            "So nothing is known about the consumers' statements"
-        } else {
-            "Jobs that did not run in this time were not checked"
-        };
-        progress(format!("  {}. {limit}.\n{warnings}", traffic.summary()).trim_end());
-        Ok(traffic.max_silence())
+        let summary = format!(
+            "  {}. Jobs that did not run in this time were not checked.\n{warnings}",
+            traffic.summary()
+        );
+        progress(summary.trim_end());
+        Ok(traffic)
     }
 
     /// Returns whether an insert succeeds within `max_silence`.
@@ -153,25 +136,29 @@ impl Watch<'_> {
         &self,
         session: &mut Session,
         search: &Search<'_>,
-        length: Option<Duration>,
+        length: Duration,
         progress: &impl Fn(&str),
     ) -> Result<Traffic> {
         let start = Instant::now();
-        let mut end = length.unwrap_or(DEFAULT_LENGTH);
+        let mut end = length;
         let mut next_note = PROGRESS_INTERVAL;
         let mut traffic = Traffic::default();
         while traffic.elapsed < end {
             sleep(POLL_INTERVAL).await;
             let reading = self.read(session).await?;
-            traffic.add(reading, start.elapsed(), search);
+            traffic.record(start.elapsed(), reading.inserts, reading.others);
+            for (kind, role) in reading.roles {
+                if let Some(role) = role
+                    && search.breaks(kind)
+                {
+                    traffic.breaking.insert((role, kind));
+                }
+            }
 
             if !traffic.breaking.is_empty() && !search.is_overridden {
-                end = end.min(traffic.elapsed + SHORT_LENGTH);
+                end = end.min(traffic.elapsed + TIME_AFTER_FINDING);
             }
-            if length.is_none() && traffic.is_idle() && traffic.elapsed > SHORT_LENGTH {
-                break;
-            }
-            if traffic.elapsed > next_note {
+            if (next_note..end).contains(&traffic.elapsed) {
                 progress(&format!("  {}", traffic.summary()));
                 next_note = traffic.elapsed + PROGRESS_INTERVAL;
             }
@@ -222,7 +209,7 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
             sql_file!("adopt/watch"),
             function,
             schema = table.schema,
-            breaking_kinds = kinds_query(table),
+            breaking_kinds = kinds_query(table, Text::Statement),
         ));
         statements.push(grants::revoke_all_on_function(&function));
         statements
@@ -285,47 +272,20 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
     }
 }
 
-impl Traffic {
-    /// Adds a reading that was taken `elapsed` after the start of the watch.
-    fn add(&mut self, reading: Reading, elapsed: Duration, search: &Search<'_>) {
-        self.elapsed = elapsed;
-        self.longest_gap = self.longest_gap.max(elapsed - self.last_insert);
-        if reading.inserts != self.inserts {
-            self.last_insert = elapsed;
-        }
-        self.inserts = reading.inserts;
-        self.others = reading.others;
-
-        for (kind, role) in reading.roles {
-            if let Some(role) = role
-                && search.breaks(kind)
-            {
-                self.breaking.insert((role, kind));
-            }
-        }
-    }
-
-    fn is_idle(&self) -> bool {
-        self.inserts == 0 && self.others == 0
-    }
-
-    /// How long a silence would mean that inserts have stopped. `None` if they were not flowing.
-    fn max_silence(&self) -> Option<Duration> {
-        if self.inserts == 0 || self.longest_gap * 2 > self.elapsed {
-            return None;
-        }
-        Some((self.longest_gap * 4).clamp(PROGRESS_INTERVAL, DEFAULT_LENGTH * 2))
-    }
-
-    /// `15 s: 1200 inserts, 3 updates or deletes`
-    fn summary(&self) -> String {
+/// A quiet table proves nothing: its consumers may work in batches, or be stopped just now.
+fn no_insert(length: Duration) -> Finding {
+    let longer_minutes = (length.as_secs() * 10).div_ceil(60).clamp(10, MAX_MINUTES);
+    Finding::change(
         format!(
-            "{} s: {}, {} updates or deletes",
-            self.elapsed.as_secs(),
-            format::count(self.inserts, "insert"),
-            self.others
-        )
-    }
+            "it got no insert in {} s, so nothing is known about the consumers' statements",
+            length.as_secs()
+        ),
+        format!(
+            "Watch for longer than the consumers pause, as with `--watch {longer_minutes}m`. If \
+             you have checked that they use no conflict target, no upsert and no `ctid`, add \
+             `--watch 0s`"
+        ),
+    )
 }
 
 /// Removes the watches of killed adoptions. The session must have the adoption lock.

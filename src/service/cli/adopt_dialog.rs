@@ -14,7 +14,8 @@ use super::{
 use crate::service::{
     adopt::{Adoption, AdoptionPlan, Readiness, Report, Undo, step_progress},
     format,
-    inbox::QualifiedName,
+    health::Snapshot,
+    inbox::{PartitionBy, QualifiedName},
     postgres::{Session, catalog},
     run::{Context, control_schema},
 };
@@ -30,7 +31,7 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
         (Output::new(&report, text)?, report.is_ready())
     } else {
         let adoption = adoption_of(context, options).await?;
-        let plan = adoption.dry_run(&mut session).await?;
+        let plan = adoption.look(&mut session).await?;
         let text = explain(&adoption, &plan, options);
         (Output::new(&plan, text)?, plan.report.is_ready())
     };
@@ -45,18 +46,22 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
     Ok(output)
 }
 
-/// Returns the context for the run that must follow, which is limited to the new inbox.
-pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Context> {
+/// Adopts the table. A run must follow, which creates its next days.
+pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Adoption> {
     let adoption = adoption_of(context, options).await?;
     let plan = adoption
         .look(&mut context.database.connect().await?)
         .await?;
-    let text = explain(&adoption, &plan, options);
+    let text = summarize(&adoption, &plan);
     ensure!(plan.report.is_ready(), "{}", text.trim_end());
 
     print_note(text);
-    if !options.yes && !plan.steps.is_empty() {
-        confirm(format!("Adopt {}?", adoption.name)).await?;
+    if !options.yes && !plan.is_done() {
+        confirm(format!(
+            "--dry-run shows the details. Adopt {}?",
+            adoption.name
+        ))
+        .await?;
     }
 
     let mut session = context.database.connect().await?;
@@ -65,7 +70,20 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     progress.abort();
     result?;
 
-    Ok(context.clone().limited_to(Some(adoption.name)))
+    Ok(adoption)
+}
+
+/// The last lines of a successful adoption.
+pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
+    let mut text = String::from("Keep the inbox ready with `inboxd serve`.");
+    let has_undo = snapshot
+        .inboxes
+        .iter()
+        .any(|inbox| inbox.partition_by == PartitionBy::InboxDay);
+    if has_undo {
+        text += &format!("\nTo go back, run {}.", adoption.undo_command());
+    }
+    text
 }
 
 /// A script can go back without `--yes`. A person is asked first if rows must move.
@@ -150,32 +168,61 @@ async fn undo_of(context: &Context, options: &Adopt) -> Result<Undo> {
     })
 }
 
-/// The answer comes first, then the findings, the notes and the steps.
-fn explain(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
+/// The answer and the findings, and the consequences if the adoption can go on.
+fn summarize(adoption: &Adoption, plan: &AdoptionPlan) -> String {
+    let mut text = format!(
+        "{}\n{}",
+        answer(adoption, plan),
+        plan.report.findings_text()
+    );
+    if plan.report.is_ready() && !plan.consequences.is_empty() {
+        text += "\nWhat changes:\n";
+        for consequence in &plan.consequences {
+            text += &format!("  - {consequence}\n");
+        }
+    }
+    text
+}
+
+fn answer(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     let name = &adoption.name;
     let key = format::tuple(&plan.key);
-    let report = &plan.report;
-    let answer = match report.readiness {
-        Readiness::Refused => return format!("{name} is refused: it cannot be adopted.\n{report}"),
-        _ if plan.steps.is_empty() => {
-            return format!("{name} is already an inbox. Its key is {key}.");
-        }
-        Readiness::ReadyAfterChanges => "is ready to be adopted after these changes",
-        Readiness::Ready if report.is_blind() => {
-            "is ready to be adopted, but the check is partly blind"
-        }
-        Readiness::Ready => "is ready to be adopted",
-    };
+    if plan.is_done() {
+        return format!("{name} is already an inbox. Its key is {key}.");
+    }
 
-    let size = format::bytes(plan.bytes);
-    let mut text = format!("{name} {answer}. Its key is {key}, and its size {size}.\n{report}");
+    let mut answer = match plan.report.readiness {
+        Readiness::Ready => format!("{name} is ready to be adopted."),
+        Readiness::ReadyAfterChanges => {
+            format!("{name} is ready to be adopted after these changes.")
+        }
+        Readiness::Refused => format!("{name} is refused: it cannot be adopted."),
+    };
+    if !plan.key.is_empty() {
+        answer += &format!(
+            " Its key is {key}, and its size {}.",
+            format::bytes(plan.bytes)
+        );
+    }
+    answer
+}
+
+/// The text of the dry run: the summary, what it cannot know, the notes and the steps.
+fn explain(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
+    let mut text = summarize(adoption, plan);
+    if let Some(watch) = &plan.watch {
+        text += &format!("\n{watch}\n");
+    }
+    text += &plan.report.notes_text();
+
     if let Some(worth) = &plan.worth {
         text += &format!("\nIs it worth it? {}\n", worth.recommendation);
         for reason in &worth.reasons {
             text += &format!("  - {reason}\n");
         }
     }
-    if report.is_ready() || options.sql {
+
+    if !plan.steps.is_empty() && (plan.report.is_ready() || options.sql) {
         text += &explain_steps(plan, options);
     }
     text

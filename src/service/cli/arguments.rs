@@ -168,11 +168,11 @@ pub(super) enum Command {
     },
     /// Turn a table that is in use into an inbox. Consumers keep inserting.
     ///
-    /// It shows what will change, and asks for confirmation. Then it watches the consumers, and
-    /// stops if they send a statement that would fail on an inbox. It can be interrupted and run
-    /// again, and --undo goes back at any time.
+    /// It asks for confirmation, and then watches the consumers. It stops if they send a statement
+    /// that would fail on an inbox, or no insert at all. A table with rows needs --retention. It
+    /// can be interrupted and run again, and --undo goes back at any time.
     #[command(after_help = "Examples:
-  inboxd adopt --inbox processed_events --dry-run
+  inboxd adopt --inbox processed_events --retention 30d --dry-run
   inboxd adopt --inbox processed_events --retention 30d
   inboxd adopt --inbox processed_events --undo")]
     Adopt(Adopt),
@@ -211,12 +211,14 @@ pub(super) struct Adopt {
 
     /// How long to watch the consumers' statements before the adoption.
     ///
-    /// The default is 1m, or 3s if the table gets no statement. With 0s, inboxd neither watches
-    /// first nor confirms afterwards that inserts go on.
+    /// The default is 1m, and 0s for a table that has never had a row. Any other table must get an
+    /// insert in this time, or the adoption stops. With 0s, inboxd neither watches first nor
+    /// confirms afterwards that inserts go on.
     #[arg(long, env = "INBOXD_WATCH", value_name = "DURATION", value_parser = watch)]
+    #[arg(overrides_with = "watch")]
     pub(super) watch: Option<Duration>,
 
-    /// Adopt although statements are in use that will fail afterwards, such as a conflict target.
+    /// Adopt although consumers or functions have statements that will fail afterwards.
     #[arg(long, conflicts_with = "undo")]
     pub(super) ignore_statements: bool,
 

@@ -80,23 +80,29 @@ async fn run_and_check(context: &Context) -> Result<Output> {
     check_after(context, &record, exit_code::of_run).await
 }
 
-/// Checks health after a run, and records the problems found in the history.
+/// The output of a run, with the health after it.
 async fn check_after(
     context: &Context,
     record: &RunRecord,
     exit_code: fn(&RunRecord, &Snapshot) -> u8,
 ) -> Result<Output> {
-    let snapshot = check::check_once(context).await;
-    if !snapshot.stale {
-        let findings = snapshot.seen_problems(context.scope.clone());
-        findings
-            .record(&mut context.database.connect().await?)
-            .await?;
-    }
+    let snapshot = check_and_record(context).await?;
     let text = texts::run(record, &snapshot);
     let mut output = Output::new(&json!({ "run": record, "status": snapshot }), text)?;
     output.exit_code = exit_code(record, &snapshot);
     Ok(output)
+}
+
+/// Checks health, and records the problems found in the history.
+async fn check_and_record(context: &Context) -> Result<Snapshot> {
+    let snapshot = check::check_once(context).await;
+    if !snapshot.stale {
+        let problems = snapshot.seen_problems(context.scope.clone());
+        problems
+            .record(&mut context.database.connect().await?)
+            .await?;
+    }
+    Ok(snapshot)
 }
 
 async fn plan(context: &Context, days: u16) -> Result<Output> {
@@ -117,10 +123,9 @@ async fn history(context: &Context, limit: u32) -> Result<Output> {
 }
 
 async fn hold(context: &Context, day: Day) -> Result<Output> {
-    let inbox = hold::hold(context, day).await?;
-    let text =
-        format!("{day} of {inbox} is kept. The row of a redelivered message still moves to today.");
-    Output::new(&json!({ "inbox": inbox, "day": day }), text)
+    let hold = hold::hold(context, day).await?;
+    let json = json!({ "inbox": hold.inbox, "day": day, "adopted_table": hold.adopted_table });
+    Output::new(&json, texts::hold(&hold, day))
 }
 
 async fn release(context: &Context, day: Day) -> Result<Output> {
@@ -203,9 +208,15 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
         return adopt_dialog::undo(context, options).await;
     }
 
-    let context = adopt_dialog::ask_and_adopt(context, options).await?;
-    let mut output = run_and_check(&context).await?;
-    output.text += "\nKeep the inbox ready with `inboxd serve`.";
+    let adoption = adopt_dialog::ask_and_adopt(context, options).await?;
+    let context = context.clone().limited_to(Some(adoption.name.clone()));
+    let record = run::run(&context).await?;
+    let snapshot = check_and_record(&context).await?;
+
+    let text =
+        texts::run_in_brief(&record, &snapshot) + &adopt_dialog::next_steps(&adoption, &snapshot);
+    let mut output = Output::new(&json!({ "run": record, "status": snapshot }), text)?;
+    output.exit_code = exit_code::of_run(&record, &snapshot);
     Ok(output)
 }
 

@@ -8,13 +8,15 @@ use tabwriter::TabWriter;
 use super::embedded::Embedded;
 use crate::clock;
 use crate::service::{
-    commands::{init::Setup, policy::InboxPolicy, preview::PlannedStep},
+    commands::{hold::Hold, init::Setup, policy::InboxPolicy, preview::PlannedStep},
     format::{self, date, list, rounded, time},
     health::{InboxView, Problem, Snapshot, Status},
-    inbox::{Day, QualifiedName},
+    inbox::{Day, Inbox, PartitionBy, QualifiedName},
     inspect,
     postgres::{
-        Event, RunRecord, StepRecord, ddl::default_table::example_insert, messages::Message,
+        Event, RunRecord, StepRecord,
+        ddl::default_table::{NO_CONFLICT_TARGET, example_insert},
+        messages::Message,
         store::runs::StepOutcome,
     },
 };
@@ -22,12 +24,15 @@ use crate::service::{
 const KEPT: &str = "is kept: it has expired, but a row matches keep_while";
 
 /// The hint that `inboxd init` prints at its end, with an insert statement to try.
-pub(super) fn first_insert(inbox: &QualifiedName) -> String {
-    format!(
-        "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {}\n\n\
-         Keep the inbox ready with `inboxd serve`.",
-        example_insert(inbox, Day::containing(clock::now()))
-    )
+pub(super) fn first_insert(inbox: &Inbox) -> String {
+    let mut text = format!(
+        "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {}\n\n",
+        example_insert(inbox.name(), Day::containing(clock::now()))
+    );
+    if inbox.partition_by == PartitionBy::InboxDay {
+        text += &format!("{NO_CONFLICT_TARGET}\n");
+    }
+    text + "Keep the inbox ready with `inboxd serve`."
 }
 
 /// The instructions that `inboxd serve --embedded` prints at startup.
@@ -69,14 +74,36 @@ fn comment(text: &str) -> String {
 }
 
 pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
-    let now = snapshot.observed_at.unwrap_or_default();
     let steps: String = run.steps.iter().map(step).collect();
+    steps + &health_after_run(snapshot)
+}
+
+/// Like [`run`], but lists only the steps that have failed.
+pub(super) fn run_in_brief(run: &RunRecord, snapshot: &Snapshot) -> String {
+    let failed = run.steps.iter().filter(|record| record.error().is_some());
+    let steps: String = failed.map(step).collect();
+    steps + &health_after_run(snapshot)
+}
+
+fn health_after_run(snapshot: &Snapshot) -> String {
+    let now = snapshot.observed_at.unwrap_or_default();
     let inboxes: String = snapshot
         .inboxes
         .iter()
         .map(|view| inbox(view, now))
         .collect();
-    steps + &verdict(snapshot, &inboxes)
+    verdict(snapshot, &inboxes)
+}
+
+pub(super) fn hold(hold: &Hold, day: Day) -> String {
+    let inbox = &hold.inbox;
+    let kept = match &hold.adopted_table {
+        Some(table) => format!(
+            "{day} of {inbox} is part of the adopted table {table}, so that whole table is kept."
+        ),
+        None => format!("{day} of {inbox} is kept."),
+    };
+    format!("{kept} The row of a redelivered message still moves to today.")
 }
 
 fn step(record: &StepRecord) -> String {

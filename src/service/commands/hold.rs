@@ -5,18 +5,33 @@
 
 use crate::service::{
     error::{Error, Result},
-    inbox::{Day, Inbox, Partition, PartitionMarker, QualifiedName},
+    inbox::{Bound, Day, Inbox, Partition, PartitionMarker, QualifiedName},
     postgres::{Sql, ddl::comments, store::partitions},
     run::Context,
 };
 
-/// Keeps a day until it is released. Returns the name of the inbox.
-pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName> {
+/// An adopted table has no first day, and nothing records the age of its rows. A day that is older
+/// than the longest retention is taken for a mistake.
+const MAX_AGE_DAYS: i64 = 3660;
+
+pub(crate) struct Hold {
+    pub(crate) inbox: QualifiedName,
+    /// The adopted table, if the day is part of it. The hold then keeps all of that table.
+    pub(crate) adopted_table: Option<QualifiedName>,
+}
+
+/// Keeps a day until it is released.
+pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
 
     let mut statements = Vec::new();
+    let mut adopted_table = None;
     for (partition, mut marker) in markers_of(&inbox, day) {
+        if partition.range.from == Bound::Min {
+            check_age(partition, day)?;
+            adopted_table = Some(partition.name.clone());
+        }
         marker.holds.insert(day, context.audit.reason.clone());
         statements.extend(replace_marker(&inbox, partition, &marker));
     }
@@ -28,7 +43,10 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<QualifiedName> {
 
     statements.push(context.event(Some(name), format!("hold {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
-    Ok(name.clone())
+    Ok(Hold {
+        inbox: name.clone(),
+        adopted_table,
+    })
 }
 
 /// Ends the hold on a day and restarts its `removal_delay`. Returns the name of the inbox.
@@ -49,6 +67,18 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
     statements.push(context.event(Some(name), format!("release {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(name.clone())
+}
+
+fn check_age(adopted: &Partition, day: Day) -> Result<()> {
+    match adopted.range.day() {
+        Some(last_day) if day < last_day.plus(-MAX_AGE_DAYS) => {
+            let message =
+                format!("{day} is more than 10 years ago, and no inbox keeps rows that long");
+            let hint = format!("To keep all of {}, hold {last_day}", adopted.name);
+            Err(Error::not_found(message).with_hint(hint))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The partitions that have inboxd's comment and can contain rows of the day, with that comment.

@@ -36,7 +36,7 @@ pub(crate) struct Setup {
 
 /// Sets up the inboxes and returns the new ones. The caller must then start a run, which creates
 /// the future days, and stores the settings of existing inboxes.
-pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>> {
+pub(crate) async fn init(context: &Context) -> Result<Vec<Inbox>> {
     let mut session = context.database.connect().await?;
     if !advisory_locks::acquire_run_lock_unless(&mut session, &context.stop).await? {
         return Ok(Vec::new());
@@ -52,7 +52,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<QualifiedName>> {
         }
         apply(&mut session, context, setup).await?;
         if setup.is_new {
-            created.push(setup.inbox.name().clone());
+            created.push(setup.inbox.clone());
         }
     }
     Ok(created)

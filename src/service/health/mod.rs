@@ -1,7 +1,6 @@
 //! Health checks of the inboxes. The CLI, web page, API and metrics all show the same result.
 
 pub(crate) mod check;
-mod command;
 pub(crate) mod connections;
 mod doubled;
 mod due_steps;
@@ -19,6 +18,8 @@ mod test_inserts;
 #[cfg(test)]
 mod tests;
 mod verdict;
+
+use crate::service::run::command;
 
 pub(crate) use self::{
     inbox_view::{InboxView, Measure, NO_COUNTS},

@@ -93,15 +93,23 @@ impl Key {
             .collect()
     }
 
-    /// The column that holds the UUIDv7: `message_id`, or else the key's last UUID column.
+    /// The column that holds the UUIDv7: `message_id`, or else the key's only UUID column. Among
+    /// several it makes no guess, because rows would expire by the age of, say, their tenant.
     pub(crate) fn id_column(&self) -> Option<Identifier> {
-        let uuids: Vec<_> = self
+        let uuids: Vec<&Identifier> = self
             .columns
             .iter()
             .filter(|column| column.is_uuid())
+            .map(|column| &column.name)
             .collect();
-        let named = uuids.iter().find(|column| column.name.0 == "message_id");
-        named.or(uuids.last()).map(|column| column.name.clone())
+        match uuids.as_slice() {
+            [only] => Some((*only).clone()),
+            several => several
+                .iter()
+                .copied()
+                .find(|name| name.0 == "message_id")
+                .cloned(),
+        }
     }
 
     /// Whether two keys have the same columns, in any order.
@@ -244,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_id_is_the_uuid_named_message_id_or_else_the_last_uuid() {
+    fn the_id_is_the_uuid_named_message_id_or_else_the_only_uuid() {
         for (first, second, expected) in [
             (
                 column("message_id", "uuid"),
@@ -252,7 +260,7 @@ mod tests {
                 "message_id",
             ),
             (column("message_id", "text"), column("b", "uuid"), "b"),
-            (column("a", "uuid"), column("b", "uuid"), "b"),
+            (column("a", "uuid"), column("b", "uuid"), ""),
             (column("a", "uuid"), column("b", "text"), "a"),
             (column("a", "text"), column("b", "text"), ""),
         ] {

@@ -72,6 +72,14 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
     defects
 }
 
+/// The defects that the user's triggers and rules cause. `adopt` refuses a table that has them.
+pub(crate) fn of_triggers_and_rules(table: &Parent) -> Vec<Defect> {
+    [before_triggers(table), after_triggers(table), rules(table)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
 fn other_owner(table: &Parent) -> Option<Defect> {
     let owner = &table.owner.name;
     let relations: Vec<_> = table

@@ -7,6 +7,7 @@ mod connection;
 pub(crate) mod ddl;
 pub(crate) mod guard;
 pub(crate) mod key_sql;
+pub(crate) mod lock_table;
 pub(crate) mod messages;
 pub(crate) mod placeholders;
 pub(crate) mod remedy_sql;

@@ -5,7 +5,11 @@ use super::*;
 /// The rest of `create table t`, and a part of the reason for its refusal.
 const REFUSALS: &[(&str, &str)] = &[
     ("(id int)", "no unique key"),
-    ("(id int unique, other int unique)", "within a day only"),
+    (
+        "(id int unique, other int unique)",
+        "add `--key id` or `--key other`",
+    ),
+    ("(id int unique, exclude (id with =))", "t_id_excl"),
     ("(id int unique deferrable)", "deferrable"),
     (
         "(id int); create unique index on t (id) where id > 0",
@@ -43,6 +47,17 @@ const REFUSALS: &[(&str, &str)] = &[
         "rule r",
     ),
     (
+        "(id int unique); create rule r as on insert to t do instead nothing",
+        "rule r would rewrite inserts",
+    ),
+    (
+        "(id int unique) partition by hash (id);
+         create table t1 partition of t for values with (modulus 1, remainder 0);
+         create trigger mine before update on t1
+         for each row execute function suppress_redundant_updates_trigger()",
+        "would not fire for the new days",
+    ),
+    (
         "(id int unique); alter table t force row level security",
         "row-level security",
     ),
@@ -71,7 +86,7 @@ const REFUSALS: &[(&str, &str)] = &[
     (
         "(id int unique); create trigger mine before update on t
          execute function suppress_redundant_updates_trigger()",
-        "mine on updates",
+        "trigger mine would fire",
     ),
     (
         "(id int, consumer text) partition by list (consumer);
@@ -152,9 +167,11 @@ async fn the_answer_comes_first_then_the_findings_and_only_then_the_notes() {
     let text = dry_run(&["--retention=30d"]).await.success().stdout;
     let parts = [
         "public.inbox is ready to be adopted",
-        "BLIND",
+        "Messages expire after 30 days",
+        "pg_stat_statements is not installed",
         "Good to know",
         "inbox_pkey",
+        "`inboxd adopt --undo --inbox public.inbox`",
         "39 index lookups",
         "under 12800 messages",
         "you do not need inboxd",
@@ -186,29 +203,81 @@ async fn the_answer_comes_first_then_the_findings_and_only_then_the_notes() {
 }
 
 #[tokio::test]
-async fn a_warning_appears_only_if_it_applies() {
+async fn a_note_appears_only_if_it_applies() {
     let scenario = table_with_a_message().await;
     let dry_run = async || scenario.ok(&["adopt", "--dry-run"]).await.stdout;
     let before = dry_run().await;
     let usage = "update inbox set done_at = now();
         create table ar_internal_metadata (); create table topics (name text unique);
-        alter table inbox add x text references topics (name);
-        create function claim(id uuid) returns void language sql as $$
-            insert into inbox values (id) on conflict (message_id) do update set topic = '' $$";
+        alter table inbox add x text references topics (name)";
     scenario.app.psql(usage).await.unwrap();
     scenario
         .wait_for("select from pg_stat_user_tables where n_tup_upd > 0")
         .await;
     let after = dry_run().await;
     for text in [
-        "an update does not renew a row",
+        "An update does not renew a row",
         "Rails",
         "locks public.topics",
-        "the function public.claim(uuid) contains an upsert",
     ] {
         assert!(
             after.contains(text) && !before.contains(text),
             "{text}: {after}"
         );
     }
+}
+
+/// The causes of the warnings in a dry run.
+async fn warnings(scenario: &Scenario, flags: &[&str]) -> Vec<String> {
+    let arguments = [&["adopt", "--dry-run", "--json"], flags].concat();
+    let plan = scenario.ok(&arguments).await.json();
+    let findings = plan["findings"].as_array().unwrap().iter();
+    findings
+        .map(|one| one["cause"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[tokio::test]
+async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
+    let scenario = Scenario::empty().await;
+    let usual = "create table inbox (id uuid primary key, number serial unique,
+            event text unique, attempts int default 0);
+        insert into inbox (id, event) select gen_random_uuid(), generate_series(1, 100);
+        update inbox set attempts = 1; update inbox set attempts = 2";
+    scenario.app.psql(usual).await.unwrap();
+    scenario
+        .wait_for("select from pg_stat_user_tables where n_tup_upd = 200")
+        .await;
+    assert_eq!(warnings(&scenario, &["--key=event"]).await, [""; 0]);
+
+    let checkpoints = "alter table inbox add order_id int unique;
+        do $$ begin for n in 1..10 loop update inbox set attempts = n; end loop; end $$";
+    scenario.app.psql(checkpoints).await.unwrap();
+    scenario
+        .wait_for("select from pg_stat_user_tables where n_tup_upd = 1200")
+        .await;
+    assert_eq!(
+        warnings(&scenario, &["--key=event"]).await,
+        [
+            "its rows are updated again and again: 1200 updates for 100 inserts",
+            "the unique key inbox_order_id_key will hold within a day only",
+        ]
+    );
+}
+
+#[tokio::test]
+async fn the_dry_run_foresees_the_verdict_on_a_lock_table_that_is_too_small() {
+    let scenario = table_with_a_message().await;
+    let indexes = "create index on inbox (topic); create index on inbox (done_at)";
+    scenario.app.execute(indexes).await;
+
+    // With three indexes, 64 locks for each connection are enough for 64 partitions.
+    assert_eq!(warnings(&scenario, &["--retention=55d"]).await, [""; 0]);
+    let summary = "the retention is too long for the lock table";
+    assert_eq!(warnings(&scenario, &["--retention=56d"]).await, [summary]);
+
+    scenario.ok(&["adopt", "--yes", "--retention=55d"]).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    scenario.ok(&["policy", "--retention=56d"]).await;
+    assert_eq!(scenario.problems().await, [format!("inbox: {summary}")]);
 }

@@ -1,6 +1,7 @@
 //! `inboxd adopt` turns a table into an inbox, with its rows, grants and constraints.
 
 mod dry_run;
+mod evidence;
 mod packages;
 mod under_load;
 mod undo;
@@ -294,13 +295,14 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
 }
 
 #[tokio::test]
-async fn an_inbox_that_is_adopted_again_without_its_retention_loses_no_day() {
+async fn an_inbox_is_not_adopted_again_without_a_retention() {
     let scenario = Scenario::inbox_with(&["--retention=90d"]).await;
     scenario.live_days(1).await;
     scenario.ok(&["unmanage"]).await;
     scenario.skip_days(10);
-    let output = scenario.ok(&["adopt", "--yes"]).await;
-    assert!(output.stderr.contains("Add --retention"), "{output:?}");
+    let adopt = scenario.inboxd(&["adopt", "--yes"]).without_test_defaults();
+    adopt.run().await.fails(1, "Add --retention");
+    scenario.ok(&["adopt", "--yes", "--retention=90d"]).await;
     scenario.live_days(3).await;
     assert_eq!(scenario.deliver(1).await, Ok(0));
 }
@@ -356,4 +358,49 @@ async fn the_status_of_a_database_without_an_inbox_offers_adopt() {
     let scenario = table_with_a_message().await;
     let status = scenario.inboxd(&["status"]).run().await.stdout;
     assert!(status.contains("inboxd adopt"), "{status}");
+}
+
+#[tokio::test]
+async fn a_trigger_that_the_verdict_accepts_follows_to_the_new_days() {
+    let scenario = table_with_a_message().await;
+    let trigger = "create function stamp() returns trigger language plpgsql as
+            'begin new.done_at := now(); return new; end';
+        create trigger stamp before update of topic on inbox for each row execute function stamp()";
+    scenario.app.execute(trigger).await;
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(2).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    scenario
+        .app
+        .execute("update inbox set topic = 'done'")
+        .await;
+    let stamped = "select count(done_at) from inbox";
+    assert_eq!(scenario.app.value::<i64>(stamped).await, 2);
+}
+
+#[tokio::test]
+async fn init_its_table_and_the_docs_quote_the_error_of_a_conflict_target() {
+    let scenario = Scenario::empty().await;
+    let output = scenario.ok(&["init"]).await.stdout;
+    let claim = insert(1).replace("conflict", "conflict (message_id)");
+    let mut session = scenario.app.connect().await;
+    let error = sqlx::raw_sql(sqlx::AssertSqlSafe(claim))
+        .execute(&mut session)
+        .await
+        .unwrap_err();
+    let message = error.as_database_error().unwrap().message();
+
+    let comment: String = scenario
+        .app
+        .value("select obj_description('inbox'::regclass)")
+        .await;
+    let docs = include_str!("../../../docs/differences.md");
+    for text in [&output, &comment, docs] {
+        assert!(
+            text.contains("42P10") && text.contains(message),
+            "{message}: {text}"
+        );
+    }
 }

@@ -69,7 +69,7 @@ async fn django_outbox_pattern_processes_each_message_once_for_three_days() {
 }
 
 #[tokio::test]
-async fn the_table_of_idemkit_is_refused_while_its_consumer_keeps_working() {
+async fn the_table_of_idemkit_is_refused_with_one_message_every_8_seconds() {
     let scenario = Scenario::empty().await;
     run(driver("idemkit_consumer.py", &scenario.app).arg("init")).await;
     let role = "create role payments login; grant all on idemkit_records to payments";
@@ -84,8 +84,14 @@ async fn the_table_of_idemkit_is_refused_while_its_consumer_keeps_working() {
     let first_line = timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap();
     assert_eq!(first_line.as_deref(), Some("working"));
 
-    let adopt = ["adopt", "--yes", "--watch=60s", "--inbox=idemkit_records"];
-    let refusal = scenario.inboxd(&adopt).run().await;
+    // The consumer has just begun a pause, which is the hardest moment to start.
+    let adopt = [
+        "adopt",
+        "--yes",
+        "--retention=7d",
+        "--inbox=idemkit_records",
+    ];
+    let refusal = scenario.inboxd(&adopt).without_test_defaults().run().await;
     refusal.fails(1, "conflict target");
     refusal.fails(1, "payments");
     assert!(is_ordinary(&scenario, "idemkit_records").await);

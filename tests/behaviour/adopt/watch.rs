@@ -1,5 +1,7 @@
 //! `inboxd adopt` watches the consumers before it changes the table, and again afterwards.
 
+use std::time::Duration;
+
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -10,6 +12,11 @@ const SECRET: &str = "top secret";
 const INSERT: &str =
     "insert into inbox (message_id, topic) values (gen_random_uuid(), 'top secret')";
 
+/// The watch sees this statement only in the context of its trigger.
+const UPSERT: &str = "do $$ begin
+    insert into inbox values (gen_random_uuid()) on conflict (message_id) do update set topic = '';
+    end $$";
+
 /// A consumer with a role of its own, which repeats its statements until it is stopped.
 struct Consumer {
     stop: CancellationToken,
@@ -18,15 +25,26 @@ struct Consumer {
 
 impl Consumer {
     async fn start(scenario: &Scenario, statements: &str) -> Self {
+        Self::with_pause(scenario, statements, Duration::from_millis(20)).await
+    }
+
+    /// It has just sent the statements when this returns, so a whole pause follows.
+    async fn with_pause(scenario: &Scenario, statements: &str, pause: Duration) -> Self {
         let (stop, statements) = (CancellationToken::new(), statements.to_owned());
         let mut session = scenario.admin.as_role("orders").connect().await;
         attempt_on(&mut session, &statements).await.unwrap();
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
             let mut errors = Vec::new();
-            for _ in (0..20_000).take_while(|_| !stopped.is_cancelled()) {
+            for _ in 0..20_000 {
+                if stopped
+                    .run_until_cancelled(tokio::time::sleep(pause))
+                    .await
+                    .is_none()
+                {
+                    break;
+                }
                 errors.extend(attempt_on(&mut session, &statements).await.err());
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
             errors
         });
@@ -43,20 +61,18 @@ impl Consumer {
 async fn shared_table(server: Server) -> Scenario {
     let scenario = Scenario::on(server).await;
     scenario.admin.execute("create role orders login").await;
-    let setup = format!(
-        "{TABLE}; grant all on inbox to orders;
-         create function claim(id uuid) returns void language plpgsql as $$ begin
-             insert into inbox values (id) on conflict (message_id) do update set topic = 'again';
-         end $$"
-    );
+    let setup = format!("{TABLE}; grant all on inbox to orders");
     scenario.app.execute(&setup).await;
     scenario
 }
 
-/// With an empty variable, the watch has its default length.
 async fn adopt(scenario: &Scenario, flags: &[&str]) -> Output {
-    let program = scenario.inboxd(&[&["adopt", "--yes"], flags].concat());
-    program.env("INBOXD_WATCH", "").run().await
+    let arguments = [&["adopt", "--yes", "--retention=7d"], flags].concat();
+    scenario
+        .inboxd(&arguments)
+        .without_test_defaults()
+        .run()
+        .await
 }
 
 async fn is_watched(database: &Database) -> bool {
@@ -78,7 +94,7 @@ async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
             format!("{INSERT} on conflict (message_id) do nothing"),
             "an insert with a conflict target",
         ),
-        ("select claim(gen_random_uuid())".into(), "an upsert"),
+        (UPSERT.into(), "an upsert"),
         (
             format!("{good}; {cleanup}"),
             "a delete or an update by `ctid`",
@@ -94,13 +110,7 @@ async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
     }
     if let Some(cause) = blindness {
         let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
-        assert!(
-            plan["findings"][0]["cause"]
-                .as_str()
-                .unwrap()
-                .contains(cause),
-            "{plan}"
-        );
+        assert!(plan["watch"].as_str().unwrap().contains(cause), "{plan}");
     }
 
     let consumer = Consumer::start(&scenario, &good).await;
@@ -138,7 +148,8 @@ async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed(
             'insert into inbox values (gen_random_uuid()) on conflict (message_id) do nothing'";
     scenario.app.execute(others).await;
     let before = scenario.admin.schema(&[]).await;
-    let mut program = scenario.inboxd(&["adopt", "--yes", "--watch=10m"]).start();
+    let adopt = ["adopt", "--yes", "--watch=10m", "--ignore-statements"];
+    let mut program = scenario.inboxd(&adopt).start();
     eventually("the watch", async || {
         is_watched(&scenario.admin).await.then_some(())
     })
@@ -263,23 +274,100 @@ async fn an_interrupted_watch_is_removed_at_once() {
 }
 
 #[tokio::test]
-async fn an_idle_table_is_watched_only_briefly() {
-    let output = adopt(&table_with_a_message().await, &[]).await.success();
+async fn a_table_that_gets_no_insert_is_not_adopted_until_the_operator_skips_the_watch() {
+    let scenario = shared_table(Server::start(&[])).await;
+    // An emptied table has no size, but it is not a new one.
+    scenario
+        .app
+        .psql(&format!("{INSERT}; commit; truncate inbox"))
+        .await
+        .unwrap();
+    scenario
+        .wait_for("select from pg_stat_user_tables where n_tup_ins > 0")
+        .await;
+    let before = scenario.admin.schema(&[]).await;
+
+    let dry_run = adopt(&scenario, &["--dry-run"]).await.success().stdout;
     assert!(
-        output
-            .stderr
-            .contains("nothing is known about the consumers"),
-        "{output:?}"
+        dry_run.contains("if no insert arrives within 60 s"),
+        "{dry_run}"
     );
-    assert!(!output.stderr.contains("60 s:"), "{output:?}");
+
+    let cleanup = Consumer::start(&scenario, "delete from inbox where topic = 'old'").await;
+    let output = adopt(&scenario, &["--watch=1s"]).await;
+    for text in ["got no insert in 1 s", "`--watch 10m`", "`--watch 0s`"] {
+        output.fails(1, text);
+    }
+    assert_eq!(scenario.admin.schema(&[]).await, before);
+
+    adopt(&scenario, &["--watch=1s", "--watch", "0s"])
+        .await
+        .success();
+    assert_eq!(cleanup.stop().await, [""; 0]);
+}
+
+/// The pause between two batches. `PAUSE_SECONDS=10` makes it as long as a real consumer's.
+fn batch_pause() -> Duration {
+    Duration::from_secs(std::env::var("PAUSE_SECONDS").map_or(4, |text| text.parse().unwrap()))
+}
+
+#[tokio::test]
+async fn batches_with_pauses_are_refused_with_a_conflict_target_and_adopted_without() {
+    let scenario = shared_table(Server::start(&[])).await;
+    let batch = "insert into inbox select gen_random_uuid() from generate_series(1, 200)";
+
+    let with_target = format!("{batch} on conflict (message_id) do nothing");
+    let consumer = Consumer::with_pause(&scenario, &with_target, batch_pause()).await;
+    adopt(&scenario, &[]).await.fails(1, "a conflict target");
+    assert_eq!(consumer.stop().await, [""; 0]);
+
+    let fixed = format!("{batch} on conflict do nothing");
+    let consumer = Consumer::with_pause(&scenario, &fixed, batch_pause()).await;
+    let watch = format!("--watch={}s", batch_pause().as_secs() * 2);
+    let output = adopt(&scenario, &[&watch]).await.success();
+    assert_eq!(consumer.stop().await, [""; 0]);
+
+    let text = output.stderr + &output.stdout;
+    assert!(
+        text.contains("confirm that inserts go on") && !text.contains("NOT CONFIRMED"),
+        "{text}"
+    );
+    for part_of_dry_run in ["Good to know", "Is it worth it", "Steps:", "WARNING"] {
+        assert!(!text.contains(part_of_dry_run), "{text}");
+    }
+    let (_, after_watch) = text.split_once("inboxd: watch").unwrap();
+    assert!(after_watch.lines().count() <= 15, "{text}");
+    assert!(
+        text.contains("`inboxd adopt --undo --inbox public.inbox`"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn silence_after_a_single_insert_is_reported_but_is_no_failure() {
+    let scenario = table_with_a_message().await;
+    // This stands for one insert during the watch, which a consumer could send too late.
+    let count_one_insert =
+        "create function count_one() returns event_trigger language plpgsql as $$
+        begin
+            if to_regclass('inboxd_partitions.inbox_adopted') is null then
+                perform setval(to_regclass('public.inboxd_watch_inserts'), 1);
+            end if;
+        end $$;
+        create event trigger count_one on ddl_command_end when tag in ('CREATE TRIGGER')
+        execute function count_one()";
+    scenario.admin.execute(count_one_insert).await;
+
+    let output = adopt(&scenario, &["--watch=1s"]).await.success();
+    assert!(output.stderr.contains("NOT CONFIRMED"), "{output:?}");
 }
 
 #[tokio::test]
 async fn inserts_that_stop_with_the_adoption_are_an_error_that_offers_the_way_back() {
     let scenario = shared_table(Server::start(&[])).await;
-    let statement = "select claim(gen_random_uuid())";
+    let statement = UPSERT;
     let consumer = Consumer::start(&scenario, statement).await;
-    let output = adopt(&scenario, &["--ignore-statements", "--watch=8s"]).await;
+    let output = adopt(&scenario, &["--ignore-statements", "--watch=3s"]).await;
     output.fails(1, "its inserts have stopped");
     let way_back = output
         .stderr

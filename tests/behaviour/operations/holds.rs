@@ -95,8 +95,11 @@ async fn an_adopted_table_stays_while_any_of_its_days_is_held() {
     scenario.app.execute(table).await;
     scenario.ok(&["adopt", "--yes"]).await;
     for day in ["2027-02-10", "2027-02-11"] {
-        scenario.ok(&["hold", day]).await;
+        let text = scenario.ok(&["hold", day]).await.stdout;
+        assert!(text.contains("that whole table is kept"), "{text}");
     }
+    let too_old = scenario.inboxd(&["hold", "1999-01-01"]).run().await;
+    too_old.fails(1, "hold 2027-03-02");
     scenario.live_days(2).await;
     scenario.skip_days(20);
     for (day, is_kept) in [("2027-02-10", true), ("2027-02-11", false)] {

@@ -33,10 +33,14 @@ pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
     }
     command
         .env("DATABASE_URL", &database.url)
-        // An adoption would watch for 3 to 60 seconds. The tests of the watch override this.
+        // An adoption would watch for a minute. The tests of the watch override this.
         .env("INBOXD_WATCH", "0s")
         .stdin(Stdio::null())
         .kill_on_drop(true);
+    if arguments.contains(&"adopt") && !arguments.contains(&"--undo") {
+        // A table with rows needs a retention. A flag overrides this one.
+        command.env("INBOXD_RETENTION", "7d");
+    }
     command.envs(database.clock.iter().flat_map(|clock| clock.environment()));
     let folder = tempfile::tempdir().unwrap();
     command.current_dir(&folder);
@@ -49,8 +53,19 @@ impl Program {
         self
     }
 
+    /// Leaves `adopt` with the watch and the retention that a user gets without flags.
+    pub(crate) fn without_test_defaults(mut self) -> Self {
+        self.command.env_remove("INBOXD_WATCH");
+        self.command.env_remove("INBOXD_RETENTION");
+        self
+    }
+
     /// Gives the program a configuration file with this text.
-    pub(crate) fn config(self, toml: &str) -> Self {
+    pub(crate) fn config(mut self, toml: &str) -> Self {
+        // The variable would override the file.
+        if self.command.as_std().get_args().any(|one| one == "adopt") {
+            self.command.env_remove("INBOXD_RETENTION");
+        }
         let file = self.folder.path().join("inboxd.toml");
         std::fs::write(&file, toml).unwrap();
         self.env("INBOXD_CONFIG", file)

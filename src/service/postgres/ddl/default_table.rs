@@ -9,6 +9,11 @@ use crate::service::{
     postgres::{Role, Script, Sql, guard, sql},
 };
 
+/// It quotes PostgreSQL's message, so that a search for the error finds it.
+pub(crate) const NO_CONFLICT_TARGET: &str = "Insert with `on conflict do nothing`. On an inbox, \
+    `on conflict (message_id)` fails with 42P10, \"there is no unique or exclusion constraint \
+    matching the ON CONFLICT specification\".";
+
 /// Creates the inbox with its policy and with today's partition, in one transaction.
 pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
     let mut statements = Vec::new();
@@ -22,6 +27,11 @@ pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
                 create_parent(inbox, partitions::day_column(inbox)),
                 alter::replica_identity(inbox.name(), inbox.parent.replica_identity),
                 guard::triggers(inbox),
+                sql!(
+                    "comment on table {inbox} is {text}",
+                    inbox = inbox.name(),
+                    text = NO_CONFLICT_TARGET
+                ),
             ]);
         }
     }

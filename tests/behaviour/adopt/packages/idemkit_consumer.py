@@ -1,4 +1,4 @@
-"""Delivers each new message twice to idemkit's consumer, until standard input is closed.
+"""Delivers a new message twice every 8 seconds to idemkit, until standard input is closed.
 
 Prints "working" after the first message, and fails at the first error. With the argument "init" it
 only creates the table. See ../packages.rs.
@@ -14,8 +14,7 @@ from idemkit.backends.postgres import init_pg
 
 URL = os.environ["DATABASE_URL"]
 MAX_MESSAGES = 10_000
-# The machine has other tests to run.
-PAUSE_SECONDS = 0.02
+PAUSE_SECONDS = 8
 
 
 async def consume():
@@ -25,7 +24,7 @@ async def consume():
         consumer = IdempotentConsumer(backend=backend, config=config, handler=processed.append)
         for number in range(MAX_MESSAGES):
             # The last message begins after the input was closed.
-            is_last = select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]
+            is_last = select.select([sys.stdin], [], [], PAUSE_SECONDS if number else 0)[0]
             processed.clear()
             for _ in range(2):
                 result = await consumer.dispatch(number)

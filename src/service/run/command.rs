@@ -1,4 +1,4 @@
-//! An `inboxd` command in a remedy. It names its database and inbox, so it can be run as it stands.
+//! An `inboxd` command in a text. It names its database and inbox, so it can be run as it stands.
 
 use std::fmt;
 
@@ -6,13 +6,13 @@ use crate::service::{format, inbox::QualifiedName, postgres::Database};
 
 /// A command line. It is displayed in backticks.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Command {
+pub(crate) struct Command {
     arguments: Vec<String>,
 }
 
 impl Command {
     /// Returns the start of every command for this database, such as `inboxd --database orders`.
-    pub(super) fn for_database(database: &Database) -> Self {
+    pub(crate) fn for_database(database: &Database) -> Self {
         match &database.name {
             Some(name) => Self::default().with("--database").with(name),
             None => Self::default(),
@@ -20,13 +20,13 @@ impl Command {
     }
 
     /// Returns this command with further arguments. They must be quoted already.
-    pub(super) fn with(&self, arguments: impl ToString) -> Self {
+    pub(crate) fn with(&self, arguments: impl ToString) -> Self {
         let mut command = self.clone();
         command.arguments.push(arguments.to_string());
         command
     }
 
-    pub(super) fn with_inbox(&self, inbox: &QualifiedName) -> Self {
+    pub(crate) fn with_inbox(&self, inbox: &QualifiedName) -> Self {
         self.with(format::inbox_flag(inbox))
     }
 }

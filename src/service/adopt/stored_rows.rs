@@ -1,0 +1,54 @@
+//! The checks before an adoption that read the table's rows. All others read only the catalog.
+
+use super::report::Finding;
+use crate::service::{
+    error::Result,
+    inbox::{Identifier, Parent},
+    postgres::{Role, Session, sql, sql_file},
+};
+
+/// The number of ids that are checked. That is all of them in a table that an adoption partitions.
+const SAMPLE_ROWS: i64 = 100_000;
+
+/// Asks for a retention if the table has rows, so that no default deletes them.
+pub(super) async fn require_retention(
+    session: &mut Session,
+    table: &Parent,
+) -> Result<Option<Finding>> {
+    let query = sql!("select exists (select from {table})", table = table.name);
+    let has_rows: bool = session
+        .fetch_value(&Role::owner(&table.owner), query)
+        .await?;
+    if !has_rows {
+        return Ok(None);
+    }
+    Ok(Some(Finding::change(
+        "it has rows, and no retention is given",
+        "Add --retention, such as `--retention 30d`, and make it longer than your longest replay. \
+         Older rows are dropped. If the table holds unfinished work, add --keep-while too",
+    )))
+}
+
+/// Refuses a column with ids from which no day can be read, or only one after tomorrow.
+pub(super) async fn require_uuidv7(
+    session: &mut Session,
+    table: &Parent,
+    id: &Identifier,
+) -> Result<Option<Finding>> {
+    let query = sql!(
+        sql_file!("adopt/has_other_ids"),
+        table = table.name,
+        id,
+        rows = SAMPLE_ROWS,
+    );
+    let has_other_ids: bool = session
+        .fetch_value(&Role::owner(&table.owner), query)
+        .await?;
+    if !has_other_ids {
+        return Ok(None);
+    }
+    Ok(Some(Finding::refusal(
+        format!("its column {id} has values that are not UUIDv7 ids of the past or the present"),
+        "Only such ids can be divided into days. Adopt an ordinary table without --partition-by",
+    )))
+}

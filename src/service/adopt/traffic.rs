@@ -1,0 +1,135 @@
+//! What a watch has seen of the consumers, and how long a silence after the adoption may then last.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::breaking_statements::BreakingKind;
+use crate::service::{format, inbox::Identifier};
+
+/// Even the busiest consumers can pause this long, for example to connect again.
+const USUAL_PAUSE: Duration = Duration::from_secs(5);
+
+/// A pause can be longer than any that the watch has seen, but rarely by this factor.
+const PAUSE_FACTOR: u32 = 4;
+
+#[derive(Default)]
+pub(super) struct Traffic {
+    pub(super) elapsed: Duration,
+    pub(super) inserts: i64,
+    /// The number of updates and deletes.
+    others: i64,
+    /// The value of `elapsed` when the last insert was seen.
+    last_insert: Duration,
+    /// The longest time that passed before an insert, since the previous one or since the start.
+    longest_pause: Duration,
+    /// The statements that would break, with the roles that sent them.
+    pub(super) breaking: BTreeSet<(Identifier, BreakingKind)>,
+}
+
+impl Traffic {
+    /// Records the totals that were read `elapsed` after the start of the watch.
+    pub(super) fn record(&mut self, elapsed: Duration, inserts: i64, others: i64) {
+        if inserts != self.inserts {
+            self.longest_pause = self.longest_pause.max(elapsed - self.last_insert);
+            self.last_insert = elapsed;
+        }
+        self.elapsed = elapsed;
+        self.inserts = inserts;
+        self.others = others;
+    }
+
+    /// How long to wait for an insert after the adoption: as long as the rhythm of the inserts
+    /// needs, and at most twice the watch.
+    pub(super) fn max_silence(&self) -> Duration {
+        let needed = self.longest_gap() * PAUSE_FACTOR;
+        needed.max(USUAL_PAUSE).min(self.elapsed * 2)
+    }
+
+    /// Whether a silence of [`Self::max_silence`] shows that the adoption has stopped the inserts.
+    /// It does not after a single batch, or after a job that has ended during the watch.
+    pub(super) fn is_silence_a_failure(&self) -> bool {
+        let has_failing_inserts = self.breaking.iter().any(|(_, kind)| kind.is_insert());
+        let has_rhythm = self.longest_gap() * 2 <= self.elapsed;
+        let has_ended = self.last_gap() > USUAL_PAUSE.max(self.longest_pause * 2);
+        has_failing_inserts || (has_rhythm && !has_ended)
+    }
+
+    /// `15 s: 1200 inserts, 3 updates or deletes`
+    pub(super) fn summary(&self) -> String {
+        format!(
+            "{} s: {}, {} updates or deletes",
+            self.elapsed.as_secs(),
+            format::count(self.inserts, "insert"),
+            self.others
+        )
+    }
+
+    /// The longest time without an insert.
+    fn longest_gap(&self) -> Duration {
+        self.longest_pause.max(self.last_gap())
+    }
+
+    fn last_gap(&self) -> Duration {
+        self.elapsed - self.last_insert
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A watch of `length` seconds, with one insert in each second for which `inserts` is true.
+    fn watch(length: u64, inserts: impl Fn(u64) -> bool) -> Traffic {
+        let mut traffic = Traffic::default();
+        let mut total = 0;
+        for second in 1..=length {
+            if inserts(second) {
+                total += 1;
+            }
+            traffic.record(Duration::from_secs(second), total, 0);
+        }
+        traffic
+    }
+
+    #[test]
+    fn the_wait_outlasts_the_next_pause_wherever_in_a_rhythm_the_watch_begins() {
+        for period in 1..=60 {
+            for phase in 0..period {
+                let traffic = watch(60, |second| second % period == phase);
+                let wait = traffic.max_silence().as_secs();
+                assert!(
+                    (2 * period..=120).contains(&wait),
+                    "{period}, {phase}: {wait}"
+                );
+                assert!(
+                    period > 20 || traffic.is_silence_a_failure(),
+                    "{period}, {phase}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_wait_follows_the_rhythm_and_is_at_most_twice_the_watch() {
+        for (length, period, wait) in [(60, 1, 5), (60, 8, 32), (60, 50, 120), (2, 1, 4)] {
+            let traffic = watch(length, |second| second % period == 0);
+            assert_eq!(traffic.max_silence().as_secs(), wait, "{length}, {period}");
+        }
+    }
+
+    #[test]
+    fn silence_is_no_failure_after_one_batch_or_a_job_that_has_ended() {
+        for seconds in [1..=1, 25..=26, 59..=60, 1..=40] {
+            let traffic = watch(60, |second| seconds.contains(&second));
+            assert!(!traffic.is_silence_a_failure(), "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn silence_is_a_failure_after_one_insert_that_would_break() {
+        for (kind, is_failure) in [(BreakingKind::Upsert, true), (BreakingKind::Ctid, false)] {
+            let mut traffic = watch(60, |second| second == 1);
+            traffic.breaking.insert((Identifier("orders".into()), kind));
+            assert_eq!(traffic.is_silence_a_failure(), is_failure, "{kind:?}");
+        }
+    }
+}
