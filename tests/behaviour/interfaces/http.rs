@@ -188,7 +188,7 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
     );
     assert_eq!(
         document["paths"].as_object().unwrap().len(),
-        15,
+        16,
         "{:?}",
         document["paths"]
     );
