@@ -25,7 +25,7 @@ def files_of(volume, objects, secrets):
         return secrets[volume["secret"]["secretName"]]
     sources = [source["secret"] for source in volume["projected"]["sources"]]
     return {item["path"]: secrets[source["name"]][item["key"]]
-            for source in sources if source["name"] in secrets or not source["optional"]
+            for source in sources if source["name"] in secrets or not source.get("optional")
             for item in source["items"]}
 
 
@@ -52,9 +52,7 @@ class Helm(DeploymentTest):
         for source in container["envFrom"]:
             environment |= secrets[source["secretRef"]["name"]]
         for variable in container["env"]:
-            source = variable.get("valueFrom", {}).get("secretKeyRef")
-            value = secrets[source["name"]][source["key"]] if source else variable["value"]
-            environment[variable["name"]] = value
+            environment[variable["name"]] = variable["value"]
         for mount in container["volumeMounts"]:
             [volume] = [volume for volume in pod["volumes"] if volume["name"] == mount["name"]]
             data = files_of(volume, objects, secrets)
@@ -107,6 +105,13 @@ class Helm(DeploymentTest):
         service.wait_for(lambda: "No problem in 2 databases" in service.request("/")[1])
         for postgres in servers:
             self.assert_deduplicates(postgres)
+
+    def test_a_missing_secret_fails_only_its_database(self):
+        databases = [{"name": "shard_1", "secret": "one"}, {"name": "shard_2", "secret": "missing"}]
+        objects = self.render("--set=secret=", f"--set-json=databases={json.dumps(databases)}")
+        service, _ = self.install(objects, {"one": {"DATABASE_URL": Postgres(self).create_roles()}})
+        service.wait_for(lambda: service.request("/databases/shard_1/healthz")[0] == 200)
+        self.assertEqual(service.request("/databases/shard_2/healthz")[0], 503)
 
     def test_the_chart_and_its_objects_are_valid(self):
         objects = []

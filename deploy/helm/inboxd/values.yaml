@@ -9,13 +9,13 @@
 # An existing Secret. Each of its keys becomes an environment variable. Without a token, only
 # `kubectl port-forward` reaches the page. With `databases` it is optional, and has only tokens.
 secret: inboxd
-# If set, only this key of the Secret is used, as DATABASE_URL. For CloudNativePG it is `uri`.
+# If set, only this key of the Secret is used, as the URL. For CloudNativePG it is `uri`. It is
+# mounted as a file, so a rotated password needs no restart, which a variable does.
 secretKey: ""
 
 # Several databases, in place of DATABASE_URL. Each URL is a key of an existing Secret:
 #   - { name: shard_01, secret: shard-01-app, secretKey: uri }
-# They are mounted as files, so a rotated password needs no restart, and a missing Secret fails only
-# its own database. A variable such as DATABASE_URL changes only with a restart.
+# They are mounted as files too. A missing Secret fails only its own database.
 databases: []
 
 # Any setting of deploy/inboxd.toml.

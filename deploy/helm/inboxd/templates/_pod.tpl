@@ -21,6 +21,14 @@ imagePullSecrets: {{ toJson . }}
 volumes:
   - name: config
     configMap: { name: {{ include "inboxd.name" . }} }
+  {{- with $values.secretKey }}
+  - name: database-url
+    projected:
+      sources:
+        - secret:
+            name: {{ quote $values.secret }}
+            items: [{ key: {{ quote . }}, path: url }]
+  {{- end }}
   {{- with $values.databases }}
   - name: database-urls
     projected:
@@ -58,10 +66,8 @@ containers:
       {{- end }}
     env:
       - { name: INBOXD_CONFIG, value: /etc/inboxd/inboxd.toml }
-      {{- with $values.secretKey }}
-      - name: DATABASE_URL
-        valueFrom:
-          secretKeyRef: { name: {{ quote $values.secret }}, key: {{ quote . }} }
+      {{- if $values.secretKey }}
+      - { name: INBOXD_DATABASE__FILE, value: /run/inboxd/database/url }
       {{- end }}
       {{- range $values.databases }}
       - name: INBOXD_DATABASES__{{ upper .name }}__FILE
@@ -78,6 +84,9 @@ containers:
     envFrom: {{ toJson $sources }}
     volumeMounts:
       - { name: config, mountPath: /etc/inboxd, readOnly: true }
+      {{- if $values.secretKey }}
+      - { name: database-url, mountPath: /run/inboxd/database, readOnly: true }
+      {{- end }}
       {{- if $values.databases }}
       - { name: database-urls, mountPath: /run/inboxd/databases, readOnly: true }
       {{- end }}
