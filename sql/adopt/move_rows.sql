@@ -7,25 +7,30 @@ with locked as materialized (
     set_config('lock_timeout', '20ms', true) as lock_setting,
     set_config('synchronous_commit', 'off', true) as commit_setting,
     lateral (
-      select ctid as address, clock_timestamp() as locked_at, {size} as bytes
+      select ctid as address, clock_timestamp() as locked_at, {size} as bytes, {lock} as key_lock
       from only {leaf} as stored
       where ctid > {after}::tid and ctid < {before}::tid
         and concat(guard_setting, lock_setting, commit_setting) is not null  -- they come first
-        and pg_try_advisory_xact_lock({lock}) is not false  -- a key with a null has no lock
       limit {limit}
       for update skip locked
     ) as locked
 ),
 -- Large values are copied with their row, so a batch also ends after about 500 kB.
-batch (addresses) as materialized (
-  select array_agg(address order by address)
-  from (select address, sum(bytes) over (order by address) - bytes as earlier from locked) as sums
+batch as materialized (
+  select address, key_lock
+  from (select *, sum(bytes) over (order by address) - bytes as earlier from locked) as sums
   where earlier < 500000
+),
+-- The keys are locked last, because each takes a place in the server's lock table. A search that
+-- locked them first would keep one for every row that it skips.
+movable (addresses) as materialized (
+  select array_agg(address order by address) from batch
+  where pg_try_advisory_xact_lock(key_lock) is not false  -- a key with a null has no lock
 ),
 moved as (
   update {inbox} as stored set inbox_day = {day}
   where {within} and stored.tableoid = {leaf_name}::regclass
-    and stored.ctid = any ((table batch)::tid[])
+    and stored.ctid = any ((table movable)::tid[])
   returning 1
 )
 select json_build_object(
@@ -33,7 +38,7 @@ select json_build_object(
   'seconds', (select extract(epoch from clock_timestamp() - min(locked_at)) from locked),
   'last', (
     select json_build_object('page', last[0]::bigint, 'item', last[1]::int)
-    from batch, cast(addresses[cardinality(addresses)]::text as point) as last
-    where cardinality(addresses) = {limit} or cardinality(addresses) < (select count(*) from locked)
+    from (select max(address)::text::point as last, count(*) as rows from batch) as whole
+    where rows = {limit} or rows < (select count(*) from locked)
   )
 )

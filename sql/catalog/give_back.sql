@@ -1,66 +1,85 @@
--- give_back: the statements that complete an undo, once the inbox's only partition has its name.
--- They give that table the defaults, comments and index names of the inbox, and then the parts of
--- the original table that original.sql has read.
+-- give_back: the statements that make a day ready to take the place of its inbox, because a
+-- migration of the inbox does not reach these parts of a day. They refer to the table by the name
+-- of the inbox, which it has by then. definitions.sql has the statements that follow them.
 -- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
+with inbox as (
+  select oid, oid::regclass as name, relnamespace::regnamespace as schema,
+    (select min(inhrelid) from pg_inherits where inhparent = oid) as day
+  from pg_class where oid =
+    regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
+),
+inherited_index as (
+  select indexrelid as oid, relname as name
+  from inbox
+  join pg_index on indrelid = day
+  join pg_inherits on inhrelid = indexrelid
+  join pg_class on pg_class.oid = inhparent
+),
+inherited_constraint as (
+  select wanted.*, own.oid as own_oid, own.conname as own_name, own.convalidated as is_own_valid
+  from inbox
+  join pg_constraint as wanted on wanted.conrelid = inbox.oid
+  join pg_constraint as own on own.conrelid = day and own.contype = wanted.contype
+    and (own.conparentid = wanted.oid or own.contype <> 'f' and own.conname = wanted.conname)
+),
+inherited_column as (
+  select wanted.attname as name, wanted.attstorage, wanted.attcompression,
+    pg_get_expr(wanted_default.adbin, inbox.oid) as expression,
+    pg_get_expr(wanted_default.adbin, inbox.oid)
+      is distinct from pg_get_expr(own_default.adbin, day) and wanted.attgenerated = ''
+      as has_other_default,
+    own.attstorage <> wanted.attstorage as has_other_storage,
+    own.attcompression <> wanted.attcompression as has_other_compression,
+    own.attstattarget >= 0 as has_statistics_target,
+    own.attoptions::text ~ 'n_distinct' as has_options,
+    col_description(day, own.attnum) is not null as has_comment
+  from inbox
+  join pg_attribute as wanted on wanted.attrelid = inbox.oid
+  join pg_attribute as own on own.attrelid = day and own.attname = wanted.attname
+  left join pg_attrdef as wanted_default
+    on wanted_default.adrelid = inbox.oid and wanted_default.adnum = wanted.attnum
+  left join pg_attrdef as own_default
+    on own_default.adrelid = day and own_default.adnum = own.attnum
+  where wanted.attnum > 0 and not wanted.attisdropped and wanted.attname <> 'inbox_day'
+)
 select
   array(
-    select format('alter table %s alter %I set default %s', name, attname, pg_get_expr(adbin, name))
-    from pg_attribute join pg_attrdef on adrelid = attrelid and adnum = attnum
-    where attrelid = name and attgenerated = '' and attname <> 'inbox_day'
-    union all
-    select format('comment on column %s.%I is %L', name, attname, col_description(name, attnum))
-    from pg_attribute
-    where attrelid = name and attnum > 0 and not attisdropped and attname <> 'inbox_day'
-    union all
-    select 'alter table ' || name || ' reset (autovacuum_vacuum_insert_threshold, vacuum_truncate)'
-    where pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE'  -- only a new day has our values
-    union all
-    -- Restore the original values of these two. Set the others again, so that pg_dump lists them in
-    -- the old order.
-    select format('alter table %s set (%s)', name, parameter)
-    from jsonb_array_elements_text(nullif(original -> 'storage_parameters', 'null')) as old
-    cross join lateral (
-      select old where old ~ '^(autovacuum_vacuum_insert_threshold|vacuum_truncate)='
-      union all
-      select own from unnest(day.reloptions) as own
-      where split_part(own, '=', 1) = split_part(old, '=', 1)
-      limit 1
-    ) as chosen (parameter)
-    where pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE'
-  ) as required,
-  -- A migration may have removed the object of such a statement, or taken its name.
+    select json_build_object('from', oid::regclass, 'to', name) from inherited_index
+  ) as index_names,
   array(
-    select format('alter index %s.%I rename to %I', inbox.relnamespace::regnamespace, own.relname,
-      coalesce(
-        (select relname from pg_inherits join pg_class on oid = inhparent where inhrelid = own.oid),
-        original -> 'keys' -> (substring(own.relname from '_key_([0-9]+)$')::int - 1) ->> 'name',
-        inbox.relname || substr(own.relname, length(day.relname) + 1)
-      ))
-    from pg_index join pg_class as own on own.oid = indexrelid
-    where indrelid = day.oid and (own.relispartition or starts_with(own.relname, day.relname)
-      or pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE' and own.relname ~ '_key_[0-9]+$')
+    select format('alter table %s alter %I %s', inbox.name, inherited_column.name, change)
+    from inherited_column, unnest(array[
+      case when has_other_default then coalesce('set default ' || expression, 'drop default') end,
+      case when has_other_storage then 'set storage ' || case attstorage
+        when 'p' then 'plain' when 'e' then 'external' when 'm' then 'main' else 'extended'
+      end end,
+      case when has_other_compression then 'set compression ' || case attcompression
+        when 'p' then 'pglz' when 'l' then 'lz4' else 'default'
+      end end,
+      case when has_statistics_target then 'set statistics -1' end,
+      case when has_options then 'reset (n_distinct, n_distinct_inherited)' end
+    ]) as change
+    where change is not null
     union all
-    -- If the inbox was renamed, these statements would change another table.
-    select statement from jsonb_array_elements_text(original -> 'statements') as statement
-    where original ->> 'table' = name::text
-      -- The adopted table still has its statistics, unless a migration has dropped them.
-      and (statement !~ '^CREATE STATISTICS' or pg_get_expr(day.relpartbound, 0) !~ 'MINVALUE')
+    select format('comment on column %s.%I is null', inbox.name, inherited_column.name)
+    from inherited_column where has_comment
     union all
-    -- A run sets the identity `full` only for a publication. Otherwise the user has chosen it.
-    select original ->> 'replica_identity'
-    where original ->> 'table' = name::text and (inbox.relreplident = 'd' or exists (
-      select from pg_publication_tables
-      where format('%I.%I', schemaname, tablename) = name::text and inbox.relreplident = 'f'
-    ))
-  ) as optional,
-  original
-from pg_class as inbox
-cross join cast(inbox.oid as regclass) as name
-left join pg_class as day
-  on day.oid = (select min(inhrelid) from pg_inherits where inhparent = name)
-cross join cast((
-  select substring(obj_description(oid, 'pg_trigger') from '^Before the adoption: ([{].*[}])$')
-  from pg_trigger where tgrelid = name and tgname = 'inboxd_guard'
-) as jsonb) as original
-where inbox.oid =
-  regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
+    select format('comment on index %s.%I is null', schema, inherited_index.name)
+    from inherited_index where obj_description(oid, 'pg_class') is not null
+    union all
+    select format('alter index %s.%I alter %s set statistics -1', schema, inherited_index.name,
+      attnum)
+    from inherited_index join pg_attribute on attrelid = oid where attstattarget >= 0
+    union all
+    select format('comment on constraint %I on %s is null', own_name, inbox.name)
+    from inherited_constraint where obj_description(own_oid, 'pg_constraint') is not null
+    union all
+    select format('alter table %s rename constraint %I to %I', inbox.name, own_name, conname)
+    from inherited_constraint where contype = 'f' and own_name <> conname
+    union all
+    -- A day that was created after a check is `not valid` has a valid copy of it.
+    select format('alter table %s drop constraint %I, add constraint %2$I %s',
+      inbox.name, conname, pg_get_constraintdef(oid))
+    from inherited_constraint where contype in ('c', 'n') and is_own_valid and not convalidated
+  ) as statements
+from inbox

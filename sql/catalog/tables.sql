@@ -220,7 +220,6 @@ relations as materialized (
       coalesce(inhdetachpending, false) as is_detach_pending,
       relkind = 'p' as is_partitioned,
       relpersistence = 'u' as is_unlogged,
-      relreplident as replica_identity,
       reloptions || array(
         select 'toast.' || unnest(toast.reloptions) from pg_class as toast
         where toast.oid = pg_class.reltoastrelid

@@ -41,6 +41,8 @@ pub(crate) enum ErrorKind {
     Bug,
     /// An expired partition cannot be removed, because a row matches the `keep_while` condition.
     UnfinishedWork,
+    /// An undo has rolled back, because its result differs from the expected table.
+    TableDiffers,
     /// There is no working connection to the database.
     Unreachable,
     /// The file or the environment variable with the database's URL is missing or invalid.
@@ -126,6 +128,7 @@ impl ErrorKind {
             // inboxd's own codes: a row matches `keep_while`, and the test insert was accepted.
             "IX004" => Self::UnfinishedWork,
             "IX005" => Self::AcceptedTwice,
+            "IX010" => Self::TableDiffers,
             // A `raise` without a code, and the other codes that inboxd's own functions raise.
             code if code == "P0001" || code.starts_with("IX") => Self::Refused,
             _ => Self::Database,
@@ -199,6 +202,7 @@ mod tests {
             ("IX002", ErrorKind::Refused),
             ("IX004", ErrorKind::UnfinishedWork),
             ("IX005", ErrorKind::AcceptedTwice),
+            ("IX010", ErrorKind::TableDiffers),
             ("55P03", ErrorKind::Busy),
             ("23505", ErrorKind::InvalidData),
             ("57P01", ErrorKind::Unreachable),

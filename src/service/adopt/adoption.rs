@@ -16,6 +16,7 @@ use super::{
     stored_rows,
     switch::Switch,
     traffic::Traffic,
+    undo::Original,
     warnings,
     watch::{self, Watch},
     worth::{self, Worth},
@@ -29,7 +30,6 @@ use crate::service::{
     postgres::{
         Part, Session, Store, advisory_locks, catalog,
         ddl::{comments, keep_while, schemas},
-        sql_file,
         store::{self, inboxes},
     },
     run::{Context, command::Command},
@@ -332,9 +332,7 @@ impl Adoption {
             inbox: &inbox,
             source: &source,
             definitions: Definitions::read(session, table).await?,
-            original: session
-                .describe(sql_file!("catalog/original"), table)
-                .await?,
+            original: Original::describe(session, table, &source, &inbox.key).await?,
             today: Day::containing(server.now),
             lock_timeout: self.lock_timeout,
         };

@@ -96,8 +96,7 @@ pub(super) struct Progress {
 #[derive(Deserialize)]
 pub(super) struct Definitions {
     pub(super) indexes_and_foreign_keys: Vec<String>,
-    pub(super) drop_indexes: Vec<String>,
-    /// Grants, policies, statement triggers and the comment.
+    /// Grants, policies, statement triggers, statistics and comments.
     pub(super) properties: Vec<String>,
     pub(super) drop_properties: Vec<String>,
 }

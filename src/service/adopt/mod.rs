@@ -24,6 +24,6 @@ pub(crate) use self::{
     adoption::{Adoption, AdoptionPlan},
     report::{Readiness, Report},
     step::step_progress,
-    undo::Undo,
+    undo::{Undo, Undone},
     watch::remove_abandoned_watch,
 };

@@ -6,11 +6,10 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::{
     facts::{Definitions, Leaf, Source, statements},
     step::AdoptionStep,
+    undo::Original,
 };
 use crate::service::{
     inbox::{Bound, Day, Identifier, PartitionBy, QualifiedName, Range},
@@ -34,8 +33,8 @@ pub(super) struct Switch<'a> {
     pub(super) inbox: &'a Inbox,
     pub(super) source: &'a Source,
     pub(super) definitions: Definitions,
-    /// The result of `sql/catalog/original.sql`, which the inbox keeps for an undo.
-    pub(super) original: Value,
+    /// What the inbox keeps for an undo.
+    pub(super) original: Original,
     pub(super) today: Day,
     pub(super) lock_timeout: Duration,
 }
@@ -206,12 +205,7 @@ impl Switch<'_> {
         if self.source.is_partitioned {
             locked.extend(partitions::create_day(inbox, self.first_open_day()));
         } else if self.is_guarded() {
-            // This comment follows the inbox through dumps, and ends with it.
-            locked.push(sql!(
-                "comment on trigger inboxd_guard on {inbox} is {original}",
-                inbox = inbox.name(),
-                original = format!("Before the adoption: {}", self.original),
-            ));
+            locked.push(self.original.record(inbox.name()));
         }
         locked
     }

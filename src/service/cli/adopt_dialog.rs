@@ -12,7 +12,7 @@ use super::{
     print::{Output, print_note},
 };
 use crate::service::{
-    adopt::{Adoption, AdoptionPlan, Readiness, Report, Undo, step_progress},
+    adopt::{Adoption, AdoptionPlan, Readiness, Report, Undo, Undone, step_progress},
     format,
     health::Snapshot,
     inbox::{PartitionBy, QualifiedName},
@@ -86,7 +86,7 @@ pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
     text
 }
 
-/// A script can go back without `--yes`. A person is asked first if rows must move.
+/// A script can go back without `--yes`. A person is asked first.
 pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     let undo = undo_of(context, options).await?;
     let name = &undo.name;
@@ -103,18 +103,12 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
         }
     }
 
-    let has_changed = undo
+    let undone = undo
         .apply(&mut context.database.connect().await?, note)
         .await?;
-    let text = if has_changed {
-        format!(
-            "{name} is an ordinary table. Nothing expires in it, so start your cleanup job again. \
-             If the database has no other inbox, stop `inboxd serve`: see docs/adopting.md."
-        )
-    } else {
-        format!("{name} is not an inbox, so there is no adoption to undo.")
-    };
-    Output::new(&json!({ "inbox": name, "changed": has_changed }), text)
+    let mut json = json!(undone);
+    json["inbox"] = json!(name);
+    Output::new(&json, explain_undone(name, &undone))
 }
 
 /// Returns the context for the run that must follow, which opens today again.
@@ -165,6 +159,7 @@ async fn undo_of(context: &Context, options: &Adopt) -> Result<Undo> {
         name,
         lock_timeout: options.lock_timeout,
         accepts_moves: options.accept_moves,
+        accepts_differences: options.accept_differences,
     })
 }
 
@@ -253,6 +248,27 @@ fn explain_undo(name: &QualifiedName, report: &Report) -> String {
         Readiness::Refused => "is refused: it cannot become an ordinary table",
     };
     format!("{name} {answer}.\n{report}")
+}
+
+fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
+    if !undone.has_changed {
+        return format!("{name} is not an inbox, so there is no adoption to undo.");
+    }
+
+    let mut text = format!(
+        "{name} is an ordinary table. Nothing expires in it, so start your cleanup job again. If \
+         the database has no other inbox, stop `inboxd serve`: see docs/adopting.md."
+    );
+    if !undone.differences.is_empty() {
+        text += "\nYou have accepted these differences:";
+    }
+    for difference in &undone.differences {
+        text += &format!("\n  - {difference}");
+    }
+    if let Some(command) = &undone.adopt_again {
+        text += &format!("\nTo adopt it again with the same policy, run `{command}`.");
+    }
+    text
 }
 
 fn note(text: &str) {

@@ -238,6 +238,10 @@ pub(super) struct Adopt {
     #[arg(long, requires = "undo")]
     pub(super) accept_moves: bool,
 
+    /// With --undo: go on although the table will differ from the expected one, and list how.
+    #[arg(long, requires = "undo")]
+    pub(super) accept_differences: bool,
+
     /// With --undo: end an unfinished undo, so that the inbox gets daily partitions again.
     #[arg(long, requires = "undo", conflicts_with = "dry_run")]
     pub(super) cancel: bool,

@@ -17,23 +17,27 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Work that is safe to repeat. This is a trait because the compiler cannot prove that an async
 /// closure over a `&mut Session` is `Send`.
 pub(crate) trait Attempt {
-    async fn attempt(&self, session: &mut Session) -> Result<()>;
+    type Output;
+
+    async fn attempt(&self, session: &mut Session) -> Result<Self::Output>;
 }
 
 impl Attempt for Script {
+    type Output = ();
+
     async fn attempt(&self, session: &mut Session) -> Result<()> {
         session.execute(self).await
     }
 }
 
 /// Makes an attempt, and up to `retries` more while it fails with [`ErrorKind::Busy`].
-pub(crate) async fn while_busy(
+pub(crate) async fn while_busy<Work: Attempt>(
     session: &mut Session,
-    work: &impl Attempt,
+    work: &Work,
     parent: &Parent,
     waits_for: WaitsFor,
     retries: usize,
-) -> Result<()> {
+) -> Result<Work::Output> {
     let mut retries_left = retries;
     loop {
         let start = Instant::now();

@@ -5,6 +5,8 @@ mod evidence;
 mod packages;
 mod under_load;
 mod undo;
+mod undo_compares;
+mod undo_twin;
 mod undo_under_load;
 mod watch;
 

@@ -1,15 +1,17 @@
-//! Finds rows in different days that a unique key of one table would refuse. In an inbox, such a
-//! key holds within a day only, unless it is the messages' key.
+//! Finds the rows that cannot move into one table. A further unique key of an inbox holds within a
+//! day only, and a constraint that is `not valid` is checked for the first time when a row moves.
 
 use serde::Deserialize;
 
-use super::pin::{self, RESUME};
+use super::pin::{self, Target};
 use crate::service::{
     adopt::{
         report::{Finding, Report},
         step::ONLINE_TIMEOUT,
     },
     error::{Error, ErrorKind, Result},
+    format,
+    inbox::Identifier,
     inspect::Inbox,
     postgres::{Role, Session, Sql, sql, sql_file},
 };
@@ -22,11 +24,28 @@ struct UniqueKey {
     has_equal_nulls: bool,
 }
 
-/// Returns some clashes for each unique key, with their rows. It reads all days.
-pub(super) async fn find(session: &mut Session, inbox: &Inbox) -> Result<Vec<Finding>> {
+/// A row of `sql/catalog/unvalidated.sql`.
+#[derive(Deserialize)]
+struct Unvalidated {
+    name: Identifier,
+    /// `None` unless the constraint is a check.
+    condition: Option<String>,
+}
+
+/// Returns some clashes for each unique key of the target, with their rows. It reads all days.
+pub(super) async fn with_keys(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target<'_>,
+) -> Result<Vec<Finding>> {
+    let input = [("table", target.partition.oid.to_string())];
+    let keys: Vec<UniqueKey> = session
+        .read_catalog(sql_file!("catalog/unique_keys"), &input)
+        .await?;
+
     let role = Role::owner(&inbox.parent.owner);
     let mut findings = Vec::new();
-    for key in unique_keys(session, inbox).await? {
+    for key in keys {
         let query = sql!(
             sql_file!("adopt/find_clashes"),
             inbox = inbox.name(),
@@ -48,33 +67,80 @@ pub(super) async fn find(session: &mut Session, inbox: &Inbox) -> Result<Vec<Fin
     Ok(findings)
 }
 
+/// Finds the constraints that are `not valid`, and that would refuse a row when it moves.
+pub(super) async fn with_constraints(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target<'_>,
+) -> Result<Vec<Finding>> {
+    let input = [("table", inbox.parent.oid.to_string())];
+    let constraints: Vec<Unvalidated> = session
+        .read_catalog(sql_file!("catalog/unvalidated"), &input)
+        .await?;
+
+    let mut findings = Vec::new();
+    for Unvalidated { name, condition } in constraints {
+        let Some(condition) = condition else {
+            findings.push(Finding::change(
+                format!("the constraint {name} is `not valid`, so it may refuse a moved row"),
+                "Validate it. Or drop it, and add it again after the undo",
+            ));
+            continue;
+        };
+
+        let broken = count_broken_rows(session, inbox, target, &condition).await?;
+        if broken > 0 {
+            let rows = format::count(broken, "row");
+            findings.push(Finding::change(
+                format!("the check {name} is `not valid`, and would refuse to move {rows}"),
+                format!(
+                    "Correct the rows where `not {condition}`. Or drop the check, and add it again \
+                     as `not valid` after the undo"
+                ),
+            ));
+        }
+    }
+    Ok(findings)
+}
+
+/// Counts the rows that must move, and for which a condition is false.
+async fn count_broken_rows(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target<'_>,
+    condition: &str,
+) -> Result<i64> {
+    let role = Role::owner(&inbox.parent.owner);
+    let mut rows = 0;
+    for day in inbox.parent.attached() {
+        if target.is(&day.name) {
+            continue;
+        }
+        let query = sql!(
+            "select to_json(count(*)) from {day} where not ({condition})",
+            day = day.name,
+            condition = Sql::from_catalog(condition),
+        );
+        rows += session
+            .fetch_json::<i64>(&role, query, ONLINE_TIMEOUT)
+            .await?;
+    }
+    Ok(rows)
+}
+
 /// Explains why rows could not be moved. A row can clash with one that was inserted after the undo
 /// began, and the error then names both.
 pub(super) async fn explain(session: &mut Session, inbox: &Inbox, error: Error) -> Error {
-    if error.kind == ErrorKind::InvalidData {
+    // If the search fails too, the first error is the one to report.
+    if error.kind == ErrorKind::InvalidData
+        && let Ok(Some(target)) = pin::likely_target(session, inbox).await
+        && let Ok(clashes) = with_keys(session, inbox, &target).await
+    {
         let mut report = Report::default();
-        // If the search fails too, the first error is the one to report.
-        report.add(find(session, inbox).await.unwrap_or_default());
-        if let Err(clash) = report.require_ready(format!("rows cannot be moved. {RESUME}.")) {
+        report.add(clashes);
+        if let Err(clash) = report.require_ready("rows cannot be moved.") {
             return clash;
         }
     }
-    error.context("move rows").with_hint(RESUME)
-}
-
-/// The keys of the day that becomes the ordinary table. If a run must create that day first, it
-/// will have the keys of the newest one.
-async fn unique_keys(session: &mut Session, inbox: &Inbox) -> Result<Vec<UniqueKey>> {
-    let day = match pin::choose_day(session, inbox).await? {
-        Some(target) => Some(target.partition),
-        None => inbox.parent.attached().max_by_key(|day| day.range()),
-    };
-    let Some(day) = day else {
-        return Ok(Vec::new());
-    };
-
-    let input = [("table", day.oid.to_string())];
-    session
-        .read_catalog(sql_file!("catalog/unique_keys"), &input)
-        .await
+    error.context("move rows")
 }

@@ -3,7 +3,7 @@
 use chrono::TimeDelta;
 use serde::Deserialize;
 
-use super::pin;
+use super::pin::Target;
 use crate::service::{
     adopt::step::ONLINE_TIMEOUT,
     error::Result,
@@ -25,14 +25,14 @@ pub(super) struct Moves {
 
 impl Moves {
     /// Counts the rows, and reads all those days for that.
-    pub(super) async fn count(session: &mut Session, inbox: &Inbox) -> Result<Self> {
-        // Without a target yet, a run creates a new day, and all rows move there.
-        let target = pin::choose_day(session, inbox).await?;
-        let target_oid = target.map(|target| target.partition.oid);
-
+    pub(super) async fn count(
+        session: &mut Session,
+        inbox: &Inbox,
+        target: &Target<'_>,
+    ) -> Result<Self> {
         let mut sizes = vec![sql!("select 0, 0")];
         for day in inbox.parent.attached() {
-            if Some(day.oid) != target_oid {
+            if !target.is(&day.name) {
                 sizes.push(sql!(
                     "select count(*), (select sum(pg_total_relation_size(relid))
                        from pg_partition_tree({oid}::oid::regclass)) from {day}",
@@ -64,7 +64,6 @@ impl Moves {
             "Consumers go on, but inserts can be slower meanwhile. A worker that updates a row \
              while it moves gets the error 40001, and must try again."
                 .into(),
-            "You can interrupt the undo. Then run it again, or end it with --undo --cancel.".into(),
         ]
     }
 }

@@ -1,66 +1,164 @@
-//! The last step of an undo: the inbox's only partition takes its name, and becomes the table that
-//! it was before the adoption. Inserts wait for one short lock.
+//! The last step of an undo: the inbox's only partition takes its name, and becomes an ordinary
+//! table. Inserts wait for one short lock. The step commits only if the result is what is expected.
 
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde_json::Value;
-
-use super::pin::RESUME;
+use super::{
+    Undo, carry_over, commands,
+    description::{Description, Difference},
+    expected::Expected,
+};
 use crate::service::{
     adopt::{
-        facts::{Definitions, Source, statements},
-        step::AdoptionStep,
-        switch::{IN_TRANSIT, move_sequences, rename},
+        facts::Source,
+        step::{AdoptionStep, LOCK_RETRIES},
     },
     error::{Error, ErrorKind, Result},
-    inbox::QualifiedName,
-    inspect::{Inbox, Parent, Relation, ReplicaIdentity},
-    postgres::{
-        Session, Sql,
-        ddl::{alter, grants, keep_while, triggers},
-        sql, sql_file,
-        store::inboxes,
-    },
+    inbox::{Identifier, QualifiedName},
+    inspect::{Inbox, Parent, Relation},
+    postgres::{Session, Sql, WaitsFor, ddl::keep_while, retries, sql, sql_file, store::inboxes},
 };
 
-/// The result of `sql/catalog/give_back.sql`.
-#[derive(Deserialize)]
-pub(super) struct Ending {
-    required: Vec<String>,
-    /// These are skipped with a warning if a migration has removed their object.
-    optional: Vec<String>,
-    /// What `sql/catalog/original.sql` read at the adoption. `None` if `init` created the inbox.
-    pub(super) original: Option<Value>,
+pub(super) struct GiveBack<'a> {
+    undo: &'a Undo,
+    inbox: &'a Inbox,
+    day: &'a Relation,
 }
 
-impl Ending {
-    pub(super) async fn read(session: &mut Session, inbox: &Parent) -> Result<Self> {
-        session
-            .describe(sql_file!("catalog/give_back"), inbox)
-            .await
-    }
-
-    fn statements(&self) -> Vec<Sql> {
-        let mut all = statements(&self.required);
-        for statement in &self.optional {
-            all.push(sql!(
-                "begin execute {statement};
-exception when duplicate_object or duplicate_table then
-  when syntax_error_or_access_rule_violation or invalid_schema_name then
-    raise warning 'skipped %: %', {statement}, sqlerrm;
-end",
-                statement
-            ));
+impl<'a> GiveBack<'a> {
+    /// Fails unless the pinned day is the only one.
+    pub(super) fn new(undo: &'a Undo, inbox: &'a Inbox) -> Result<Self> {
+        match &inbox.parent.partitions[..] {
+            [day] if inbox.is_pinned() => Ok(Self { undo, inbox, day }),
+            _ => {
+                let message = format!("{} has changed during the undo", inbox.name());
+                Err(Error::new(ErrorKind::Refused, message))
+            }
         }
-        all
+    }
+
+    /// Returns the differences that the operator has accepted.
+    pub(super) async fn apply(&self, session: &mut Session) -> Result<Vec<Difference>> {
+        let parent = &self.inbox.parent;
+        match retries::while_busy(session, self, parent, WaitsFor::Users, LOCK_RETRIES).await {
+            Err(error) if error.kind == ErrorKind::Busy => Err(error
+                .context(self.title())
+                .with_hint("Try again later, or allow a longer --lock-timeout")),
+            result => result,
+        }
+    }
+
+    fn title(&self) -> String {
+        format!("make {} an ordinary table", self.inbox.name())
+    }
+
+    async fn step(&self, session: &mut Session, expected: &Expected) -> Result<AdoptionStep> {
+        let parent = &self.inbox.parent;
+        let source = Source::read(session, parent).await?;
+        let locked = carry_over::read_statements(session, parent, self.day, expected).await?;
+        let comparison = Comparison::prepare(session).await?;
+
+        let condition = keep_while::function(&self.inbox.object_names(), &self.inbox.stored);
+        let again = commands::adopt_again(self.undo, self.inbox);
+        let before = vec![
+            // From here on, the transaction's first lock keeps migrations out.
+            comparison.require_unchanged(parent, &expected.inbox),
+            inboxes::delete(&parent.name),
+            sql!("drop function if exists {condition}", condition),
+            self.undo.event(format!(
+                "undo the adoption of {}. To adopt it again, run `{again}`",
+                parent.name
+            )),
+        ];
+
+        let lock_timeout = self.undo.lock_timeout;
+        let mut step = AdoptionStep::exclusive(self.title(), parent, lock_timeout, before, locked);
+        let ending = &mut step.script.as_login;
+        for membership in &source.memberships {
+            ending.push(membership.add(&parent.name));
+        }
+        if !self.undo.accepts_differences {
+            ending.push(comparison.require_result(self.day, &expected.table));
+        }
+        Ok(step)
+    }
+
+    /// Lists the differences. The detail of the comparison's error has the parts that it found.
+    fn explain(&self, expected: &Expected, error: &Error) -> Result<Error> {
+        let found = error.detail.as_deref().unwrap_or_default();
+        let actual: Description = serde_json::from_str(found).map_err(Error::bug)?;
+
+        let mut text = format!(
+            "{} stays an inbox, because the ordinary table would have these differences:",
+            self.inbox.name()
+        );
+        for difference in expected.table.differences(&actual) {
+            text += &format!("\n  - {difference}");
+        }
+        Ok(Error::new(ErrorKind::TableDiffers, text))
     }
 }
 
-/// The part of `sql/catalog/original.sql` that a migration may have given the inbox itself.
-#[derive(Deserialize)]
-struct Migrated {
-    statements: Vec<String>,
+/// Each attempt reads the inbox again, because a migration may be what the last one waited for.
+impl retries::Attempt for GiveBack<'_> {
+    type Output = Vec<Difference>;
+
+    async fn attempt(&self, session: &mut Session) -> Result<Vec<Difference>> {
+        let expected = Expected::read(session, &self.inbox.parent, self.day).await?;
+        let step = self.step(session, &expected).await?;
+        match session.execute(&step.script).await {
+            Ok(()) => {}
+            Err(error) if error.kind == ErrorKind::Busy => return Err(error),
+            Err(error) if error.kind == ErrorKind::TableDiffers => {
+                return Err(self.explain(&expected, &error)?);
+            }
+            Err(error) => return Err(error.context(step.title)),
+        }
+
+        if !self.undo.accepts_differences {
+            return Ok(Vec::new());
+        }
+        let actual = Description::read(session, self.day.oid).await?;
+        Ok(expected.table.differences(&actual))
+    }
+}
+
+/// Compares a table with a description, within a transaction.
+struct Comparison {
+    /// The prepared statement of `sql/catalog/description.sql`.
+    description: Identifier,
+}
+
+impl Comparison {
+    async fn prepare(session: &mut Session) -> Result<Self> {
+        let query = sql!(
+            "select json_agg(part) as parts from ({description}\n) as part",
+            description = sql!(sql_file!("catalog/description"))
+        );
+        Ok(Self {
+            description: session.prepare(query).await?,
+        })
+    }
+
+    /// Fails with an error that is retried. It also plans the query, before any insert waits.
+    fn require_unchanged(&self, inbox: &Parent, expected: &Description) -> Sql {
+        self.statement(inbox.oid, expected, sql!("serialization_failure"))
+    }
+
+    /// Fails with [`ErrorKind::TableDiffers`].
+    fn require_result(&self, day: &Relation, expected: &Description) -> Sql {
+        self.statement(day.oid, expected, sql!("sqlstate 'IX010'"))
+    }
+
+    fn statement(&self, table_oid: u32, expected: &Description, condition: Sql) -> Sql {
+        sql!(
+            sql_file!("adopt/compare"),
+            table = table_oid.to_string(),
+            description = self.description.0,
+            expected = Sql::json(expected),
+            condition,
+        )
+    }
 }
 
 /// Undoes an adoption that was interrupted before it replaced the table.
@@ -83,52 +181,6 @@ pub(super) fn remove_column(
     )
 }
 
-/// Puts the pinned day in the place of the inbox, in one transaction that also writes `event`.
-pub(super) async fn replace_inbox(
-    session: &mut Session,
-    inbox: &Inbox,
-    lock_timeout: Duration,
-    event: Sql,
-) -> Result<()> {
-    let parent = &inbox.parent;
-    let name = inbox.name();
-    let day = match &parent.partitions[..] {
-        [day] if inbox.is_pinned() => day,
-        _ => {
-            let message = format!("{name} has changed during the undo");
-            return Err(Error::refused(message, RESUME));
-        }
-    };
-
-    let source = Source::read(session, parent).await?;
-    let definitions = Definitions::read(session, parent).await?;
-    let mut ending = Ending::read(session, parent).await?;
-    let migrated: Migrated = session
-        .describe(sql_file!("catalog/original"), parent)
-        .await?;
-    // These come last, because a migration's comments and statistics replace the original ones.
-    ending.optional.extend(migrated.statements);
-
-    let condition = keep_while::function(&inbox.object_names(), &inbox.stored);
-    let drop_condition = sql!("drop function if exists {condition}", condition);
-    let before = vec![inboxes::delete(name), drop_condition, event];
-    let mut locked = swap(parent, day, &definitions);
-    locked.extend(ending.statements());
-
-    let title = format!("make {name} an ordinary table");
-    let mut step = AdoptionStep::exclusive(title, parent, lock_timeout, before, locked);
-    for membership in &source.memberships {
-        step.script.as_login.push(membership.add(name));
-    }
-    match step.apply(session, parent).await {
-        // The server's hint for a table that others depend on is `drop … cascade`.
-        Err(error) if matches!(error.kind, ErrorKind::Refused | ErrorKind::Database) => {
-            Err(error.with_hint(RESUME))
-        }
-        result => result,
-    }
-}
-
 /// Drops the guard's functions, sequence and filters, once no inbox uses them.
 ///
 /// This has a transaction of its own. After a rollback to a savepoint, a consumer keeps its lock on
@@ -139,37 +191,4 @@ pub(super) async fn drop_guard(session: &mut Session, table: &Parent) {
         let cause = error.detail.unwrap_or(error.message);
         tracing::warn!("the unused guard could not be dropped: {cause}. Run the undo again later");
     }
-}
-
-/// The statements that drop the parent, and give its name and its properties to the day.
-fn swap(parent: &Parent, day: &Relation, definitions: &Definitions) -> Vec<Sql> {
-    let table = &parent.name;
-    let in_transit = table.sibling(IN_TRANSIT);
-
-    let mut locked = vec![sql!(
-        "alter table {table} detach partition {day};
-if exists (select from pg_inherits where inhparent = {oid}) then
-  raise 'somebody has attached a partition';
-end if",
-        table,
-        day = day.name,
-        oid = parent.oid,
-    )];
-    // The indexes of an adopted table have the same names as those of the inbox.
-    locked.extend(statements(&definitions.drop_indexes));
-    locked.extend([
-        triggers::drop_from(&day.name),
-        rename(&day.name, &in_transit),
-        move_sequences(table, &in_transit),
-        sql!("drop table {table}", table),
-        rename(&in_transit, table),
-        grants::revoke_all_on_relations(&[table]),
-        sql!("alter table {table} drop inbox_day", table),
-    ]);
-
-    if day.replica_identity == ReplicaIdentity::Full {
-        locked.push(alter::replica_identity(table, parent.replica_identity));
-    }
-    locked.extend(statements(&definitions.properties));
-    locked
 }

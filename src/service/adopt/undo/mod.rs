@@ -2,26 +2,40 @@
 //!
 //! 1. The inbox is pinned to one day, which takes all new rows from then on.
 //! 2. The rows of each other day move there, and the empty day is dropped.
-//! 3. The one remaining partition takes the place of the inbox.
+//! 3. The one remaining partition takes the place of the inbox, if it then is what is expected.
 //!
 //! The guard stays on until the last step, so the inbox is exact throughout. The pin is part of the
 //! guard's state, so an interrupted undo can be run again or cancelled.
 
+mod carry_over;
 mod clashes;
+mod columns;
+mod commands;
 mod cost;
+mod description;
+mod expected;
 mod give_back;
+mod keys;
 mod move_rows;
+mod original;
 mod pin;
 mod refusals;
 
 use std::time::Duration;
 
-use self::{cost::Moves, pin::RESUME};
+use serde::Serialize;
+
+pub(super) use self::original::Original;
+use self::{
+    cost::Moves,
+    give_back::GiveBack,
+    pin::{Pin, Target},
+};
 use super::{facts::Source, report::Report, standby, step::lock_adoptions, watch};
 use crate::service::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     inbox::{Partition, QualifiedName, Stage},
-    inspect::{Inbox, Parent},
+    inspect::{Defect, Inbox, Parent},
     plan::{self, Action},
     postgres::{
         Role, Session, Sql, WaitsFor, advisory_locks, catalog, guard::Guard, retries, sql, steps,
@@ -29,6 +43,9 @@ use crate::service::{
     },
     run::{self, Context, record},
 };
+
+const PREPARED_STATEMENTS: &str = "The table loses the column inbox_day. A prepared `select *` or \
+    `returning *` then fails with 0A000 until it is prepared again, for example after a reconnect.";
 
 /// An attempt to detach a day waits 2 seconds for the transactions that use the inbox.
 const DROP_RETRIES: usize = 9;
@@ -41,6 +58,20 @@ pub(crate) struct Undo {
     pub(crate) lock_timeout: Duration,
     /// Whether the operator accepts that triggers and publications see the moved rows.
     pub(crate) accepts_moves: bool,
+    /// Whether the operator accepts a table that differs from the expected one.
+    pub(crate) accepts_differences: bool,
+}
+
+/// What an undo has done.
+#[derive(Default, Serialize)]
+pub(crate) struct Undone {
+    /// `false` if the table was ordinary already.
+    #[serde(rename = "changed")]
+    pub(crate) has_changed: bool,
+    /// The differences that the operator has accepted.
+    pub(crate) differences: Vec<String>,
+    /// The command that makes the same inbox again. `None` if the table was no inbox.
+    pub(crate) adopt_again: Option<String>,
 }
 
 impl Undo {
@@ -61,26 +92,62 @@ impl Undo {
         let source = Source::read(session, &inbox.parent).await?;
         report.add(refusals::of_surroundings(session, &inbox, &source).await?);
 
-        let moves = Moves::count(session, &inbox).await?;
-        report.add(refusals::of_defects(&inbox, &moves, self.accepts_moves));
-        if moves.rows > 0 {
-            if !self.accepts_moves {
-                report.add(refusals::of_publications(&source));
-            }
-            report.add(clashes::find(session, &inbox).await?);
-            report.notes = moves.notes();
-        }
+        let Some(target) = pin::likely_target(session, &inbox).await? else {
+            report.add([refusals::of_no_day()]);
+            return Ok(report);
+        };
+        report.add(refusals::of_day_dependents(session, &inbox, &target).await?);
+        report.add(refusals::of_differences(session, self, &inbox, &target).await?);
+        self.look_at_rows(session, &inbox, &source, &target, &mut report)
+            .await?;
+
+        report.notes.push(PREPARED_STATEMENTS.into());
         report.notes.extend(standby_note);
+        report.notes.extend(target.expected.notes());
+        report.notes.push(format!(
+            "The policy ends with the inbox. To adopt the table again, run `{}`.",
+            commands::adopt_again(self, &inbox)
+        ));
         Ok(report)
     }
 
+    /// Adds the cost of the rows that must move, and what stands in their way. It reads all days.
+    async fn look_at_rows(
+        &self,
+        session: &mut Session,
+        inbox: &Inbox,
+        source: &Source,
+        target: &Target<'_>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let moves = Moves::count(session, inbox, target).await?;
+        report.add(refusals::of_defects(inbox, &moves, self.accepts_moves));
+        if moves.rows == 0 {
+            return Ok(());
+        }
+
+        if !self.accepts_moves {
+            report.add(refusals::of_publications(source));
+        }
+        // That defect is a refusal already, and would make these queries fail.
+        if !inbox.defects.contains(&Defect::ForcedRowSecurity) {
+            report.add(clashes::with_keys(session, inbox, target).await?);
+            report.add(clashes::with_constraints(session, inbox, target).await?);
+        }
+        report.notes.extend(moves.notes());
+        report.notes.push(format!(
+            "You can interrupt the undo. Then run it again, or end it with `{}`.",
+            commands::cancel(self)
+        ));
+        Ok(())
+    }
+
     /// Applies the steps that are left, after [`Self::look`] has found nothing against them.
-    /// Returns `false` if the table was ordinary already.
     pub(crate) async fn apply(
         &self,
         session: &mut Session,
         progress: impl Fn(&str),
-    ) -> Result<bool> {
+    ) -> Result<Undone> {
         lock_adoptions(session).await?;
         watch::remove_all(session, self.lock_timeout).await?;
 
@@ -89,22 +156,57 @@ impl Undo {
         if let Some(function) = source.day_function(&table) {
             let step = give_back::remove_column(&table, &function, self.lock_timeout);
             step.apply(session, &table).await?;
-            return Ok(true);
+            return Ok(Undone {
+                has_changed: true,
+                ..Undone::default()
+            });
         }
         if !table.is_guarded() {
             // An undo that was killed after its last step has left the guard behind.
             give_back::drop_guard(session, &table).await;
-            return Ok(false);
+            return Ok(Undone::default());
         }
 
         self.pin(session, &progress).await?;
-        let inbox = self.remove_other_days(session, &progress).await?;
+        match self.finish(session, &progress).await {
+            Ok(undone) => {
+                give_back::drop_guard(session, &table).await;
+                Ok(undone)
+            }
+            Err(error) => Err(self.add_ways_on(error)),
+        }
+    }
+
+    /// The steps after the pin.
+    async fn finish(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<Undone> {
+        let inbox = self.remove_other_days(session, progress).await?;
 
         progress(&format!("make {} an ordinary table", self.name));
-        let event = self.event(format!("undo the adoption of {}", self.name));
-        give_back::replace_inbox(session, &inbox, self.lock_timeout, event).await?;
-        give_back::drop_guard(session, &table).await;
-        Ok(true)
+        let differences = GiveBack::new(self, &inbox)?.apply(session).await?;
+        Ok(Undone {
+            has_changed: true,
+            differences: differences.iter().map(ToString::to_string).collect(),
+            adopt_again: Some(commands::adopt_again(self, &inbox)),
+        })
+    }
+
+    /// Adds the operator's two choices to an error that leaves the inbox pinned.
+    fn add_ways_on(&self, mut error: Error) -> Error {
+        let resume = commands::resume(self);
+        let forward = match error.kind {
+            ErrorKind::TableDiffers => format!("Accept them with `{resume} --accept-differences`"),
+            _ => format!("Remove the cause and run `{resume}`"),
+        };
+        if error.kind == ErrorKind::Database {
+            // The server's hint for a table that others depend on is `drop … cascade`.
+            error.hint = None;
+        }
+
+        let text = format!(
+            "{error}\nThe table still works. {forward}, or go back to daily partitions with `{}`.",
+            commands::cancel(self)
+        );
+        Error::new(error.kind, text)
     }
 
     /// Ends the pin of an unfinished undo. The next run opens today again.
@@ -133,7 +235,7 @@ impl Undo {
     /// Sends all new rows to one day, unless an earlier undo has done that.
     async fn pin(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<()> {
         let mut inbox = self.lock_and_observe(session).await?;
-        if pin::choose_day_if_sound(session, &inbox).await?.is_none() {
+        if Pin::choose(session, &inbox).await?.is_none() {
             advisory_locks::release_run_lock(session).await?;
             progress("do a run first, to repair the guard or to create a day");
             // The server would end this session if that run takes longer than a minute.
@@ -145,7 +247,7 @@ impl Undo {
             inbox = self.lock_and_observe(session).await?;
         }
 
-        let Some(target) = pin::choose_day_if_sound(session, &inbox).await? else {
+        let Some(pin) = Pin::choose(session, &inbox).await? else {
             return Err(Error::refused(
                 format!("{} has a damaged guard, or no day for all rows", self.name),
                 "`inboxd status` shows the cause and its remedy",
@@ -153,7 +255,7 @@ impl Undo {
         };
         if !inbox.is_pinned() {
             let event = self.event(format!("begin to undo the adoption of {}", self.name));
-            let step = target.pin(&inbox, self.lock_timeout, event);
+            let step = pin.step(&inbox, self.lock_timeout, event);
             progress(&step.title);
             step.apply(session, &inbox.parent).await?;
         }
@@ -193,12 +295,7 @@ impl Undo {
         let removal = Removal { undo: self, day };
         let result =
             retries::while_busy(session, &removal, parent, WaitsFor::Users, DROP_RETRIES).await;
-        // The server's hint for a table that others depend on is `drop … cascade`.
-        result.map_err(|error| {
-            error
-                .context(format!("drop {}", day.name))
-                .with_hint(RESUME)
-        })
+        result.map_err(|error| error.context(format!("drop {}", day.name)))
     }
 
     /// Takes the run lock, and stores the inbox's days so that a detached one is found again.
@@ -222,6 +319,8 @@ struct Removal<'a> {
 }
 
 impl retries::Attempt for Removal<'_> {
+    type Output = ();
+
     async fn attempt(&self, session: &mut Session) -> Result<()> {
         let inbox = self.undo.lock_and_observe(session).await?;
         let result = detach_and_drop(session, &inbox, &self.day.name).await;

@@ -10,7 +10,7 @@ use std::{
 
 use serde::Deserialize;
 
-use super::{clashes, pin::RESUME};
+use super::clashes;
 use crate::service::{
     adopt::step::ONLINE_TIMEOUT,
     error::{Error, ErrorKind, Result},
@@ -99,7 +99,7 @@ pub(super) async fn empty_day(
                 "no row of {} could be moved for a minute. A transaction may have locked them",
                 day.name
             );
-            return Err(Error::refused(message, RESUME));
+            return Err(Error::new(ErrorKind::Refused, message));
         }
         tokio::time::sleep(PAUSE_BETWEEN_PASSES).await;
     }

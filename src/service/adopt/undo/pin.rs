@@ -3,150 +3,172 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
-use super::give_back::Ending;
+use super::{expected::Expected, keys::KeyChanges, move_rows};
 use crate::service::{
     adopt::step::AdoptionStep,
     error::Result,
-    inbox::{Day, GuardState, Partition, Stage},
+    inbox::{Day, GuardState, Partition, QualifiedName, Stage},
     inspect::{Inbox, Relation},
-    postgres::{Role, Session, Sql, catalog, guard::Guard, sql, sql_file},
+    postgres::{Session, Sql, catalog, guard::Guard, sql},
 };
 
-/// The hint for an error that leaves the inbox pinned.
-pub(super) const RESUME: &str = "The inbox still works. Remove the cause and run the undo again, \
-                                 or end it with --undo --cancel";
-
-/// The day that takes all rows, and becomes the ordinary table.
-pub(super) struct TargetDay<'a> {
+/// A partition that could become the ordinary table.
+pub(super) struct Target<'a> {
     pub(super) partition: &'a Relation,
-    day: Day,
-    state: &'a GuardState,
-    /// The stored description of the original table, if the day must get its keys.
-    original: Option<Value>,
+    pub(super) expected: Expected,
+    pub(super) key_changes: KeyChanges,
+    /// Whether it only stands for a day that a run must create first.
+    is_stand_in: bool,
 }
 
-impl<'a> TargetDay<'a> {
-    /// `None` if the day has no partition, or one that has partitions of its own.
-    fn new(inbox: &'a Inbox, day: Day) -> Option<Self> {
-        let partition = inbox.parent.attached().find(|partition| {
-            let range = partition.range();
-            !partition.is_partitioned && range.is_some_and(|range| range.contains(day.start()))
-        })?;
-        Some(Self {
+impl<'a> Target<'a> {
+    /// A partition that keeps its keys, because it may have rows.
+    async fn as_it_is(
+        session: &mut Session,
+        inbox: &Inbox,
+        partition: &'a Relation,
+    ) -> Result<Self> {
+        Ok(Self {
             partition,
-            day,
-            state: inbox.guard.as_ref()?,
-            original: None,
+            expected: Expected::read(session, &inbox.parent, partition).await?,
+            key_changes: KeyChanges::default(),
+            is_stand_in: false,
         })
     }
 
-    /// The last day of the adopted table. `None` if that table has expired, or is partitioned.
-    fn adopted(inbox: &'a Inbox) -> Option<Self> {
-        let adopted = inbox.parent.attached().find(|day| day.is_adopted())?;
-        Self::new(inbox, adopted.range()?.day()?)
+    /// A partition that gets the keys of the adopted table.
+    async fn with_old_keys(
+        session: &mut Session,
+        inbox: &Inbox,
+        partition: &'a Relation,
+    ) -> Result<Self> {
+        let mut target = Self::as_it_is(session, inbox, partition).await?;
+        target.key_changes = KeyChanges::plan(&target.expected, partition, &inbox.key);
+        Ok(target)
     }
 
-    /// Whether an undo that was cancelled has left the original keys on this day.
-    fn has_original_keys(&self) -> bool {
-        let prefix = key_prefix(self.partition);
-        let keys = &self.partition.unique_indexes;
-        keys.iter().any(|key| key.name.name.starts_with(&prefix))
+    /// Whether this day stays. The rows of all others move, and those days are dropped.
+    pub(super) fn is(&self, day: &QualifiedName) -> bool {
+        !self.is_stand_in && self.partition.name == *day
+    }
+}
+
+/// The day that takes all new rows during an undo.
+pub(super) struct Pin<'a> {
+    day: Day,
+    target: Target<'a>,
+    state: &'a GuardState,
+}
+
+impl<'a> Pin<'a> {
+    /// `None` if a run must repair the guard or create a day first.
+    pub(super) async fn choose(session: &mut Session, inbox: &'a Inbox) -> Result<Option<Self>> {
+        if inbox.guard_defects().next().is_some() {
+            return Ok(None);
+        }
+        Self::choose_despite_defects(session, inbox).await
+    }
+
+    /// Chooses the day by these rules.
+    ///
+    /// 1. The day that is pinned already.
+    /// 2. The adopted table, as long as it has not expired, because it has all its original parts.
+    /// 3. The day that takes the rows now, unless it needs other keys.
+    /// 4. The next empty day, because keys can be built there without a wait.
+    async fn choose_despite_defects(
+        session: &mut Session,
+        inbox: &'a Inbox,
+    ) -> Result<Option<Self>> {
+        let Some(state) = &inbox.guard else {
+            return Ok(None);
+        };
+        let settled = if state.is_pinned {
+            Some(state.open.first_open)
+        } else {
+            day_of_adopted_table(inbox)
+        };
+        if let Some(day) = settled {
+            let Some(partition) = partition_of(inbox, day) else {
+                return Ok(None);
+            };
+            let target = Target::as_it_is(session, inbox, partition).await?;
+            return Ok(Some(Self { day, target, state }));
+        }
+
+        let current = state.open.current(catalog::today(session).await?);
+        for &day in inbox.parent.attached_days().range(current..) {
+            let Some(partition) = partition_of(inbox, day) else {
+                continue;
+            };
+            if day > state.open.last_day {
+                break;
+            }
+            let target = Target::with_old_keys(session, inbox, partition).await?;
+            let fits = if day == current {
+                target.key_changes.is_empty()
+            } else {
+                !move_rows::has_rows(session, &inbox.parent, &partition.name).await?
+            };
+            if fits {
+                return Ok(Some(Self { day, target, state }));
+            }
+        }
+        Ok(None)
     }
 
     /// The step that pins the inbox. Its lock ensures that no insert into another day is under way.
-    pub(super) fn pin(&self, inbox: &Inbox, lock_timeout: Duration, event: Sql) -> AdoptionStep {
+    pub(super) fn step(&self, inbox: &Inbox, lock_timeout: Duration, event: Sql) -> AdoptionStep {
         let mut guard = Guard::new(inbox, self.state.clone());
         guard.state.pin(self.day, &inbox.parent.attached_days());
         let mut before = guard.save();
         before.push(event);
 
-        let locked = match &self.original {
-            Some(original) => self.restore_keys(inbox, original),
-            None => sql!("null"),
+        let target = &self.target;
+        let day = &target.partition.name;
+        let locked = if target.key_changes.is_empty() {
+            sql!("null")
+        } else {
+            target
+                .key_changes
+                .statement(&target.expected, day, &inbox.key)
         };
-        let title = format!("send all new rows to {}", self.partition.name);
+        let title = format!("send all new rows to {day}");
         AdoptionStep::exclusive(title, &inbox.parent, lock_timeout, before, vec![locked])
     }
-
-    fn restore_keys(&self, inbox: &Inbox, original: &Value) -> Sql {
-        let key = inbox.key.names();
-        let key_names: Vec<&String> = key.iter().map(|name| &name.0).collect();
-        sql!(
-            sql_file!("adopt/restore_keys"),
-            original = Sql::json(original),
-            inbox = inbox.name().quoted(),
-            day = self.partition.name.quoted(),
-            day_table = self.partition.name,
-            prefix = key_prefix(self.partition),
-            key,
-            key_names,
-        )
-    }
 }
 
-/// Chooses the day by these rules. `None` if a run must create one first.
-///
-/// 1. The day that is pinned already.
-/// 2. The adopted table, as long as it has not expired, because it has all its original parts.
-/// 3. The day that takes the rows now, unless it needs the keys of an original table.
-/// 4. The next empty day, because keys can be built there without a wait.
-pub(super) async fn choose_day<'a>(
+/// The target as far as it can be known before the undo begins. A day that a run must create first
+/// will look like the newest one. `None` if the inbox has no day.
+pub(super) async fn likely_target<'a>(
     session: &mut Session,
     inbox: &'a Inbox,
-) -> Result<Option<TargetDay<'a>>> {
-    let Some(state) = &inbox.guard else {
+) -> Result<Option<Target<'a>>> {
+    if let Some(pin) = Pin::choose_despite_defects(session, inbox).await? {
+        return Ok(Some(pin.target));
+    }
+
+    let days = inbox.parent.attached().filter(|day| !day.is_partitioned);
+    let Some(newest) = days.max_by_key(|day| day.range()) else {
         return Ok(None);
     };
-    if state.is_pinned {
-        return Ok(TargetDay::new(inbox, state.open.first_open));
-    }
-    if let Some(adopted) = TargetDay::adopted(inbox) {
-        return Ok(Some(adopted));
-    }
-
-    let current = state.open.current(catalog::today(session).await?);
-    let original = Ending::read(session, &inbox.parent).await?.original;
-    if let Some(target) = TargetDay::new(inbox, current)
-        && (original.is_none() || target.has_original_keys())
-    {
-        return Ok(Some(target));
-    }
-
-    let Some(empty) = first_empty_day(session, inbox, current, state.open.last_day).await? else {
-        return Ok(None);
-    };
-    Ok(TargetDay::new(inbox, empty).map(|target| TargetDay { original, ..target }))
+    let mut target = Target::with_old_keys(session, inbox, newest).await?;
+    target.is_stand_in = true;
+    Ok(Some(target))
 }
 
-/// As [`choose_day`], and also `None` if a run must repair the guard first.
-pub(super) async fn choose_day_if_sound<'a>(
-    session: &mut Session,
-    inbox: &'a Inbox,
-) -> Result<Option<TargetDay<'a>>> {
-    if inbox.guard_defects().next().is_some() {
-        return Ok(None);
-    }
-    choose_day(session, inbox).await
+/// `None` if the adopted table has expired, or has partitions of its own.
+fn day_of_adopted_table(inbox: &Inbox) -> Option<Day> {
+    let mut days = inbox.parent.attached();
+    let adopted = days.find(|day| day.is_adopted() && !day.is_partitioned)?;
+    adopted.range()?.day()
 }
 
-async fn first_empty_day(
-    session: &mut Session,
-    inbox: &Inbox,
-    after: Day,
-    last: Day,
-) -> Result<Option<Day>> {
-    let query = sql!(
-        "select min(day::date) from generate_series({after} + 1, {last}, '1 day') as day
-         where not exists (select from {inbox} as stored where stored.inbox_day = day::date)",
-        after,
-        last,
-        inbox = inbox.name(),
-    );
-    session
-        .fetch_value(&Role::owner(&inbox.parent.owner), query)
-        .await
+/// `None` if the day has no partition, or one that has partitions of its own.
+fn partition_of(inbox: &Inbox, day: Day) -> Option<&Relation> {
+    inbox.parent.attached().find(|partition| {
+        let range = partition.range();
+        !partition.is_partitioned && range.is_some_and(|range| range.contains(day.start()))
+    })
 }
 
 /// The days of a pinned inbox that must still be emptied or dropped, the oldest first. One whose
@@ -165,12 +187,4 @@ pub(super) fn other_days(inbox: &Inbox) -> Vec<&Partition> {
         .collect();
     days.sort_by_key(|day| day.stage == Stage::Attached);
     days
-}
-
-/// The start of the names that the original keys have until the day becomes the ordinary table.
-fn key_prefix(day: &Relation) -> String {
-    // A name has at most 63 bytes, and the day is at its end.
-    let name = &day.name.name;
-    let start = name.ceil_char_boundary(name.len().saturating_sub(54));
-    format!("{}_key_", &name[start..])
 }

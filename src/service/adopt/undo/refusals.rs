@@ -1,6 +1,8 @@
 //! The reasons for which an undo does not begin, each with its remedy.
 
-use super::cost::Moves;
+use serde::Deserialize;
+
+use super::{Undo, cost::Moves, description::Kind, pin::Target};
 use crate::service::{
     adopt::{
         facts::{Dependent, DependentKind, Source},
@@ -9,10 +11,20 @@ use crate::service::{
     },
     error::Result,
     format,
-    inbox::{Identifier, Partition, PartitionBy, Stage},
+    inbox::{Identifier, Partition, PartitionBy, QualifiedName, Stage},
     inspect::{Defect, Inbox, Parent, TableObject},
-    postgres::{Pause, Session, catalog, remedy_sql},
+    postgres::{Pause, Role, Session, catalog, remedy_sql, sql, sql_file},
 };
+
+const CREATE_AGAIN: &str = "Remove that, and create it again after the undo";
+
+/// A row of `sql/catalog/day_dependents.sql`.
+#[derive(Deserialize)]
+struct DayDependent {
+    day: QualifiedName,
+    name: String,
+    uses_day_column: bool,
+}
 
 pub(super) fn of_shape(table: &Parent) -> Option<Finding> {
     match table.partition_by() {
@@ -56,6 +68,83 @@ pub(super) async fn of_surroundings(
     Ok(findings)
 }
 
+pub(super) fn of_no_day() -> Finding {
+    Finding::change(
+        "it has no day that could become the table",
+        "`inboxd status` shows the remedy",
+    )
+}
+
+/// The objects that keep a day from being dropped, or the target from losing its column.
+pub(super) async fn of_day_dependents(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target<'_>,
+) -> Result<Vec<Finding>> {
+    let input = [("table", inbox.parent.oid.to_string())];
+    let dependents: Vec<DayDependent> = session
+        .read_catalog(sql_file!("catalog/day_dependents"), &input)
+        .await?;
+
+    let mut findings = Vec::new();
+    for dependent in dependents {
+        if !target.is(&dependent.day) || dependent.uses_day_column {
+            let cause = format!("{} depends on the day {}", dependent.name, dependent.day);
+            findings.push(Finding::change(cause, CREATE_AGAIN));
+        }
+    }
+    Ok(findings)
+}
+
+/// The differences from the expected table that can be known before any row moves.
+pub(super) async fn of_differences(
+    session: &mut Session,
+    undo: &Undo,
+    inbox: &Inbox,
+    target: &Target<'_>,
+) -> Result<Vec<Finding>> {
+    let mut causes = Vec::new();
+    for difference in target.expected.known_differences(&target.key_changes) {
+        causes.push(format!("after the undo, {difference}"));
+    }
+    for name in taken_names(session, inbox, target).await? {
+        causes.push(format!(
+            "the key {name} cannot get its name back, because another table uses that name"
+        ));
+    }
+
+    let mut findings = Vec::new();
+    for cause in causes {
+        findings.push(if undo.accepts_differences {
+            Finding::warning(cause, "You have accepted that with --accept-differences")
+        } else {
+            Finding::change(cause, "Change that first, or add --accept-differences")
+        });
+    }
+    Ok(findings)
+}
+
+/// The names of the expected keys that something else has taken since the adoption.
+async fn taken_names(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target<'_>,
+) -> Result<Vec<String>> {
+    let keys = target.expected.table.of_kind(Kind::Key);
+    let names: Vec<&String> = keys.map(|key| &key.name).collect();
+    let query = sql!(
+        "select array(
+           select relname from pg_class left join pg_index on indexrelid = oid
+           where relname = any (array[{names}]::name[]) and indrelid is distinct from {day}
+             and relnamespace = (select relnamespace from pg_class where oid = {inbox})
+         )",
+        names,
+        day = target.partition.oid,
+        inbox = inbox.parent.oid,
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
 /// The defects that would make the undo fail, or that would harm a moved row.
 pub(super) fn of_defects(inbox: &Inbox, moves: &Moves, accepts_moves: bool) -> Vec<Finding> {
     let has_moves = moves.rows > 0;
@@ -65,10 +154,9 @@ pub(super) fn of_defects(inbox: &Inbox, moves: &Moves, accepts_moves: bool) -> V
             Defect::AfterTriggers(triggers) if has_moves && !accepts_moves => {
                 findings.push(of_after_triggers(triggers));
             }
-            // These could drop, refuse or hide a moved row.
-            Defect::BeforeTriggers(_) | Defect::DayConstraints(_) | Defect::ForcedRowSecurity
-                if has_moves =>
-            {
+            Defect::ForcedRowSecurity if has_moves => findings.push(of_forced_security(inbox)),
+            // These could drop or refuse a moved row.
+            Defect::BeforeTriggers(_) | Defect::DayConstraints(_) if has_moves => {
                 findings.push(of_defect(defect));
             }
             Defect::MissingKey { .. }
@@ -104,10 +192,7 @@ fn of_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
         DependentKind::Rule | DependentKind::User => format!("{name} depends on it"),
         _ => return None,
     };
-    Some(Finding::change(
-        cause,
-        "Remove that, and create it again after the undo",
-    ))
+    Some(Finding::change(cause, CREATE_AGAIN))
 }
 
 fn of_day(day: &Partition) -> Option<Finding> {
@@ -136,6 +221,15 @@ fn of_after_triggers(triggers: &[TableObject]) -> Finding {
     Finding::change(
         format!("the trigger {names} would fire for each moved row"),
         "Remove it for the time of the undo, or confirm with --accept-moves",
+    )
+}
+
+fn of_forced_security(inbox: &Inbox) -> Finding {
+    let table = inbox.name();
+    let stop = sql!("alter table {table} no force row level security", table);
+    Finding::change(
+        "forced row-level security would hide the rows that must move",
+        format!("Run `{stop}`, and force it again after the undo"),
     )
 }
 

@@ -23,7 +23,6 @@ pub(crate) struct Relation {
     pub(crate) is_detach_pending: bool,
     /// Whether the partition is itself partitioned, as an adopted table may be.
     pub(crate) is_partitioned: bool,
-    pub(crate) replica_identity: ReplicaIdentity,
     pub(crate) storage_parameters: Vec<String>,
     /// The last vacuum other than autovacuum. The server forgets it in a crash.
     pub(crate) vacuumed_at: Option<DateTime<Utc>>,

@@ -166,7 +166,7 @@ impl Session {
     }
 
     /// Prepares a query unless this session already has, and returns its name.
-    async fn prepare(&mut self, query: Sql) -> Result<Identifier> {
+    pub(crate) async fn prepare(&mut self, query: Sql) -> Result<Identifier> {
         if let Some(name) = self.prepared.get(&query) {
             return Ok(name.clone());
         }

@@ -86,6 +86,8 @@ struct Work<'a> {
 }
 
 impl retries::Attempt for Work<'_> {
+    type Output = ();
+
     async fn attempt(&self, session: &mut Session) -> Result<()> {
         attempt(session, self.action, self.inbox).await
     }

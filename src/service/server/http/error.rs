@@ -91,6 +91,7 @@ impl From<Error> for ApiError {
             | ErrorKind::Refused
             | ErrorKind::Database
             | ErrorKind::Bug
+            | ErrorKind::TableDiffers
             | ErrorKind::UnfinishedWork => {
                 Self::new(StatusCode::INTERNAL_SERVER_ERROR, "database", detail)
             }

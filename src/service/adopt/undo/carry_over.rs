@@ -1,0 +1,198 @@
+//! The statements that turn the inbox's only day into the ordinary table. Nothing here is trusted:
+//! the transaction compares its result with [`Expected`] before it commits.
+
+use serde::Deserialize;
+
+use super::{
+    description::{Kind, Part},
+    expected::Expected,
+    keys,
+};
+use crate::service::{
+    adopt::{
+        facts::{Definitions, statements},
+        switch::{IN_TRANSIT, move_sequences, rename},
+    },
+    error::Result,
+    inbox::{Identifier, QualifiedName},
+    inspect::{Parent, Relation},
+    postgres::{
+        Session, Sql,
+        ddl::{grants, triggers},
+        sql, sql_file,
+    },
+};
+
+/// The result of `sql/catalog/give_back.sql`.
+#[derive(Deserialize)]
+struct Preparation {
+    index_names: Vec<IndexName>,
+    statements: Vec<String>,
+}
+
+/// An index of the day, and its name in the ordinary table.
+#[derive(Deserialize)]
+struct IndexName {
+    from: QualifiedName,
+    to: Identifier,
+}
+
+/// Reads the inbox, and returns all statements that run under its exclusive lock.
+pub(super) async fn read_statements(
+    session: &mut Session,
+    parent: &Parent,
+    day: &Relation,
+    expected: &Expected,
+) -> Result<Vec<Sql>> {
+    let table = &parent.name;
+    let definitions = Definitions::read(session, parent).await?;
+    let preparation: Preparation = session
+        .describe(sql_file!("catalog/give_back"), parent)
+        .await?;
+
+    let mut index_names = preparation.index_names;
+    for key in keys::names(&expected.table, &expected.day) {
+        index_names.push(IndexName {
+            from: day.name.sibling(key.from),
+            to: Identifier(key.to),
+        });
+    }
+
+    let mut properties = Vec::new();
+    let mut all = vec![detach(parent, day), triggers::drop_from(&day.name)];
+    // The indexes move to the table's schema with it, where the inbox still has their names.
+    for (number, index) in index_names.iter().enumerate() {
+        let in_transit = format!("{IN_TRANSIT}_{}_{number}", day.oid);
+        all.push(rename_index(&index.from, &Identifier(in_transit.clone())));
+        properties.push(rename_index(&table.sibling(in_transit), &index.to));
+    }
+    all.extend(replace_parent(table, &day.name));
+
+    properties.extend(statements(&preparation.statements));
+    properties.extend(statements(&definitions.properties));
+    properties.extend(storage_parameters(table, expected));
+    properties.extend(recorded_parts(table, expected));
+    all.extend(properties.iter().map(unless_refused));
+    Ok(all)
+}
+
+fn detach(parent: &Parent, day: &Relation) -> Sql {
+    sql!(
+        "alter table {table} detach partition {day};
+if exists (select from pg_inherits where inhparent = {oid}) then
+  raise 'somebody has attached a partition';
+end if",
+        table = parent.name,
+        day = day.name,
+        oid = parent.oid,
+    )
+}
+
+fn rename_index(index: &QualifiedName, name: &Identifier) -> Sql {
+    sql!("alter index {index} rename to {name}", index, name)
+}
+
+/// Drops the parent, and gives its name and its sequences to the day.
+fn replace_parent(table: &QualifiedName, day: &QualifiedName) -> Vec<Sql> {
+    let in_transit = table.sibling(IN_TRANSIT);
+    vec![
+        rename(day, &in_transit),
+        move_sequences(table, &in_transit),
+        sql!("drop table {table}", table),
+        rename(&in_transit, table),
+        grants::revoke_all_on_relations(&[table]),
+        sql!("alter table {table} drop inbox_day", table),
+    ]
+}
+
+fn storage_parameters(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
+    let parameter =
+        |name: &str| Sql::join(name.split('.').map(|part| Identifier(part.into())), ".");
+    let mut changes = Vec::new();
+    for (name, _) in expected.day.storage_parameters() {
+        changes.push(sql!("reset ({name})", name = parameter(name)));
+    }
+    for (name, value) in expected.table.storage_parameters() {
+        changes.push(sql!(
+            "set ({name} = {value})",
+            name = parameter(name),
+            value
+        ));
+    }
+
+    if changes.is_empty() {
+        return Vec::new();
+    }
+    vec![sql!("alter table {table} {changes}", table, changes)]
+}
+
+/// Sets the parts that only an ordinary table can have, and that need no new index.
+fn recorded_parts(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
+    let mut statements = vec![sql!(
+        "alter table {table} set without cluster, replica identity default",
+        table
+    )];
+    let parts = expected.table.parts();
+    statements.extend(parts.filter_map(|part| set_recorded_part(table, part)));
+    statements
+}
+
+fn set_recorded_part(table: &QualifiedName, part: &Part) -> Option<Sql> {
+    let name = Identifier(part.name.clone());
+    let index = table.sibling(&part.name);
+    let text = &part.definition;
+    let statement = match part.kind {
+        Kind::ReplicaIdentity => {
+            let identity = Sql::from_catalog(text);
+            sql!(
+                "alter table {table} replica identity {identity}",
+                table,
+                identity
+            )
+        }
+        Kind::IdentityIndex => {
+            sql!(
+                "alter table {table} replica identity using index {name}",
+                table,
+                name
+            )
+        }
+        Kind::Cluster => sql!("alter table {table} cluster on {name}", table, name),
+        Kind::KeyComment => {
+            sql!(
+                "comment on constraint {name} on {table} is {text}",
+                name,
+                table,
+                text
+            )
+        }
+        Kind::KeyIndexComment => sql!("comment on index {index} is {text}", index, text),
+        Kind::KeyStatistics => {
+            let changes = Sql::from_catalog(text);
+            sql!("alter index {index} {changes}", index, changes)
+        }
+        Kind::RevokedPrivilege => {
+            let privilege = Sql::from_catalog(&part.name);
+            sql!(
+                "revoke {privilege} on {table} from current_user",
+                privilege,
+                table
+            )
+        }
+        // The comparison reports a part that neither this nor a query of the catalog sets.
+        _ => return None,
+    };
+    Some(statement)
+}
+
+/// Skips a statement whose object is gone or whose name is taken, so that the comparison can list
+/// all differences at once, and the operator can accept them.
+fn unless_refused(statement: &Sql) -> Sql {
+    sql!(
+        "begin execute {statement};
+exception when syntax_error_or_access_rule_violation or invalid_schema_name then
+  raise warning 'skipped %: %', {statement}, sqlerrm;
+end",
+        statement = statement.to_string()
+    )
+}

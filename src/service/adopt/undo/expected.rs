@@ -1,0 +1,233 @@
+//! What the table should be after an undo: the definition of the inbox, and the parts that the
+//! adoption has recorded. It is decided here without a look at the statements that build the table,
+//! so that a part which they forget becomes a difference.
+
+use super::{
+    description::{Description, Difference, Kind, Part, Treatment},
+    keys::{self, KeyChanges},
+    original::Original,
+};
+use crate::service::{
+    error::Result,
+    inbox::QualifiedName,
+    inspect::{Parent, Relation},
+    postgres::Session,
+};
+
+/// The storage parameters that inboxd sets on the days that it creates.
+const OWN_PARAMETERS: [&str; 2] = ["autovacuum_vacuum_insert_threshold", "vacuum_truncate"];
+
+/// The definition of the replica identity that sends whole rows.
+const FULL: Option<&str> = Some("full");
+
+/// The longest name that PostgreSQL stores.
+const MAX_NAME_BYTES: usize = 63;
+
+/// What one day must become.
+pub(super) struct Expected {
+    /// The ordinary table.
+    pub(super) table: Description,
+    /// The inbox as it is.
+    pub(super) inbox: Description,
+    /// The day as it is.
+    pub(super) day: Description,
+    /// See [`Original::implied_keys`].
+    pub(super) implied_keys: Vec<String>,
+    /// Whether the adoption has recorded an ordinary table.
+    is_recorded: bool,
+    /// Whether the inbox cannot show if a migration has chosen its replica identity. A run sets
+    /// `full` for a publication, and an adoption sets `default` in place of an index.
+    is_identity_uncertain: bool,
+}
+
+impl Expected {
+    pub(super) async fn read(
+        session: &mut Session,
+        parent: &Parent,
+        partition: &Relation,
+    ) -> Result<Self> {
+        let inbox = Description::read(session, parent.oid).await?;
+        let day = Description::read(session, partition.oid).await?;
+        let original = Original::read(session, parent, &inbox).await?;
+
+        let is_recorded = original.is_some();
+        let (recorded, implied_keys) = match original {
+            Some(original) => (original.parts, original.implied_keys),
+            None => (keys_of_day(&day, &partition.name, &parent.name), Vec::new()),
+        };
+        // A run sets the identity `full` for such a publication.
+        let is_published = parent.publications.iter().any(|one| one.is_via_root);
+        let mut table = merge(&inbox, &recorded, is_recorded && is_published);
+
+        table.remove(|part| part.kind == Kind::StorageParameters);
+        if let Some(definition) = storage_parameters(&recorded, &day, partition.is_adopted()) {
+            table.set(Part {
+                kind: Kind::StorageParameters,
+                name: String::new(),
+                definition,
+            });
+        }
+
+        let is_full = |table: &Description| table.definition(Kind::ReplicaIdentity, "") == FULL;
+        let uses_index = table.of_kind(Kind::IdentityIndex).next().is_some();
+        Ok(Self {
+            is_identity_uncertain: uses_index || (is_full(&inbox) && !is_full(&recorded)),
+            table,
+            inbox,
+            day,
+            implied_keys,
+            is_recorded,
+        })
+    }
+
+    /// The differences that the last step will find, as far as the day shows them already.
+    pub(super) fn known_differences(&self, key_changes: &KeyChanges) -> Vec<Difference> {
+        let day = key_changes.preview(self);
+        let day = day.with_index_names(&keys::names(&self.table, &day));
+
+        let mut differences = self.table.differences(&day);
+        differences.retain(|difference| match difference.kind.treatment() {
+            Treatment::Replaced => false,
+            Treatment::Added => difference.is_addition(),
+            Treatment::Kept => true,
+        });
+        differences
+    }
+
+    /// The decisions that had no evidence, for the operator to check.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if !self.is_recorded {
+            let keys = self.table.of_kind(Kind::Key);
+            let names: Vec<&str> = keys.map(|key| key.name.as_str()).collect();
+            notes.push(format!(
+                "No ordinary table was recorded, so it gets the keys of its days: {}.",
+                names.join(", ")
+            ));
+        }
+        if self.is_identity_uncertain {
+            let identity = match self.table.of_kind(Kind::IdentityIndex).next() {
+                Some(index) => format!("using index {}", index.name),
+                None => {
+                    let identity = self.table.definition(Kind::ReplicaIdentity, "");
+                    identity.unwrap_or("default").into()
+                }
+            };
+            notes.push(format!(
+                "The table gets the replica identity `{identity}`. The inbox does not show whether \
+                 a migration has asked for another, so check that."
+            ));
+        }
+        notes
+    }
+}
+
+/// Adds the recorded parts to those of the inbox. If both have a part, the inbox has the newer one.
+fn merge(inbox: &Description, recorded: &Description, is_full_ours: bool) -> Description {
+    let mut table = recorded.clone();
+    for part in inbox.parts() {
+        table.set(part.clone());
+    }
+
+    // An inbox gets the identity of its table, except that it cannot use an index.
+    match inbox.definition(Kind::ReplicaIdentity, "") {
+        FULL if is_full_ours => {
+            table.remove(|part| part.kind == Kind::ReplicaIdentity);
+            for part in recorded.of_kind(Kind::ReplicaIdentity) {
+                table.set(part.clone());
+            }
+        }
+        Some(_) => table.remove(|part| part.kind == Kind::IdentityIndex),
+        None => table.remove(|part| part.kind == Kind::ReplicaIdentity),
+    }
+    table
+}
+
+/// The keys for an inbox without a record: `inbox_2027_03_01_pkey` becomes `inbox_pkey`.
+fn keys_of_day(day: &Description, day_name: &QualifiedName, inbox: &QualifiedName) -> Description {
+    let mut keys = Description::default();
+    for mut key in day.of_kind(Kind::Key).cloned() {
+        if let Some(suffix) = key.name.strip_prefix(&day_name.name) {
+            let room = MAX_NAME_BYTES - suffix.len();
+            let prefix = &inbox.name[..inbox.name.floor_char_boundary(room)];
+            key.name = format!("{prefix}{suffix}");
+        }
+        keys.set(key);
+    }
+    keys
+}
+
+/// An inbox has no storage parameters, so an operator changes them on its days. The table gets the
+/// recorded ones in their order, with the values of the day, and then the day's further ones.
+fn storage_parameters(
+    recorded: &Description,
+    day: &Description,
+    is_adopted: bool,
+) -> Option<String> {
+    if is_adopted {
+        return day
+            .definition(Kind::StorageParameters, "")
+            .map(String::from);
+    }
+
+    let mut parameters = recorded.storage_parameters();
+    for (name, value) in day.storage_parameters() {
+        if OWN_PARAMETERS.contains(&name) {
+            continue;
+        }
+        match parameters.iter_mut().find(|(known, _)| *known == name) {
+            Some((_, old_value)) => *old_value = value,
+            None => parameters.push((name, value)),
+        }
+    }
+    parameters.sort_by_key(|(name, _)| name.starts_with("toast."));
+
+    let settings: Vec<String> = parameters
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    (!settings.is_empty()).then(|| settings.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn identity(name: &str) -> Description {
+        match name {
+            "default" => Description::default(),
+            "index" => Description::of(&[(Kind::IdentityIndex, "once", "replica identity")]),
+            other => Description::of(&[(Kind::ReplicaIdentity, "", other)]),
+        }
+    }
+
+    #[test]
+    fn the_replica_identity_is_the_recorded_one_unless_a_migration_has_changed_it() {
+        for (recorded, inbox, is_published, expected) in [
+            ("index", "default", false, "index"),
+            ("index", "full", true, "index"),
+            ("index", "full", false, "full"),
+            ("default", "full", true, "default"),
+            ("default", "nothing", false, "nothing"),
+            ("nothing", "full", true, "nothing"),
+            ("full", "full", true, "full"),
+            ("full", "default", false, "default"),
+        ] {
+            let table = merge(&identity(inbox), &identity(recorded), is_published);
+            assert_eq!(table, identity(expected), "{recorded}, then {inbox}");
+        }
+    }
+
+    #[test]
+    fn the_table_gets_the_storage_parameters_of_the_operator_and_not_ours() {
+        let recorded = "vacuum_truncate=true, fillfactor=80, toast.vacuum_truncate=false";
+        let day = "vacuum_truncate=false, autovacuum_vacuum_insert_threshold=-1, \
+                   parallel_workers=2, fillfactor=70";
+        let describe = |list| Description::of(&[(Kind::StorageParameters, "", list)]);
+
+        assert_eq!(
+            storage_parameters(&describe(recorded), &describe(day), false).unwrap(),
+            "vacuum_truncate=true, fillfactor=70, parallel_workers=2, toast.vacuum_truncate=false"
+        );
+    }
+}

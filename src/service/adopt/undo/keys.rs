@@ -1,0 +1,179 @@
+//! Gives a day the keys that the table had before its adoption. A key is recognised by its
+//! definition, such as `primary key USING btree (id)`, and never by its name.
+
+use super::{
+    description::{Description, Kind, Part, Rename},
+    expected::Expected,
+};
+use crate::service::{
+    inbox::{Identifier, QualifiedName},
+    inspect::{Key, Relation},
+    postgres::{Sql, sql, sql_file},
+};
+
+/// The keys that an empty day loses and gets.
+#[derive(Debug, Default)]
+pub(super) struct KeyChanges {
+    dropped: Vec<Part>,
+    created: Vec<Part>,
+}
+
+impl KeyChanges {
+    /// Decides by these rules. There are no changes if the day has the right keys already.
+    ///
+    /// 1. An old key comes back if it has held all the time: it contains the messages' key, or the
+    ///    day has the same index. One that an operator has removed would skip new messages.
+    /// 2. The day loses the indexes that those replace, and its own on the messages' key.
+    pub(super) fn plan(expected: &Expected, partition: &Relation, key: &Key) -> Self {
+        let has_same_index = |keys: &Description, wanted: &Part| {
+            keys.of_kind(Kind::Key)
+                .any(|other| index_of(other) == index_of(wanted))
+        };
+        let created = expected.table.of_kind(Kind::Key).filter(|old| {
+            expected.implied_keys.contains(&old.name) || has_same_index(&expected.day, old)
+        });
+        let on_messages = key.find_index(&partition.unique_indexes);
+        let dropped = expected.day.of_kind(Kind::Key).filter(|own| {
+            on_messages.is_some_and(|index| index.name.name == own.name)
+                || has_same_index(&expected.table, own)
+        });
+
+        let changes = Self {
+            dropped: dropped.cloned().collect(),
+            created: created.cloned().collect(),
+        };
+        if forms(&changes.dropped, &expected.day) == forms(&changes.created, &expected.table) {
+            return Self::default();
+        }
+        changes
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.dropped.is_empty() && self.created.is_empty()
+    }
+
+    /// The day as it will be after these changes.
+    pub(super) fn preview(&self, expected: &Expected) -> Description {
+        let mut day = expected.day.clone();
+        day.remove(|part| self.dropped.iter().any(|key| part.is_of_index(&key.name)));
+        for part in expected.table.parts() {
+            if self.created.iter().any(|key| part.is_of_index(&key.name)) {
+                day.set(part.clone());
+            }
+        }
+        day
+    }
+
+    /// The statement that applies the changes to a day. It fails if that has rows.
+    pub(super) fn statement(&self, expected: &Expected, day: &QualifiedName, key: &Key) -> Sql {
+        let mut changes: Vec<Sql> = self.dropped.iter().map(|own| drop_key(day, own)).collect();
+        for (number, old) in (1..).zip(&self.created) {
+            let index = day.sibling(temporary_name(day, number));
+            changes.extend(create_key(day, &index, old));
+            if let Some(tablespace) = expected.table.definition(Kind::IndexTablespace, &old.name) {
+                changes.push(sql!(
+                    "begin alter index {index} set tablespace {tablespace};
+exception when insufficient_privilege or undefined_object then end",
+                    index,
+                    tablespace = Identifier(tablespace.into()),
+                ));
+            }
+        }
+
+        sql!(
+            sql_file!("adopt/restore_keys"),
+            day,
+            day_name = day.quoted(),
+            changes = Sql::join(changes, ";\n"),
+            key = key.names(),
+        )
+    }
+}
+
+/// Finds the key of the day that gets the name of each expected one. Among equal keys, one that has
+/// the name already keeps it.
+pub(super) fn names(table: &Description, day: &Description) -> Vec<Rename> {
+    let mut unnamed: Vec<&Part> = day.of_kind(Kind::Key).collect();
+    let mut wanted: Vec<&Part> = table.of_kind(Kind::Key).collect();
+    wanted.sort_by_key(|key| !unnamed.contains(key));
+
+    let mut renames = Vec::new();
+    for key in wanted {
+        let same = unnamed.iter().position(|own| *own == key);
+        let equal = unnamed
+            .iter()
+            .position(|own| own.definition == key.definition);
+        if let Some(position) = same.or(equal) {
+            renames.push(Rename {
+                from: unnamed.remove(position).name.clone(),
+                to: key.name.clone(),
+            });
+        }
+    }
+    renames
+}
+
+/// The definitions and the tablespaces of some keys, in an order that allows a comparison.
+fn forms<'a>(keys: &'a [Part], table: &'a Description) -> Vec<(&'a str, Option<&'a str>)> {
+    let mut forms = Vec::new();
+    for key in keys {
+        let tablespace = table.definition(Kind::IndexTablespace, &key.name);
+        forms.push((key.definition.as_str(), tablespace));
+    }
+    forms.sort();
+    forms
+}
+
+/// The definition of a key's index, from `USING` on.
+fn index_of(key: &Part) -> &str {
+    let start = key.definition.find("USING ").unwrap_or_default();
+    &key.definition[start..]
+}
+
+/// The words for the key in `add constraint`. `None` if it is only an index.
+fn constraint_of(key: &Part) -> Option<Sql> {
+    if key.definition.starts_with("primary key ") {
+        Some(sql!("primary key"))
+    } else if key.definition.starts_with("unique constraint ") {
+        Some(sql!("unique"))
+    } else {
+        None
+    }
+}
+
+fn drop_key(day: &QualifiedName, key: &Part) -> Sql {
+    if constraint_of(key).is_some() {
+        let name = Identifier(key.name.clone());
+        sql!("alter table {day} drop constraint {name}", day, name)
+    } else {
+        sql!("drop index {index}", index = day.sibling(&key.name))
+    }
+}
+
+fn create_key(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql> {
+    let name = Identifier(index.name.clone());
+    let mut statements = vec![sql!(
+        "create unique index {name} on {day} {definition}",
+        name,
+        day,
+        definition = Sql::from_catalog(index_of(key)),
+    )];
+    if let Some(constraint) = constraint_of(key) {
+        statements.push(sql!(
+            "alter table {day} add constraint {name} {constraint} using index {name}",
+            day,
+            name,
+            constraint
+        ));
+    }
+    statements
+}
+
+/// The name of a key until the day becomes the ordinary table.
+fn temporary_name(day: &QualifiedName, number: u32) -> String {
+    // A name has at most 63 bytes, and the date is at its end.
+    let start = day
+        .name
+        .ceil_char_boundary(day.name.len().saturating_sub(54));
+    format!("{}_key_{number}", &day.name[start..])
+}
