@@ -90,12 +90,20 @@ impl Scheduler {
         self.runs.clone()
     }
 
-    /// Executes one run at startup, and then one for the queued requests, until shutdown.
-    pub(super) async fn run(mut self) {
-        let stop = self.context.stop.clone();
-        let remove_watch = adopt::remove_abandoned_watch(&self.context.database);
-        stop.run_until_cancelled(remove_watch).await;
+    /// Executes runs until shutdown. At startup it also cleans up after an interrupted adoption.
+    pub(super) async fn run(self) {
+        let context = self.context.clone();
+        let remove_watch = adopt::remove_abandoned_watch(&context.database);
+        // The removal waits for a turn, and an operator's request must not wait behind it.
+        tokio::join!(
+            context.stop.run_until_cancelled(remove_watch),
+            self.serve_requests()
+        );
+    }
 
+    /// Executes one run at once, and then one for all requests that were queued meanwhile.
+    async fn serve_requests(mut self) {
+        let stop = self.context.stop.clone();
         let mut requests = vec![Request::default()];
         while !stop.is_cancelled() {
             if !requests.is_empty() {

@@ -121,10 +121,8 @@ async fn four_runs_work_at_once_three_of_them_scan_and_the_api_waits_for_none() 
     }
     site.close_gate(NEW_DAY).await;
     site.close_gate(FILTER_BUILD).await;
-    let service = site.inboxd(&["serve"]).start();
-    let last_runs = "select from inboxd.runs where finished_at is not null offset 1";
-    site.wait_in_each_database(last_runs).await;
     site.server.clock.step(TimeDelta::days(1));
+    let service = site.inboxd(&["serve"]).start();
     site.wait_until_at_gate(4).await;
 
     let waiting: String = site
