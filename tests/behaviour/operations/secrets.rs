@@ -127,7 +127,8 @@ async fn a_long_statement_is_still_watched_after_a_rotation() {
     let site = Site::new().await;
     let slow_filter = "
         create function slow() returns event_trigger language plpgsql as $$ begin
-          perform pg_sleep(300) where current_query() ~ 'fingerprints bytea'; end $$;
+          perform pg_sleep(300) from public.inbox where current_query() ~ 'fingerprints bytea';
+        end $$;
         create event trigger slow on ddl_command_end execute function slow()";
     site.scenario.admin.execute(slow_filter).await;
     site.scenario.skip_days(1);
