@@ -57,7 +57,7 @@ impl AdoptionStep {
             lock_limits::yield_to_dump(table, table),
             // Consumers would wait until the disk and the replicas have answered.
             sql!("set local synchronous_commit = off"),
-            // One statement follows, so this limits how long inserts wait in all.
+            // One statement does the work, so this limits how long inserts wait in all.
             sql!("set local statement_timeout = {lock_timeout}", lock_timeout),
             sql!(
                 "do $body$ begin
@@ -67,6 +67,9 @@ end $body$",
                 table,
                 locked = Sql::join(locked, ";\n"),
             ),
+            // A timeout that fires just as a statement ends is raised in the next one. This one
+            // takes it, so that the step is repeated. Otherwise the query after the commit fails.
+            sql!("set local statement_timeout = {lock_timeout}", lock_timeout),
         ]);
 
         Self {
