@@ -202,6 +202,7 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
             ("bash -euo pipefail", script)
         }
         "rust" => ("cat", snippet), // a documentation test compiles it
+        "text" => ("cat", snippet), // it is output, and not a command
         // The bare name of a command stands for any use of it.
         "arguments" if snippet.split(' ').count() == 2 => ("bash -e", format!("{snippet} --help")),
         "arguments" => ("bash -e", format!("{ARE_ARGUMENTS_VALID}{snippet}")),
