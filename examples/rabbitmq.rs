@@ -1,5 +1,5 @@
-//! Writes each message of the RabbitMQ queue `orders` to the table `orders` once. The id is the
-//! property `message-id`.
+//! Writes each message of the RabbitMQ queue `orders` to the table `orders` once, in order for
+//! each value of the header `customer`. The id is the property `message-id`.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… AMQP_URL=amqp://guest:guest@localhost:5672/%2f
@@ -38,24 +38,23 @@ async fn handle(mut transaction: HandlerTransaction, delivery: Delivery) -> anyh
     Ok(())
 }
 
-/// A quorum queue drops a message after 20 returns, unless it has a dead-letter exchange.
+/// Declares two quorum queues of RabbitMQ 4. By default such a queue drops a message after 20
+/// returns, and every restart returns the messages that wait.
 async fn declare_queues(url: &str) -> anyhow::Result<()> {
-    let text = |text: &str| AMQPValue::LongString(text.into());
-    let dead_letters = vec![("x-delivery-limit", AMQPValue::LongInt(-1))];
-    let orders = vec![
-        ("x-dead-letter-exchange", text("")),
-        ("x-dead-letter-routing-key", text("orders.dead")),
-        ("x-dead-letter-strategy", text("at-least-once")),
-        ("x-overflow", text("reject-publish")),
-    ];
+    let mut dead_letters = FieldTable::default();
+    dead_letters.insert(
+        "x-queue-type".into(),
+        AMQPValue::LongString("quorum".into()),
+    );
+    dead_letters.insert("x-delivery-limit".into(), AMQPValue::LongInt(-1));
+
+    // Only one process consumes at a time, so the order holds during a deployment too.
+    let mut orders = dead_letters.clone();
+    orders.insert("x-single-active-consumer".into(), AMQPValue::Boolean(true));
+
     let connection = lapin::Connection::connect(url, Default::default()).await?;
     let channel = connection.create_channel().await?;
-    for (queue, further) in [("orders.dead", dead_letters), ("orders", orders)] {
-        let mut arguments = FieldTable::default();
-        arguments.insert("x-queue-type".into(), text("quorum"));
-        for (name, value) in further {
-            arguments.insert(name.into(), value);
-        }
+    for (queue, arguments) in [("orders.dead", dead_letters), ("orders", orders)] {
         let options = QueueDeclareOptions::durable();
         channel
             .queue_declare(queue.into(), options, arguments)
@@ -80,8 +79,9 @@ async fn main() -> anyhow::Result<()> {
 
     let url = env::var("AMQP_URL").context("AMQP_URL")?;
     declare_queues(&url).await?;
-    let source = RabbitSource::new(url, "orders", "orders.dead");
+    let source = RabbitSource::new(url, "orders", "orders.dead").without_delivery_limit();
     Consumer::new("billing", Inbox::new("inbox")?, pool, IdSource::property())
+        .ordered_by(|delivery| delivery.header("customer").map(String::from))
         .run(source, shutdown, handle)
         .await?;
     Ok(())

@@ -10,7 +10,7 @@
 //!
 //! # Process a message
 //!
-//! Create the table with `inboxd init`. An ordinary table will do as well, for example in tests:
+//! Create the table with `inboxd init`. An ordinary table will do as well:
 //! `create table inbox (message_id uuid primary key)`. Either serves one service.
 //!
 //! ```no_run

@@ -60,7 +60,8 @@ impl Failure {
         Self(Request::Reject(reason.into()))
     }
 
-    /// The message is tried again until its attempts are used up, as after any other error.
+    /// The message is tried again until its attempts are used up, as after any other error. If all
+    /// messages fail, the consumer [pauses](super::broker#if-every-message-fails) instead.
     pub fn retry(reason: impl Into<BoxError>) -> Self {
         Self(Request::Retry(reason.into()))
     }

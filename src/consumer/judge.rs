@@ -78,7 +78,7 @@ fn of_handler(error: &AnyError) -> ErrorKind {
 
     match find(error) {
         Some(Request::RetryAfter(..)) => ErrorKind::Postponed,
-        _ if cause.blame() != Blame::Message => cause,
+        _ if cause.blame() != Blame::Message || cause == ErrorKind::TimedOut => cause,
         Some(Request::Reject(_)) => ErrorKind::Rejected,
         Some(Request::Retry(_)) | None => ErrorKind::Handler,
     }
@@ -141,7 +141,11 @@ fn of_server(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
         "IX002" | "2200H" | "XX001" | "XX002" | "53200" | "0A000" => ErrorKind::Blocked,
         // A limit that names no index may be the server's protection against wraparound.
         "54000" if error.constraint().is_none() => ErrorKind::Blocked,
-        // The server is a read-only standby, or has ended the session after a transaction timeout.
+        // The server has ended an idle or a long transaction. The second can hit a commit that has
+        // succeeded, so it proves nothing there.
+        "25P03" if !is_ours => ErrorKind::TimedOut,
+        "25P04" if stage == Stage::Handler => ErrorKind::TimedOut,
+        // The server is a read-only standby, or has ended a transaction before any handler ran.
         "25006" | "25P03" | "25P04" => ErrorKind::Unavailable,
         // The syntax error is not in the statement but in a value, such as a `tsquery`.
         "42601" if error.position().is_none() => ErrorKind::Database,

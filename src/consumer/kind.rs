@@ -15,6 +15,9 @@ pub enum ErrorKind {
     Database,
     /// The handler ignored an SQL error, or ended or kept its transaction.
     RolledBack,
+    /// The server ended the session, because the handler took longer than
+    /// `idle_in_transaction_session_timeout` or `transaction_timeout` allows.
+    TimedOut,
     /// A statement timed out, exceeded a limit of the server, or lacks a table, column or
     /// privilege. That may be a migration or an overload, or may concern only this message.
     Blocked,
@@ -67,7 +70,9 @@ pub(super) enum Blame {
 impl ErrorKind {
     pub(super) fn blame(self) -> Blame {
         match self {
-            Self::Rejected | Self::Handler | Self::Database | Self::RolledBack => Blame::Message,
+            Self::Rejected | Self::Handler | Self::Database | Self::RolledBack | Self::TimedOut => {
+                Blame::Message
+            }
             Self::Blocked | Self::NoPartition => Blame::Unclear,
             Self::Locked | Self::Conflict | Self::Postponed | Self::CommitUnknown => Blame::Nobody,
             Self::Unavailable | Self::Refused | Self::Misconfigured | Self::Broker => Blame::Outage,
@@ -81,6 +86,7 @@ impl ErrorKind {
             Self::Handler => "handler",
             Self::Database => "database",
             Self::RolledBack => "rolled_back",
+            Self::TimedOut => "timed_out",
             Self::Blocked => "blocked",
             Self::NoPartition => "no_partition",
             Self::Locked => "locked",
@@ -103,6 +109,10 @@ impl ErrorKind {
             Self::RolledBack => {
                 "the server rolled back instead of committing; a handler must return the SQL \
                  errors that it meets, and must not end or keep its transaction"
+            }
+            Self::TimedOut => {
+                "the handler took longer than the server allows; make it faster, or raise \
+                 idle_in_transaction_session_timeout or transaction_timeout for its role"
             }
             Self::Blocked => "the database cannot run a statement",
             Self::NoPartition => {

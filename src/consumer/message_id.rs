@@ -68,17 +68,6 @@ impl MessageId {
         Ok(Self::with_time(name.hashed(), millis))
     }
 
-    /// Derives a separate id for each consumer, so that consumers which share an inbox each process
-    /// the message once. A UUIDv7 keeps its timestamp.
-    #[must_use]
-    pub fn for_consumer(&self, consumer: &str) -> Self {
-        let derived = Uuid::new_v5(&self.uuid(), consumer.as_bytes());
-        match self.created_at() {
-            Some(time) => Self::with_time(derived, time.timestamp_millis().cast_unsigned()),
-            None => Self(derived.to_string()),
-        }
-    }
-
     /// The creation time that a UUIDv7 contains. `None` for other UUIDs.
     #[must_use]
     pub fn created_at(&self) -> Option<DateTime<Utc>> {
@@ -121,6 +110,12 @@ impl fmt::Display for MessageId {
     }
 }
 
+impl PartialEq<&str> for MessageId {
+    fn eq(&self, other: &&str) -> bool {
+        self.0 == *other
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,19 +133,6 @@ mod tests {
         assert_eq!(event.to_string(), "01a22ee6-b07b-72f2-aa20-bf806408c983");
         assert_eq!(event.created_at(), Some(time));
         assert_eq!(name.created_at(), None);
-    }
-
-    #[test]
-    fn consumers_that_share_an_inbox_get_different_ids_of_the_same_time() {
-        let time = "2026-12-01T00:00:00.123Z".parse().unwrap();
-        for id in [
-            MessageId::from_event(time, "a").unwrap(),
-            MessageId::new("a").unwrap(),
-        ] {
-            let (mail, stock) = (id.for_consumer("mail"), id.for_consumer("stock"));
-            assert!(mail != stock && mail != id && mail == id.for_consumer("mail"));
-            assert_eq!(mail.created_at(), id.created_at());
-        }
     }
 
     #[test]

@@ -12,6 +12,8 @@
 //!
 //! Everything works on an ordinary table with a unique key, too.
 
+#![warn(missing_debug_implementations, unnameable_types)]
+
 mod backoff;
 mod batch;
 pub mod broker;
@@ -38,10 +40,12 @@ pub use message::Message;
 pub use message_id::{InvalidId, MessageId};
 pub use metrics::describe_metrics;
 pub use outcome::{Claim, Outcome};
-pub use sqlx;
 pub use transaction::{HandlerTransaction, commit};
 
 pub use crate::name::InvalidTable;
+
+// The crates whose types appear in this API, in the versions that it uses.
+pub use {chrono, sqlx, tracing, uuid};
 
 /// Locks a mutex and ignores poisoning. That is safe because no user code runs under these locks.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -158,18 +158,17 @@ impl Lease {
         Ok(())
     }
 
-    /// Rolls back after an error. If the connection turns out to be lost, the error becomes an
-    /// outage, so that it does not count against the message.
+    /// Rolls back after an error. Returns that error, corrected if the connection was lost.
     pub(super) async fn abort(mut self, mut error: Error) -> Error {
         let Ok(HandlerTransaction(mut connection)) = self.transaction() else {
             // The handler still has the connection. Dropping the lease rolls back after it.
             return error;
         };
-        error.is_connection_lost = roll_back_or_close(&mut connection).await.is_err();
+        let rollback = roll_back_or_close(&mut connection).await;
         self.is_in_use = false;
 
-        if error.is_connection_lost && error.kind.blame() == Blame::Message {
-            error.kind = ErrorKind::Unavailable;
+        if let Err(rollback_error) = rollback {
+            error = with_lost_connection(error, rollback_error);
         }
         if error.needs_new_connection() {
             connection.close_on_drop();
@@ -196,6 +195,22 @@ impl Drop for Lease {
             });
         }
     }
+}
+
+/// A failure on a lost connection is an outage, and does not count against the message. The
+/// exception is a session that the server has ended because the handler was too slow.
+fn with_lost_connection(mut error: Error, rollback_error: sqlx::Error) -> Error {
+    if error.kind.blame() == Blame::Message && error.kind != ErrorKind::TimedOut {
+        // If the handler has sent nothing since, the server's reason is the answer to the rollback.
+        let reason = Error::judged(Stage::Handler, rollback_error);
+        if reason.kind == ErrorKind::TimedOut {
+            error = reason;
+        } else {
+            error.kind = ErrorKind::Unavailable;
+        }
+    }
+    error.is_connection_lost = true;
+    error
 }
 
 /// Makes sqlx send ROLLBACK before the next statement, for each savepoint and the transaction.

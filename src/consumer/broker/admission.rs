@@ -2,66 +2,76 @@
 //! fails or panics, only that message is rejected.
 
 use super::{
-    dead_letter, delivery::Delivery, panics, queue::Arrival, settings::Settings, source::Receipt,
+    dead_letter,
+    delivery::{Delivery, RawDelivery},
+    delivery_limit::DeliveryLimit,
+    panics,
+    queue::Arrival,
+    settings::Settings,
+    source::Received,
 };
 use crate::consumer::{BoxError, Error, ErrorKind, Message, MessageId};
 
-pub(super) const RETURNED_TOO_OFTEN: &str =
-    "the broker has delivered it too often; it may crash the process";
+/// Prepares a message for the queue.
+pub(super) fn admit<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
+    dead_letter::restore(&mut received.delivery);
+    received.delivery.attempt = 1;
 
-/// Prepares a delivery for the queue.
-pub(super) fn admit<R: Receipt>(
-    settings: &Settings,
-    mut delivery: Delivery,
-    receipt: R,
-) -> Arrival<R> {
-    dead_letter::restore(&mut delivery);
-    delivery.attempt = 1;
-
-    let mut arrival = Arrival {
-        delivery,
-        receipt,
-        ordering_key: None,
-        message: Err(Error::new(ErrorKind::Rejected, "it has no valid id")),
+    let id = match find_id(settings, &received.delivery) {
+        Ok(id) => id,
+        Err(reason) => {
+            return Arrival {
+                received,
+                id: None,
+                ordering_key: None,
+                message: Err(Error::new(ErrorKind::Rejected, reason)),
+            };
+        }
     };
-    if let Err(reason) = panics::catch(|| describe(settings, &mut arrival)).flatten() {
-        arrival.message = Err(Error::new(ErrorKind::Rejected, reason));
+
+    let mut delivery = received.delivery.with_id(id.clone());
+    let mut ordering_key = None;
+    let row = panics::catch(|| {
+        ordering_key = find_ordering_key(settings, &delivery);
+        if delivery.key.is_none() {
+            delivery.key.clone_from(&ordering_key);
+        }
+        inbox_row(settings, &delivery, &received.limit)
+    });
+    received.delivery = delivery.into_raw();
+
+    Arrival {
+        received,
+        id: Some(id),
+        ordering_key,
+        message: row
+            .flatten()
+            .map_err(|reason| Error::new(ErrorKind::Rejected, reason)),
     }
-    arrival
 }
 
-/// Fills in the arrival step by step, so that a rejected message keeps what was found before.
-fn describe<R: Receipt>(settings: &Settings, arrival: &mut Arrival<R>) -> Result<(), BoxError> {
-    let delivery = &mut arrival.delivery;
-    let Some(id) = settings.id_source.find(delivery) else {
-        return Ok(());
-    };
-    delivery.id = id.to_string();
+fn find_id(settings: &Settings, delivery: &RawDelivery) -> Result<MessageId, BoxError> {
+    let id = panics::catch(|| settings.id_source.find(delivery))?;
+    id.ok_or_else(|| "it has no valid id".into())
+}
 
-    arrival.ordering_key = match &settings.find_key {
+fn find_ordering_key(settings: &Settings, delivery: &Delivery) -> Option<Vec<u8>> {
+    match &settings.find_key {
         Some(find_key) => find_key(delivery).map(String::into_bytes),
         None => delivery.key.clone(),
-    };
-    if delivery.key.is_none() {
-        delivery.key.clone_from(&arrival.ordering_key);
     }
-
-    if arrival.receipt.is_exhausted() {
-        return Err(RETURNED_TOO_OFTEN.into());
-    }
-    arrival.message = Ok(inbox_row(settings, id, delivery)?);
-    Ok(())
 }
 
 fn inbox_row(
     settings: &Settings,
-    mut id: MessageId,
     delivery: &Delivery,
+    limit: &DeliveryLimit,
 ) -> Result<Message, BoxError> {
-    if settings.has_own_ids {
-        id = id.for_consumer(&settings.name);
+    if let DeliveryLimit::Reached = limit {
+        return Err("the broker has delivered it too often; it may crash the process".into());
     }
-    let mut message = Message::new(id, &delivery.topic);
+
+    let mut message = Message::new(delivery.id.clone(), &delivery.topic);
     if let Some(column) = &settings.name_column {
         message = message.with(column, &settings.name);
     }

@@ -1,5 +1,5 @@
-//! Checks the inbox before the consumer subscribes, so that wrong settings cost no delivery, and
-//! keeps a consumer of another name from skipping this one's messages as duplicates.
+//! Checks the inbox before the consumer subscribes, so that wrong settings cost no delivery. Keeps
+//! checking the database while the consumer runs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,19 +8,16 @@ use tokio::time::sleep;
 
 use super::{
     health::{Health, Problem},
+    names::{self, Protection},
     settings::Settings,
     timeouts::{self, ANSWER_TIMEOUT},
 };
 use crate::consumer::{Error, ErrorKind, backoff::Backoff, kind::Blame};
 
-const TAKE_INBOX: &str = include_str!("../../../sql/consumer/take_inbox.sql");
-const MAY_REGISTER: &str = include_str!("../../../sql/consumer/may_register.sql");
-const REGISTER: &str = "insert into inboxd.consumers values ($1, $2) on conflict do nothing";
-const OTHER_NAME: &str = "select name from inboxd.consumers where inbox = $1 and name <> $2";
 const STATEMENT_TIMEOUT: &str =
     "select setting::int from pg_catalog.pg_settings where name = 'statement_timeout'";
 
-/// How often a running consumer checks the database, and renews its mark on the inbox.
+/// How often a running consumer checks the database.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The column that stores the consumer's name, if the inbox has it in a key.
@@ -64,23 +61,41 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
         let mut transaction = lease.transaction()?;
         check_columns(settings, &mut transaction).await?;
         limit_lock_timeout(settings, &mut transaction).await?;
-        register(settings, &mut transaction).await?;
-        take_inbox(settings, &mut transaction).await?;
+        let protection = names::register(settings, &mut transaction).await?;
+        drop(transaction);
+        lease.commit().await?;
+        Ok(protection)
+    };
+
+    match timeouts::await_database(ANSWER_TIMEOUT, check).await {
+        Ok(Protection::NameInKey | Protection::Registered) => Ok(()),
+        Ok(Protection::Unchecked) => {
+            tracing::warn!(
+                inbox = %settings.inbox.target.name,
+                "the database has no schema inboxd, so nothing checks that only one service uses \
+                 this inbox; a second one would skip the messages of the first"
+            );
+            Ok(())
+        }
+        // This closes a read-only connection, so that the next attempt can reach a primary.
+        Err(error) => Err(lease.abort(error).await),
+    }
+}
+
+/// Registers the name again, because the table may have been adopted since the consumer started.
+async fn check_while_running(settings: &Settings) -> Result<(), Error> {
+    let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
+    let check = async {
+        let mut transaction = lease.transaction()?;
+        names::register(settings, &mut transaction).await?;
         drop(transaction);
         lease.commit().await
     };
 
     match timeouts::await_database(ANSWER_TIMEOUT, check).await {
         Ok(()) => Ok(()),
-        // This closes a read-only connection, so that the next attempt can reach a primary.
         Err(error) => Err(lease.abort(error).await),
     }
-}
-
-async fn check_while_running(settings: &Settings) -> Result<(), Error> {
-    let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
-    let mut transaction = lease.transaction()?;
-    timeouts::await_database(ANSWER_TIMEOUT, take_inbox(settings, &mut transaction)).await
 }
 
 /// Checks that the consumer's columns fit the inbox, and finds out where its name is stored.
@@ -113,7 +128,7 @@ async fn check_columns(
         }
         None => false,
     };
-    settings.is_alone = !is_name_in_key && !settings.has_own_ids;
+    settings.is_name_in_key = is_name_in_key;
     settings.name_column = name_column;
     Ok(())
 }
@@ -139,54 +154,4 @@ async fn limit_lock_timeout(
 
 fn is_full(pool: &PgPool) -> bool {
     pool.size() >= pool.options().get_max_connections()
-}
-
-/// Stores the name of an inbox's only consumer, and fails if another is stored already. That needs
-/// the schema `inboxd`, so [`take_inbox`] checks the sessions too.
-async fn register(settings: &Settings, connection: &mut PgConnection) -> Result<(), Error> {
-    let may_register = sqlx::query_scalar::<_, bool>(MAY_REGISTER).persistent(false);
-    if !settings.is_alone || !may_register.fetch_one(&mut *connection).await? {
-        return Ok(());
-    }
-    let query = |sql| {
-        sqlx::query_scalar::<_, String>(sql)
-            .bind(settings.inbox.target.name.to_string())
-            .bind(&settings.name)
-            .persistent(false)
-    };
-    query(REGISTER).fetch_optional(&mut *connection).await?;
-    match query(OTHER_NAME).fetch_optional(connection).await? {
-        Some(other) => {
-            let other = format!("{other:?} (to rename it, delete its row in inboxd.consumers)");
-            Err(refusal(settings, &other))
-        }
-        None => Ok(()),
-    }
-}
-
-/// Fails if the inbox cannot tell consumers apart, and one of another name is connected.
-async fn take_inbox(settings: &Settings, connection: &mut PgConnection) -> Result<(), Error> {
-    if !settings.is_alone {
-        return Ok(());
-    }
-    let session: Option<i32> = sqlx::query_scalar(TAKE_INBOX)
-        .persistent(false)
-        .bind(settings.inbox.target.name.to_string())
-        .bind(&settings.name)
-        .fetch_one(connection)
-        .await?;
-    match session {
-        Some(session) => Err(refusal(settings, &format!("in session {session}"))),
-        None => Ok(()),
-    }
-}
-
-fn refusal(settings: &Settings, other: &str) -> Error {
-    Error::misconfigured(format!(
-        "{:?} cannot share {} with the consumer {other}, because each would skip the other's \
-         messages as duplicates. Give the service that has not used this inbox before its own \
-         inbox, or Consumer::with_own_ids. An inbox with a column `consumer` in its key serves \
-         both. If they never get the same message, give both one name",
-        settings.name, settings.inbox.target.name
-    ))
 }

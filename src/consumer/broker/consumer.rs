@@ -1,6 +1,6 @@
 //! [`Consumer`]: its settings, and the beginning and end of its run.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Mutex, time::Duration};
 
 use futures_util::TryFutureExt;
 use sqlx::PgPool;
@@ -10,6 +10,7 @@ use tracing::Span;
 
 use super::{
     check,
+    circuit_breaker::CircuitBreaker,
     delivery::Delivery,
     dispatcher::Dispatcher,
     health::{Health, Status},
@@ -39,10 +40,11 @@ impl Consumer {
     /// name is stored there, and any number of services can share the inbox. Do not change the name
     /// then, or old messages count as new.
     ///
-    /// Otherwise the inbox serves one name, and another needs [`Consumer::with_own_ids`] or is
-    /// refused at its start. The first name is remembered if inboxd has set up the database, and
-    /// the role is the inbox's owner or one of its `consumer_roles`. **If not, a second name is
-    /// refused only while the first is connected, and at other times skips the first's messages.**
+    /// Otherwise the inbox serves one name, and each further service needs an inbox of its own. The
+    /// first name is registered in the schema `inboxd`, and another is refused at its start. Every
+    /// role that may insert into the inbox can register. **If inboxd has not set up the database,
+    /// nothing is checked, and a second service skips the messages of the first.** The start logs
+    /// a warning then.
     pub fn new(name: impl Into<String>, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
             settings: Settings::new(name.into(), inbox, pool, id_source),
@@ -56,20 +58,13 @@ impl Consumer {
         self
     }
 
-    /// Stores [an id](crate::consumer::MessageId::for_consumer) that is derived from the message's
-    /// id and the consumer's name. Of the services that share an inbox whose key is the id alone,
-    /// all but one need this. Messages that were stored without it count as new.
-    pub fn with_own_ids(mut self) -> Self {
-        self.settings.has_own_ids = true;
-        self
-    }
-
     /// Processes messages with the same key in the broker's order, even across retries. Other keys
     /// are not held up, and messages for which `key` returns `None` are not ordered. Once a message
     /// is dead-lettered, the next message with its key is processed.
     ///
     /// The default is [`Delivery::key`], so Kafka needs no setting. `RabbitSource` and `NatsSource`
-    /// describe how to keep the order when several processes consume.
+    /// describe how to keep the order when several processes consume. On RabbitMQ, the queue must
+    /// have no delivery limit: see `RabbitSource::without_delivery_limit`.
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
@@ -144,7 +139,8 @@ impl Consumer {
     }
 
     /// How often a handler may fail before its message is dead-lettered. The default is 8, which
-    /// takes about 20 seconds.
+    /// takes about 20 seconds. No attempts are used up while
+    /// [every message fails](super#if-every-message-fails).
     ///
     /// A message may itself crash its database session. If it loses its connection 8 times in a row
     /// while the database answers other connections, further losses count as failures.
@@ -163,7 +159,8 @@ impl Consumer {
     }
 
     /// Sets the pause before a retry. It doubles from `first` up to `longest`, and is shortened at
-    /// random by up to half. The default is 200 ms to 10 seconds.
+    /// random by up to half. The default is 200 ms to 10 seconds. A consumer whose messages all
+    /// fail pauses in the same way.
     pub fn with_backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.settings.retry.backoff = Backoff { first, longest };
         self
@@ -224,7 +221,8 @@ impl Consumer {
     /// # Errors
     /// Fails if retrying cannot help: a password is wrong, the queue or dead-letter queue does not
     /// exist, the columns do not match the inbox, the inbox is missing at startup or belongs to
-    /// another consumer, or the broker's client cannot parse a message.
+    /// another consumer, an ordered queue may have a delivery limit, or the broker's client cannot
+    /// parse a message or has died.
     pub async fn run<S, F, E>(
         mut self,
         mut source: S,
@@ -282,7 +280,7 @@ impl Consumer {
             progress: &progress,
             stopping,
             system: S::SYSTEM,
-            has_met_new_message: Default::default(),
+            breaker: Mutex::new(CircuitBreaker::new(self.settings.retry.backoff)),
         };
         tokio::select! {
             result = Dispatcher::new(&worker).run(receiver.into_stream(), handler) => result,

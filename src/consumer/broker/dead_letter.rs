@@ -1,12 +1,15 @@
 //! The headers of dead letters. They preserve the original topic, position and timestamp, so that a
 //! replayed message gets its original id with any `IdSource`.
 
-use super::delivery::Delivery;
-use crate::consumer::Error;
+use super::delivery::RawDelivery;
+use crate::consumer::{Error, MessageId};
 
 /// The header that says why a message was dead-lettered.
 pub const REASON_HEADER: &str = "inboxd-reason";
-const ID: &str = "inboxd-id";
+
+/// The header with the id of a dead letter's message. It is missing if there is no valid id.
+pub const ID_HEADER: &str = "inboxd-id";
+
 const TOPIC: &str = "inboxd-topic";
 const POSITION: &str = "inboxd-position";
 const TIMESTAMP: &str = "inboxd-timestamp";
@@ -15,20 +18,29 @@ const TIMESTAMP: &str = "inboxd-timestamp";
 const MAX_HEADER_BYTES: usize = 1_000;
 
 /// The headers that a dead letter gets in addition to those of its message.
-pub(super) fn headers(delivery: &Delivery, reason: &Error) -> Vec<(&'static str, String)> {
+pub(super) fn headers(
+    id: Option<&MessageId>,
+    delivery: &RawDelivery,
+    reason: &Error,
+) -> Vec<(&'static str, String)> {
     let mut reason = reason.to_string().replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(MAX_HEADER_BYTES));
 
-    let mut headers = origin(delivery);
+    let mut headers = origin(id, delivery);
     headers.push((REASON_HEADER, reason));
     headers
 }
 
 /// The headers with which a copy of the message keeps its identity.
-pub(super) fn origin(delivery: &Delivery) -> Vec<(&'static str, String)> {
+pub(super) fn origin(
+    id: Option<&MessageId>,
+    delivery: &RawDelivery,
+) -> Vec<(&'static str, String)> {
     let mut headers = Vec::new();
-    if fits_in_header(&delivery.id) {
-        headers.push((ID, delivery.id.clone()));
+    if let Some(id) = id
+        && fits_in_header(id.as_str())
+    {
+        headers.push((ID_HEADER, id.to_string()));
     }
     headers.push((TOPIC, delivery.topic.clone()));
     if let Some(position) = &delivery.position {
@@ -41,12 +53,12 @@ pub(super) fn origin(delivery: &Delivery) -> Vec<(&'static str, String)> {
 }
 
 fn fits_in_header(text: &str) -> bool {
-    !text.is_empty() && text.len() <= MAX_HEADER_BYTES && !text.contains(char::is_control)
+    text.len() <= MAX_HEADER_BYTES && !text.contains(char::is_control)
 }
 
 /// Restores the original topic, position and timestamp of a replayed dead letter. Their headers are
 /// removed, or a handler that forwards headers would give another message the same identity.
-pub(super) fn restore(delivery: &mut Delivery) {
+pub(super) fn restore(delivery: &mut RawDelivery) {
     let Some(topic) = delivery.header(TOPIC) else {
         return;
     };
@@ -57,5 +69,5 @@ pub(super) fn restore(delivery: &mut Delivery) {
         .and_then(|time| time.parse().ok());
     delivery
         .headers
-        .retain(|(name, _)| !matches!(name.as_str(), ID | TOPIC | POSITION | TIMESTAMP));
+        .retain(|(name, _)| !matches!(name.as_str(), ID_HEADER | TOPIC | POSITION | TIMESTAMP));
 }

@@ -12,11 +12,12 @@ use tokio::time::{Instant, interval, sleep_until};
 
 use super::{
     admission,
+    circuit_breaker::Circuit,
     delivery::Delivery,
-    health::{GRACE, Health, Problem},
+    health::{GRACE, Health, Problem, Waiting},
     queue::{Held, Queue},
     settings::Settings,
-    source::Receipt,
+    source::{Receipt, Received},
     timeouts,
     worker::{Ending, Worker},
 };
@@ -63,7 +64,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     /// Processes the deliveries until they end, or until the worker is told to stop.
     pub(super) async fn run<F>(
         mut self,
-        deliveries: impl Stream<Item = Result<(Delivery, R), Error>>,
+        deliveries: impl Stream<Item = Result<Received<R>, Error>>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<(), Error>
     where
@@ -110,22 +111,25 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     }
 
     /// Queues a delivery. `None` is the end of the source.
-    fn receive(&mut self, next: Option<(Delivery, R)>) {
-        let Some((delivery, receipt)) = next else {
+    fn receive(&mut self, next: Option<Received<R>>) {
+        let Some(received) = next else {
             self.has_source_ended = true;
             return;
         };
-        self.window = self.settings.demand.prefetch.min(receipt.window());
-        let arrival = admission::admit(self.settings, delivery, receipt);
+        self.window = self.settings.demand.prefetch.min(received.receipt.window());
+        let arrival = admission::admit(self.settings, received);
         self.queue.push(arrival);
     }
 
     /// Takes the next batch from the queue, if one is ready and another attempt may begin.
     fn start_batch(&mut self) -> Option<Vec<Held<R>>> {
-        if !self.has_free_slot() {
+        if !self.has_free_slot() || self.worker.paused_until().is_some() {
             return None;
         }
-        let batch = self.queue.take(self.batch_wait())?;
+        let batch = match self.worker.circuit() {
+            Circuit::Closed => self.queue.take(self.batch_wait())?,
+            Circuit::Open => self.queue.take_untried_first()?,
+        };
         self.running += 1;
         Some(batch)
     }
@@ -157,7 +161,9 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         if !self.has_free_slot() {
             return None;
         }
-        self.queue.next_deadline(self.batch_wait())
+        self.worker
+            .paused_until()
+            .or_else(|| self.queue.next_deadline(self.batch_wait()))
     }
 
     /// How long a batch may wait for more messages. It does not wait if none can arrive.
@@ -195,7 +201,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         let oldest = self.queue.age_of_oldest();
         let metrics = &self.settings.inbox.metrics;
         metrics.waiting(&self.settings.name, messages, oldest);
-        self.health.set_waiting(messages, oldest);
+        self.health.set_waiting(Waiting { messages, oldest });
 
         if !was_full {
             self.health.resolve(Problem::PrefetchFull);

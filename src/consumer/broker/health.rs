@@ -35,8 +35,7 @@ struct State {
     problems: BTreeMap<Problem, Report>,
     /// The status at the last update. Only a change is logged.
     logged: Status,
-    waiting_messages: usize,
-    oldest_waiting: Duration,
+    waiting: Waiting,
 }
 
 #[derive(Debug)]
@@ -55,10 +54,21 @@ pub enum Status {
     /// New messages are processed. Others may be waiting for a retry: see [`Health::waiting`].
     Working,
     /// For two seconds or more, no new message could be processed. The broker or the database has
-    /// an outage, or waiting messages fill the prefetch. The text is the reason.
+    /// an outage, every message fails, or waiting messages fill the prefetch. The text is the
+    /// reason.
     Paused(String),
     /// [`Consumer::run`](super::Consumer::run) has ended.
     Stopped,
+}
+
+/// The messages that a consumer has received but not processed yet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Waiting {
+    /// The number of these messages.
+    pub messages: usize,
+    /// How long the oldest of them has waited. It is zero if there are none.
+    pub oldest: Duration,
 }
 
 /// What keeps a consumer from working. The status names the first.
@@ -69,6 +79,8 @@ pub(super) enum Problem {
     Processing,
     /// The regular check of the database has failed.
     Database,
+    /// The circuit breaker is open.
+    EveryMessageFails,
     PrefetchFull,
 }
 
@@ -98,16 +110,12 @@ impl Health {
     /// Returns how many messages are received but not processed, and how long the oldest of them
     /// has waited. Both are [metrics](crate::consumer::describe_metrics) too.
     #[must_use]
-    pub fn waiting(&self) -> (usize, Duration) {
-        let state = lock(&self.0);
-        (state.waiting_messages, state.oldest_waiting)
+    pub fn waiting(&self) -> Waiting {
+        lock(&self.0).waiting
     }
 
-    pub(super) fn set_waiting(&self, messages: usize, oldest: Duration) {
-        self.update(|state| {
-            state.waiting_messages = messages;
-            state.oldest_waiting = oldest;
-        });
+    pub(super) fn set_waiting(&self, waiting: Waiting) {
+        self.update(|state| state.waiting = waiting);
     }
 
     pub(super) fn set_phase(&self, phase: Status) {

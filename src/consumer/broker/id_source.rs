@@ -2,22 +2,22 @@
 
 use std::{fmt, sync::Arc};
 
-use super::delivery::Delivery;
+use super::delivery::RawDelivery;
 use crate::consumer::MessageId;
 
-type Find = dyn Fn(&Delivery) -> Option<MessageId> + Send + Sync;
+type Find = dyn Fn(&RawDelivery) -> Option<MessageId> + Send + Sync;
 
 /// Finds the id of a delivered message. A message without one is dead-lettered.
 ///
 /// # Examples
 /// ```
-/// use inboxd::consumer::{MessageId, broker::{Delivery, IdSource}};
+/// use inboxd::consumer::{MessageId, broker::{RawDelivery, IdSource}};
 ///
 /// // Messages of older producers have an order number only.
 /// let source = IdSource::header("event-id").or(IdSource::custom(|delivery| {
 ///     MessageId::new(delivery.header("order-number")?).ok()
 /// }));
-/// let delivery = Delivery::new("orders", "").with_header("order-number", "7");
+/// let delivery = RawDelivery::new("orders", "").with_header("order-number", "7");
 /// assert_eq!(source.find(&delivery), MessageId::new("7").ok());
 /// ```
 #[derive(Clone)]
@@ -33,7 +33,7 @@ impl IdSource {
     /// Takes the message id from AMQP's `message-id` property or the `Nats-Msg-Id` header.
     #[must_use]
     pub fn property() -> Self {
-        Self::custom(|delivery| MessageId::new(delivery.id_property.as_deref()?).ok())
+        Self::custom(|delivery| delivery.id_property.clone())
     }
 
     /// Uses the message's position in the Kafka or JetStream log as its id.
@@ -48,7 +48,9 @@ impl IdSource {
 
     /// Gets the message id from a function, which must return the same id for every delivery of a
     /// message. If the function panics, that message is dead-lettered.
-    pub fn custom(find: impl Fn(&Delivery) -> Option<MessageId> + Send + Sync + 'static) -> Self {
+    pub fn custom(
+        find: impl Fn(&RawDelivery) -> Option<MessageId> + Send + Sync + 'static,
+    ) -> Self {
         Self(Arc::new(find))
     }
 
@@ -60,7 +62,7 @@ impl IdSource {
 
     /// Returns the message id of a delivery, or `None` if the id is missing or invalid.
     #[must_use]
-    pub fn find(&self, delivery: &Delivery) -> Option<MessageId> {
+    pub fn find(&self, delivery: &RawDelivery) -> Option<MessageId> {
         (self.0)(delivery)
     }
 }

@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    delivery::Delivery,
-    source::{Demand, Receipt, Source, SourceError},
+    delivery::RawDelivery,
+    source::{Demand, Receipt, Received, Source, SourceError},
 };
 use crate::consumer::{BoxError, lock};
 
@@ -23,8 +23,8 @@ use crate::consumer::{BoxError, lock};
 /// # async fn example(pool: sqlx::PgPool) -> anyhow::Result<()> {
 /// sqlx::query("create table inbox (message_id uuid primary key)").execute(&pool).await?;
 /// let source = MemorySource::new([
-///     Delivery::new("orders", "990").with_header("event-id", "1"),
-///     Delivery::new("orders", "not JSON").with_header("event-id", "2"),
+///     RawDelivery::new("orders", "990").with_header("event-id", "1"),
+///     RawDelivery::new("orders", "not JSON").with_header("event-id", "2"),
 /// ]);
 /// Consumer::new("shop", Inbox::new("inbox")?, pool, IdSource::header("event-id"))
 ///     .run(source.clone(), std::future::pending::<()>(), async |_transaction, delivery| {
@@ -34,29 +34,32 @@ use crate::consumer::{BoxError, lock};
 ///     .await?;
 ///
 /// let dead = source.dead_letters();
-/// assert_eq!((dead.len(), dead[0].id.as_str()), (1, "2"));
+/// assert_eq!(dead.len(), 1);
+/// assert_eq!(dead[0].header(ID_HEADER), Some("2"));
 /// assert!(dead[0].header(REASON_HEADER).unwrap().contains("rejected"));
 /// # Ok(())
 /// # }
 /// ```
-/// If a table that the handler uses is missing, the consumer waits for ever. So wrap `run` in
-/// `tokio::time::timeout`, and print [`Health::status`](super::Health::status) to see the reason.
+/// If a table that the handler uses is missing, or ten messages in a row fail, the consumer pauses
+/// and does not stop. So wrap `run` in `tokio::time::timeout`, and print
+/// [`Health::status`](super::Health::status) to see the reason.
 #[derive(Debug, Clone)]
 pub struct MemorySource(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: VecDeque<Delivery>,
+    waiting: VecDeque<RawDelivery>,
     acknowledged: usize,
-    dead_letters: Vec<Delivery>,
+    dead_letters: Vec<RawDelivery>,
 }
 
 /// Acknowledges or dead-letters one delivery of a [`MemorySource`].
+#[derive(Debug)]
 pub struct MemoryReceipt(Arc<Mutex<State>>);
 
 impl MemorySource {
     /// Creates a source that delivers each of these messages once, in order.
-    pub fn new(deliveries: impl IntoIterator<Item = Delivery>) -> Self {
+    pub fn new(deliveries: impl IntoIterator<Item = RawDelivery>) -> Self {
         let state = State {
             waiting: deliveries.into_iter().collect(),
             ..State::default()
@@ -72,7 +75,7 @@ impl MemorySource {
 
     /// The dead letters, with the reason in [`REASON_HEADER`](super::REASON_HEADER).
     #[must_use]
-    pub fn dead_letters(&self) -> Vec<Delivery> {
+    pub fn dead_letters(&self) -> Vec<RawDelivery> {
         lock(&self.0).dead_letters.clone()
     }
 }
@@ -86,9 +89,12 @@ impl Source for MemorySource {
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<Option<(Delivery, MemoryReceipt)>, SourceError> {
-        let next = lock(&self.0).waiting.pop_front();
-        Ok(next.map(|delivery| (delivery, MemoryReceipt(Arc::clone(&self.0)))))
+    async fn next(&mut self) -> Result<Option<Received<MemoryReceipt>>, SourceError> {
+        let Some(delivery) = lock(&self.0).waiting.pop_front() else {
+            return Ok(None);
+        };
+        let receipt = MemoryReceipt(Arc::clone(&self.0));
+        Ok(Some(Received::new(delivery, receipt)))
     }
 
     async fn close(self) {}
@@ -102,7 +108,7 @@ impl Receipt for MemoryReceipt {
 
     async fn dead_letter(
         &self,
-        delivery: &Delivery,
+        delivery: &RawDelivery,
         headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         let mut copy = delivery.clone();

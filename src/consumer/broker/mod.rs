@@ -13,12 +13,12 @@
 //!
 //! impl Shop {
 //!     // The table is `orders (id text primary key, cents bigint)`. A test can call this with a
-//!     // transaction of its own, and a `Delivery::new` whose `id` it has set.
+//!     // transaction of its own, and `Delivery::new(topic, payload).with_id(id)`.
 //!     async fn order(&self, database: &mut PgConnection, order: &Delivery) -> anyhow::Result<()> {
 //!         let item: String = serde_json::from_slice(&order.payload).map_err(Failure::reject)?;
 //!         let cents = self.prices.get(&item).ok_or_else(|| Failure::reject("unknown item"))?;
 //!         let insert = sqlx::query("insert into orders (id, cents) values ($1, $2)");
-//!         insert.bind(&order.id).bind(cents).execute(database).await?;
+//!         insert.bind(order.id.as_str()).bind(cents).execute(database).await?;
 //!         Ok(())
 //!     }
 //! }
@@ -44,7 +44,7 @@
 //! | the handler returns [`Failure::retry_after`] | waits that long, as often as necessary |
 //! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
 //! | it is blocked while others pass | waits for [10 minutes](Consumer::with_patience) |
-//! | there is an outage | waits until the outage is over, and [`Health`] reports it |
+//! | there is an outage, or every message fails | waits for the end, and [`Health`] reports it |
 //!
 //! An outage is an unreachable, full or read-only database, a lock or statement timeout, or a
 //! missing table, partition, column or privilege. Neither outages nor deadlocks use up attempts.
@@ -52,6 +52,26 @@
 //!
 //! A message that waits for a retry stays in memory, and holds no database connection. Later
 //! messages with the same [key](Consumer::ordered_by) wait behind it, and all others continue.
+//!
+//! # If every message fails
+//!
+//! A broken deployment or a service that is down is no fault of the messages. After 10 different
+//! messages in a row have failed, the consumer pauses. It uses up no attempts, and [`Health`]
+//! reports the last error. With growing pauses it tries about 10 messages at a time, first those
+//! that have not failed yet. It goes on by itself as soon as one handler commits.
+//!
+//! Up to 9 messages can be dead-lettered before the pause begins. If only bad messages are left,
+//! the consumer stays paused. Return [`Failure::reject`] for them, which is always final.
+//!
+//! # A message that crashes
+//!
+//! A panic is an ordinary failure. But a message can end the whole process, for example by a stack
+//! overflow or by using all memory. A RabbitMQ queue with a delivery limit then dead-letters it. On
+//! Kafka, on NATS and in a queue without a limit it returns after every restart, and none is lost.
+//!
+//! To find it, run with `with_concurrency(1)` and without batches, and log [`Delivery::id`] at the
+//! start of the handler. The last id before the crash is the one. To skip it, return
+//! [`Failure::reject`] for that id before the handler does anything else.
 //!
 //! # Dead letters
 //!
@@ -69,15 +89,18 @@
 
 mod admission;
 mod check;
+mod circuit_breaker;
 mod consumer;
 mod dead_letter;
 mod delivery;
+mod delivery_limit;
 mod dispatcher;
 mod health;
 mod id_source;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod memory;
+mod names;
 #[cfg(feature = "nats")]
 mod nats;
 mod panics;
@@ -96,19 +119,19 @@ mod worker;
 #[cfg(feature = "nats")]
 pub use async_nats;
 pub use consumer::Consumer;
-pub use dead_letter::REASON_HEADER;
-pub use delivery::Delivery;
-pub use health::{Health, Status};
+pub use dead_letter::{ID_HEADER, REASON_HEADER};
+pub use delivery::{Delivery, RawDelivery};
+pub use health::{Health, Status, Waiting};
 pub use id_source::IdSource;
 #[cfg(feature = "kafka")]
-pub use kafka::KafkaSource;
+pub use kafka::{KafkaReceipt, KafkaSource};
 #[cfg(feature = "rabbitmq")]
 pub use lapin;
-pub use memory::MemorySource;
+pub use memory::{MemoryReceipt, MemorySource};
 #[cfg(feature = "nats")]
-pub use nats::NatsSource;
+pub use nats::{NatsReceipt, NatsSource};
 #[cfg(feature = "rabbitmq")]
-pub use rabbitmq::RabbitSource;
+pub use rabbitmq::{RabbitReceipt, RabbitSource};
 #[cfg(feature = "kafka")]
 pub use rdkafka;
-pub use source::{Demand, Receipt, Source, SourceError};
+pub use source::{Demand, Receipt, Received, Source, SourceError};

@@ -10,8 +10,13 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{delivery::Delivery, retry::History, source::Receipt};
-use crate::consumer::{Error, Message};
+use super::{
+    delivery::RawDelivery,
+    delivery_limit::DeliveryLimit,
+    retry::History,
+    source::{Receipt, Received},
+};
+use crate::consumer::{Error, Message, MessageId};
 
 /// Pauses are capped at one year, so that adding one to the current time cannot overflow.
 pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -25,8 +30,8 @@ enum Lane {
 
 /// A message that is about to enter the queue.
 pub(super) struct Arrival<R> {
-    pub(super) delivery: Delivery,
-    pub(super) receipt: R,
+    pub(super) received: Received<R>,
+    pub(super) id: Option<MessageId>,
     pub(super) ordering_key: Option<Vec<u8>>,
     /// The row to insert into the inbox, or the error for which the message must be dead-lettered.
     pub(super) message: Result<Message, Error>,
@@ -34,8 +39,11 @@ pub(super) struct Arrival<R> {
 
 /// A message that was received but is not yet processed or dead-lettered.
 pub(super) struct Held<R> {
-    pub(super) delivery: Delivery,
+    pub(super) delivery: RawDelivery,
     pub(super) receipt: R,
+    pub(super) limit: DeliveryLimit,
+    /// `None` if the message has no valid id.
+    pub(super) id: Option<MessageId>,
     /// The row to insert into the inbox, or the error for which the message must be dead-lettered.
     pub(super) message: Result<Message, Error>,
     /// The size of the largest batch that this message may join. It shrinks after a batch fails.
@@ -49,10 +57,6 @@ pub(super) struct Held<R> {
 }
 
 impl<R> Held<R> {
-    pub(super) fn is_ordered(&self) -> bool {
-        matches!(self.lane, Lane::Key(_))
-    }
-
     pub(super) fn delay(&mut self, pause: Duration) {
         self.due = Instant::now() + pause.min(LONGEST_WAIT);
     }
@@ -126,7 +130,7 @@ impl<R: Receipt> Queue<R> {
         let now = Instant::now();
         self.received += 1;
         self.waiting += 1;
-        self.bytes += arrival.delivery.payload.len();
+        self.bytes += arrival.received.delivery.payload.len();
         self.last_arrival = now;
         self.arrivals.insert(self.received, now);
 
@@ -140,8 +144,10 @@ impl<R: Receipt> Queue<R> {
             Err(_) => 1,
         };
         let held = Held {
-            delivery: arrival.delivery,
-            receipt: arrival.receipt,
+            delivery: arrival.received.delivery,
+            receipt: arrival.received.receipt,
+            limit: arrival.received.limit,
+            id: arrival.id,
             message: arrival.message,
             max_batch,
             history: History::default(),
@@ -173,9 +179,20 @@ impl<R: Receipt> Queue<R> {
         if self.batch_deadline(batch_wait)? > now {
             return None;
         }
-        let batch = self.fill_batch(self.batch_size, now);
+        let batch = self.fill_batch(now);
         self.waiting -= batch.len();
         Some(batch)
+    }
+
+    /// Returns one message, as a batch. Messages that have not failed yet come first, so that some
+    /// bad ones cannot keep the good ones behind them from being tried.
+    pub(super) fn take_untried_first(&mut self) -> Option<Vec<Held<R>>> {
+        self.wake_due_lanes(Instant::now());
+        let untried = self.ready.iter().position(|lane| self.is_untried(lane));
+        let lane = self.ready.remove(untried.unwrap_or(0))?;
+        let held = self.lanes.get_mut(&lane)?.pop_front()?;
+        self.waiting -= 1;
+        Some(vec![held])
     }
 
     /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
@@ -241,6 +258,11 @@ impl<R: Receipt> Queue<R> {
         }
     }
 
+    fn is_untried(&self, lane: &Lane) -> bool {
+        let first = self.lanes.get(lane).and_then(VecDeque::front);
+        first.is_some_and(|held| held.history.retries == 0)
+    }
+
     fn wake_due_lanes(&mut self, now: Instant) {
         while self.asleep.first().is_some_and(|(due, _)| *due <= now)
             && let Some((_, lane)) = self.asleep.pop_first()
@@ -250,7 +272,8 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Takes messages from the ready lanes in turn, until the next one does not fit in the batch.
-    fn fill_batch(&mut self, mut limit: usize, now: Instant) -> Vec<Held<R>> {
+    fn fill_batch(&mut self, now: Instant) -> Vec<Held<R>> {
+        let mut limit = self.batch_size;
         let mut batch = Vec::new();
         while let Some(lane) = self.ready.front()
             && let Some(messages) = self.lanes.get_mut(lane)

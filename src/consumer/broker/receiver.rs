@@ -4,10 +4,9 @@ use futures_util::{Stream, stream};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    delivery::Delivery,
     health::{Health, Problem, Status},
     progress::Progress,
-    source::{Demand, Source, SourceError},
+    source::{Demand, Received, Source, SourceError},
     timeouts::CONNECT_TIMEOUT,
 };
 use crate::consumer::{Error, ErrorKind, backoff::Backoff};
@@ -43,7 +42,7 @@ impl<'a, S: Source> Receiver<'a, S> {
     }
 
     /// A stream keeps the call in progress, so that `select!` cannot cancel it and lose a message.
-    pub(super) fn into_stream(self) -> impl Stream<Item = Result<(Delivery, S::Receipt), Error>> {
+    pub(super) fn into_stream(self) -> impl Stream<Item = Result<Received<S::Receipt>, Error>> {
         stream::try_unfold(self, |mut receiver| async move {
             let next = receiver.receive().await?;
             Ok(next.map(|received| (received, receiver)))
@@ -51,7 +50,7 @@ impl<'a, S: Source> Receiver<'a, S> {
     }
 
     /// Waits for the next delivery. Fails only if connecting again cannot help.
-    async fn receive(&mut self) -> Result<Option<(Delivery, S::Receipt)>, Error> {
+    async fn receive(&mut self) -> Result<Option<Received<S::Receipt>>, Error> {
         loop {
             match self.connect_and_receive().await {
                 Ok(next) => return Ok(next),
@@ -65,7 +64,7 @@ impl<'a, S: Source> Receiver<'a, S> {
         }
     }
 
-    async fn connect_and_receive(&mut self) -> Result<Option<(Delivery, S::Receipt)>, SourceError> {
+    async fn connect_and_receive(&mut self) -> Result<Option<Received<S::Receipt>>, SourceError> {
         if !self.is_connected {
             timeout(CONNECT_TIMEOUT, self.source.connect(self.demand)).await??;
             self.is_connected = true;

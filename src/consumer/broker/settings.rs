@@ -17,9 +17,8 @@ pub(super) struct Settings {
     pub(super) name: String,
     /// The column that stores the name. The check at the start finds the default one.
     pub(super) name_column: Option<String>,
-    pub(super) has_own_ids: bool,
-    /// True if neither the key nor the ids have the name, so no other consumer may use the inbox.
-    pub(super) is_alone: bool,
+    /// Whether the inbox's key has the name. The check at the start finds that out.
+    pub(super) is_name_in_key: bool,
     pub(super) inbox: Inbox,
     pub(super) pool: PgPool,
     pub(super) id_source: IdSource,
@@ -41,8 +40,7 @@ impl Settings {
         Self {
             name,
             name_column: None,
-            has_own_ids: false,
-            is_alone: true,
+            is_name_in_key: false,
             inbox,
             pool,
             id_source,

@@ -1,9 +1,72 @@
 //! The interface between the consumer and a broker.
 
-use super::delivery::Delivery;
+use super::{delivery::RawDelivery, delivery_limit::DeliveryLimit};
 use crate::consumer::BoxError;
 
-/// A connection to a broker that delivers messages. Implement it to support another broker.
+/// A connection to a broker that delivers messages. Implement it and [`Receipt`] to support another
+/// broker.
+///
+/// The broker must deliver a message again until it is acknowledged, and must not drop it for being
+/// delivered often. For [`Demand::is_ordered`], it must deliver unacknowledged messages again
+/// before later ones, or `connect` must fail.
+///
+/// The consumer drops a call in progress only when the run ends, or if `connect` takes more than 30
+/// seconds. It calls `close` in the first case, and `connect` again in the second.
+///
+/// # Examples
+/// ```
+/// use inboxd::consumer::{BoxError, broker::*};
+/// # struct Client;
+/// # struct Job { number: u64, body: Vec<u8> }
+/// # impl Client {
+/// #     async fn open(&self, _: usize) -> std::io::Result<()> { Ok(()) }
+/// #     async fn fetch(&self) -> std::io::Result<Job> { unimplemented!() }
+/// #     async fn delete(&self, _: u64) -> std::io::Result<()> { Ok(()) }
+/// #     async fn send(&self, _: &str, _: &[u8], _: &[(&str, String)]) -> std::io::Result<()> {
+/// #         Ok(())
+/// #     }
+/// #     async fn disconnect(&self) {}
+/// # }
+/// struct JobSource(std::sync::Arc<Client>);
+///
+/// struct JobReceipt {
+///     client: std::sync::Arc<Client>,
+///     number: u64,
+/// }
+///
+/// impl Source for JobSource {
+///     const SYSTEM: &'static str = "jobs";
+///     type Receipt = JobReceipt;
+///
+///     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
+///         Ok(self.0.open(demand.prefetch).await?)
+///     }
+///
+///     async fn next(&mut self) -> Result<Option<Received<JobReceipt>>, SourceError> {
+///         let job = self.0.fetch().await?;
+///         let receipt = JobReceipt { client: self.0.clone(), number: job.number };
+///         Ok(Some(Received::new(RawDelivery::new("jobs", job.body), receipt)))
+///     }
+///
+///     async fn close(self) {
+///         self.0.disconnect().await;
+///     }
+/// }
+///
+/// impl Receipt for JobReceipt {
+///     async fn ack(self) -> Result<(), BoxError> {
+///         Ok(self.client.delete(self.number).await?)
+///     }
+///
+///     async fn dead_letter(
+///         &self,
+///         delivery: &RawDelivery,
+///         headers: &[(&'static str, String)],
+///     ) -> Result<(), BoxError> {
+///         Ok(self.client.send("dead", &delivery.payload, headers).await?)
+///     }
+/// }
+/// ```
 pub trait Source: Send {
     /// The broker's name in spans, as `messaging.system`.
     const SYSTEM: &'static str;
@@ -18,10 +81,31 @@ pub trait Source: Send {
     /// Waits for the next delivery. After `None`, the consumer finishes its messages and stops.
     fn next(
         &mut self,
-    ) -> impl Future<Output = Result<Option<(Delivery, Self::Receipt)>, SourceError>> + Send;
+    ) -> impl Future<Output = Result<Option<Received<Self::Receipt>>, SourceError>> + Send;
 
     /// Disconnects, and returns every fetched but unacknowledged message to the broker.
     fn close(self) -> impl Future<Output = ()> + Send;
+}
+
+/// A message from a [`Source`], with the handle that acknowledges it.
+#[derive(Debug)]
+pub struct Received<R> {
+    /// The message.
+    pub delivery: RawDelivery,
+    /// The handle that acknowledges or dead-letters the message.
+    pub receipt: R,
+    pub(super) limit: DeliveryLimit,
+}
+
+impl<R> Received<R> {
+    /// Pairs a message with its receipt.
+    pub fn new(delivery: RawDelivery, receipt: R) -> Self {
+        Self {
+            delivery,
+            receipt,
+            limit: DeliveryLimit::Far,
+        }
+    }
 }
 
 /// The settings that a consumer passes to its [`Source`] when it connects.
@@ -78,7 +162,7 @@ pub trait Receipt: Send + Sync {
     /// broker's confirmation. The consumer acknowledges it afterwards.
     fn dead_letter(
         &self,
-        delivery: &Delivery,
+        delivery: &RawDelivery,
         headers: &[(&'static str, String)],
     ) -> impl Future<Output = Result<(), BoxError>> + Send;
 
@@ -92,27 +176,5 @@ pub trait Receipt: Send + Sync {
     /// The broker sends no further message while this many are unacknowledged.
     fn window(&self) -> usize {
         usize::MAX
-    }
-
-    /// Whether the message has returned as often as after a series of crashes. If no new message of
-    /// this run comes before it, it is the one at which the last run ended, and is dead-lettered.
-    fn may_have_crashed(&self) -> bool {
-        false
-    }
-
-    /// Whether the message was delivered so often that the broker is about to drop it. The consumer
-    /// then dead-letters it without another attempt.
-    fn is_exhausted(&self) -> bool {
-        false
-    }
-
-    /// Called when a message without an order has to wait. If its deliveries are adding up, copies
-    /// it to the back of its queue with these further headers. After `true` it is acknowledged.
-    fn move_to_back(
-        &self,
-        _delivery: &Delivery,
-        _headers: &[(&'static str, String)],
-    ) -> impl Future<Output = bool> + Send {
-        async { false }
     }
 }

@@ -17,7 +17,7 @@ pub(super) fn create(system: &str, delivery: &Delivery, hook: Option<&SpanHook>)
         messaging.operation.name = "process",
         "messaging.operation.type" = "process",
         messaging.destination.name = delivery.topic,
-        messaging.message.id = delivery.id,
+        messaging.message.id = delivery.id.as_str(),
         traceparent = delivery.header("traceparent"),
         inboxd.attempt = delivery.attempt,
         inboxd.duplicate = Empty,

@@ -1,20 +1,18 @@
 //! One attempt to process a batch in a transaction, or to dead-letter a message. A message is
 //! "settled", and may be acknowledged, only once the commit or the dead letter is confirmed.
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    time::{Duration, Instant},
-};
+use std::{sync::Mutex, time::Duration};
 
 use sqlx::Executor;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
 use super::{
-    admission::RETURNED_TOO_OFTEN,
+    circuit_breaker::{Circuit, CircuitBreaker, FAILURES_IN_A_ROW},
     dead_letter,
     delivery::Delivery,
+    delivery_limit::DeliveryLimit,
     health::{Health, Problem},
     panics,
     progress::Progress,
@@ -26,10 +24,11 @@ use super::{
     timeouts::{self, ANSWER_TIMEOUT},
 };
 use crate::consumer::{
-    BoxError, Error, ErrorKind, HandlerTransaction, Message,
+    BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
     backoff::Backoff,
     batch,
     kind::Blame,
+    lock,
     transaction::{Lease, SharedConnection},
 };
 
@@ -44,7 +43,7 @@ pub(super) struct Worker<'a> {
     pub(super) stopping: &'a CancellationToken,
     /// The broker's name in spans.
     pub(super) system: &'static str,
-    pub(super) has_met_new_message: AtomicBool,
+    pub(super) breaker: Mutex<CircuitBreaker>,
 }
 
 /// How an attempt has ended.
@@ -64,14 +63,6 @@ struct Failed {
     culprit: Option<usize>,
 }
 
-/// How far a transaction has come.
-#[derive(Default)]
-struct Reached {
-    has_claimed: bool,
-    /// The index of the message whose handler is running.
-    handling: Option<usize>,
-}
-
 impl From<Error> for Failed {
     fn from(error: Error) -> Self {
         Self {
@@ -82,6 +73,15 @@ impl From<Error> for Failed {
 }
 
 impl Worker<'_> {
+    pub(super) fn circuit(&self) -> Circuit {
+        lock(&self.breaker).circuit()
+    }
+
+    /// The time before which no attempt may begin, because every message fails.
+    pub(super) fn paused_until(&self) -> Option<Instant> {
+        lock(&self.breaker).wait_until(Instant::now())
+    }
+
     /// Processes a batch, or dead-letters its only message. Without a lease, it begins a new one.
     pub(super) async fn attempt<R, F>(
         &self,
@@ -101,6 +101,7 @@ impl Worker<'_> {
             return self.store_dead_letter(held, reason).await;
         }
 
+        let circuit_at_start = self.circuit();
         let lease = match lease {
             Some(lease) => Ok(lease),
             None => tokio::select! {
@@ -112,22 +113,29 @@ impl Worker<'_> {
             return Ending::Again;
         }
 
-        let spans = self.create_spans(batch);
+        let deliveries = deliveries(batch);
+        let spans = self.create_spans(&deliveries);
         let result = match lease {
-            Ok(lease) => self.transact(lease, batch, &spans, handler).await,
+            Ok(lease) => {
+                self.transact(lease, batch, deliveries, &spans, handler)
+                    .await
+            }
             Err(error) => Err(Failed::from(error)),
         };
         match result {
             Ok(lease) => Ending::Settled(Some(lease)),
-            Err(failed) => self.handle_failure(batch, &spans, failed).await,
+            Err(failed) => {
+                self.handle_failure(batch, &spans, failed, circuit_at_start)
+                    .await
+            }
         }
     }
 
-    fn create_spans<R>(&self, batch: &[Held<R>]) -> Vec<Span> {
+    fn create_spans(&self, deliveries: &[Delivery]) -> Vec<Span> {
         let hook = self.settings.span_hook.as_deref();
-        batch
+        deliveries
             .iter()
-            .map(|held| span::create(self.system, &held.delivery, hook))
+            .map(|delivery| span::create(self.system, delivery, hook))
             .collect()
     }
 
@@ -136,6 +144,7 @@ impl Worker<'_> {
         &self,
         lease: Lease,
         batch: &[Held<R>],
+        deliveries: Vec<Delivery>,
         spans: &[Span],
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<Lease, Failed>
@@ -145,14 +154,13 @@ impl Worker<'_> {
     {
         let messages = inbox_rows(batch)?;
         let mut handlers = Handlers {
-            batch,
             spans,
             start: Instant::now(),
             limit: self.settings.timeout,
-            has_met_new_message: &self.has_met_new_message,
-            reached: Reached::default(),
+            has_claimed: false,
+            running: None,
         };
-        let handle = |connection, new| handlers.run(connection, new, handler);
+        let handle = |connection, new| handlers.run(connection, deliveries, new, handler);
         let transaction = self.settings.inbox.transact(lease, &messages, handle);
 
         let limit = self.settings.timeout.saturating_add(ANSWER_TIMEOUT);
@@ -164,7 +172,7 @@ impl Worker<'_> {
             Ok(Err(mut error)) => {
                 // A lost connection says something about the message only if the database is up.
                 error.is_connection_lost = error.is_connection_lost
-                    && handlers.reached.has_claimed
+                    && handlers.has_claimed
                     && self.database_answers().await;
                 error
             }
@@ -172,7 +180,7 @@ impl Worker<'_> {
         };
         Err(Failed {
             error,
-            culprit: handlers.reached.handling,
+            culprit: handlers.running,
         })
     }
 
@@ -181,6 +189,10 @@ impl Worker<'_> {
         self.progress.add(processed);
         self.health.resolve(Problem::Processing);
         self.health.resolve(Problem::Database);
+        if processed > 0 {
+            lock(&self.breaker).record_success();
+            self.health.resolve(Problem::EveryMessageFails);
+        }
     }
 
     async fn database_answers(&self) -> bool {
@@ -194,6 +206,7 @@ impl Worker<'_> {
         batch: &mut [Held<R>],
         spans: &[Span],
         failed: Failed,
+        circuit_at_start: Circuit,
     ) -> Ending {
         let kind = failed.error.kind;
         span::record_failure(spans, kind);
@@ -204,8 +217,8 @@ impl Worker<'_> {
         spans[failed.culprit.unwrap_or(0)].in_scope(|| {
             self.report_outage(&batch[0].history, &failed.error);
             match batch {
-                [held] => self.plan_retry(held, failed.error),
-                _ => self.split(batch, failed),
+                [held] => self.plan_retry(held, failed.error, circuit_at_start),
+                _ => self.split(batch, failed, circuit_at_start),
             }
         });
 
@@ -234,7 +247,7 @@ impl Worker<'_> {
     }
 
     /// Lets the messages of a failed batch be tried in smaller ones. That uses up no attempts.
-    fn split<R>(&self, batch: &mut [Held<R>], failed: Failed) {
+    fn split<R>(&self, batch: &mut [Held<R>], failed: Failed, circuit_at_start: Circuit) {
         let Failed { error, culprit } = failed;
         tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
         for part in batch::split(batch.len(), culprit) {
@@ -247,17 +260,24 @@ impl Worker<'_> {
         if let Some(culprit) = culprit
             && error.kind == ErrorKind::Postponed
         {
-            self.plan_retry(&mut batch[culprit], error);
+            self.plan_retry(&mut batch[culprit], error, circuit_at_start);
         }
     }
 
     /// Delays a message that has failed, or marks it to be dead-lettered.
-    fn plan_retry<R>(&self, held: &mut Held<R>, error: Error) {
+    fn plan_retry<R>(&self, held: &mut Held<R>, error: Error, circuit_at_start: Circuit) {
         let metrics = &self.settings.inbox.metrics;
         metrics.failed(error.kind);
         held.max_batch = 1;
         held.history.record(&error, self.progress.processed());
-        let uses_attempt = held.history.is_to_blame_for(&error);
+
+        let is_suspect = error.kind != ErrorKind::Rejected && held.history.is_to_blame_for(&error);
+        if is_suspect && let Ok(message) = &held.message {
+            self.count_failure(message, &error);
+        }
+        // An attempt that began in a pause may have met the cause just before it was gone.
+        let is_excused = circuit_at_start == Circuit::Open || self.circuit() == Circuit::Open;
+        let uses_attempt = is_suspect && !is_excused;
         if uses_attempt {
             held.history.used_attempts += 1;
         }
@@ -279,14 +299,28 @@ impl Worker<'_> {
         }
     }
 
+    /// Counts a failure towards a pause. During one, the health reports the latest error.
+    fn count_failure(&self, message: &Message, error: &Error) {
+        lock(&self.breaker).record_failure(message, Instant::now());
+        if self.circuit() == Circuit::Open {
+            let reason = format!(
+                "{FAILURES_IN_A_ROW} messages in a row have failed, so none is dead-lettered until \
+                 one is processed. If the messages are at fault, return Failure::reject for them. \
+                 The last error: {error}"
+            );
+            self.health.report(Problem::EveryMessageFails, reason);
+        }
+    }
+
     /// Publishes a dead letter. The message is settled once the broker has confirmed it.
     async fn store_dead_letter<R: Receipt>(&self, held: &mut Held<R>, reason: Error) -> Ending {
         if held.is_revoked() {
             return Ending::Again;
         }
 
-        let Delivery { id, topic, .. } = &held.delivery;
-        let headers = dead_letter::headers(&held.delivery, &reason);
+        let id = held.id.as_ref().map_or("", MessageId::as_str);
+        let topic = &held.delivery.topic;
+        let headers = dead_letter::headers(held.id.as_ref(), &held.delivery, &reason);
         let publish = held.receipt.dead_letter(&held.delivery, &headers);
         if let Err(error) = timeouts::await_broker(publish).await {
             let problem = format!("the dead letter of message {id:?} was not stored: {error}");
@@ -303,38 +337,38 @@ impl Worker<'_> {
 }
 
 /// Calls the handler for each new message of one transaction.
-struct Handlers<'a, R> {
-    batch: &'a [Held<R>],
+struct Handlers<'a> {
     spans: &'a [Span],
     start: Instant,
     /// The time that all handlers have together.
     limit: Duration,
-    has_met_new_message: &'a AtomicBool,
-    reached: Reached,
+    /// Whether the insert into the inbox has succeeded.
+    has_claimed: bool,
+    /// The index of the message whose handler is running.
+    running: Option<usize>,
 }
 
-impl<R: Receipt> Handlers<'_, R> {
-    /// `new` has the indexes of the new messages. Returns their number.
+impl Handlers<'_> {
+    /// `new` has the indexes of the new messages, in ascending order. Returns their number.
     async fn run<F>(
         &mut self,
         connection: SharedConnection,
+        deliveries: Vec<Delivery>,
         new: Vec<usize>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<usize, Error>
     where
         F: Future<Output = Result<(), BoxError>>,
     {
-        self.reached.has_claimed = true;
+        self.has_claimed = true;
         span::record_duplicates(self.spans, &new);
 
-        for &index in &new {
-            self.reached.handling = Some(index);
-            let is_first = !self.has_met_new_message.swap(true, Ordering::Relaxed);
-            if is_first && self.batch[index].receipt.may_have_crashed() {
-                return Err(Error::new(ErrorKind::Rejected, RETURNED_TOO_OFTEN));
+        for (index, delivery) in deliveries.into_iter().enumerate() {
+            if new.binary_search(&index).is_err() {
+                continue;
             }
+            self.running = Some(index);
             let handler = handler.clone();
-            let delivery = self.batch[index].delivery.clone();
             let time_left = self.limit.saturating_sub(self.start.elapsed());
             connection
                 .clone()
@@ -348,7 +382,7 @@ impl<R: Receipt> Handlers<'_, R> {
                 .await?;
         }
 
-        self.reached.handling = None;
+        self.running = None;
         Ok(new.len())
     }
 }
@@ -368,16 +402,28 @@ fn inbox_rows<R>(batch: &[Held<R>]) -> Result<Vec<Message>, Error> {
     batch.iter().map(|held| held.message.clone()).collect()
 }
 
-/// Lets the source reset the delivery count of a message that has to wait, unless that would break
-/// its order. Its attempt has ended, so it is not a message that crashes the process.
-async fn move_to_back<R: Receipt>(held: &Held<R>) -> Ending {
-    if held.is_ordered() || held.message.is_err() {
+/// The messages as their handlers get them. A message without an id is never part of a batch.
+fn deliveries<R>(batch: &[Held<R>]) -> Vec<Delivery> {
+    batch
+        .iter()
+        .filter_map(|held| Some(held.delivery.clone().with_id(held.id.clone()?)))
+        .collect()
+}
+
+/// Resets the delivery count of a message that has to wait, if it is near the broker's limit. Its
+/// attempt has ended, so it is not a message that crashes the process.
+async fn move_to_back<R>(held: &Held<R>) -> Ending {
+    let DeliveryLimit::Near(back_of_queue) = &held.limit else {
+        return Ending::Again;
+    };
+    if held.message.is_err() {
         return Ending::Again;
     }
-    let headers = dead_letter::origin(&held.delivery);
-    let moved = held.receipt.move_to_back(&held.delivery, &headers);
-    match timeout(ANSWER_TIMEOUT, moved).await {
-        Ok(true) => Ending::Settled(None),
-        Ok(false) | Err(_) => Ending::Again,
+
+    let headers = dead_letter::origin(held.id.as_ref(), &held.delivery);
+    let copy = back_of_queue.publish(&held.delivery.payload, &headers);
+    match timeouts::await_broker(copy).await {
+        Ok(()) => Ending::Settled(None),
+        Err(_) => Ending::Again,
     }
 }

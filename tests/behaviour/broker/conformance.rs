@@ -4,20 +4,27 @@ use std::sync::Mutex;
 
 use super::*;
 
-/// Declares each case of this module as a test with the broker that `$start` returns.
+/// Declares each case of this module as a test with the broker that `$start` returns. The cases
+/// that keep an order get theirs from `$start_ordered`.
 macro_rules! conformance {
-    ($start:expr) => {
+    (unordered: $start:expr, ordered: $start_ordered:expr) => {
         conformance!(
-            $start,
+            $start_ordered =>
             dead_letters_keep_their_origin_and_a_replay_is_processed_once,
+            messages_wait_in_an_outage_and_a_stop_hands_them_to_the_successor
+        );
+        conformance!(
+            $start =>
             a_missing_queue_or_a_loop_of_dead_letters_ends_the_run,
-            messages_wait_in_an_outage_and_a_stop_hands_them_to_the_successor,
             thirty_starts_with_a_wrong_column_of_the_inbox_cost_no_message,
             a_message_in_latin_1_is_processed_or_named_and_no_other_is_lost,
-            large_messages_are_prefetched_by_their_size
+            large_messages_are_prefetched_by_their_size,
+            if_every_message_fails_the_consumer_pauses_and_then_goes_on,
+            if_every_batch_fails_the_consumer_pauses_and_then_goes_on,
+            bad_messages_become_dead_letters_and_do_not_stop_the_good_ones
         );
     };
-    ($start:expr, $($case:ident),+) => {$(
+    ($start:expr => $($case:ident),+) => {$(
         #[tokio::test]
         async fn $case() {
             conformance::$case($start.await).await;
@@ -72,7 +79,7 @@ pub(super) async fn dead_letters_keep_their_origin_and_a_replay_is_processed_onc
             (Some("2"), "the handler failed: attempt 2"),
         ]) {
             assert_eq!(letter.header(REASON_HEADER), Some(reason));
-            assert_eq!(letter.header("inboxd-id"), id);
+            assert_eq!(letter.header(ID_HEADER), id);
         }
         fixed.cancel();
         // The producer has sent one of them again, before both are replayed.
@@ -140,11 +147,10 @@ pub(super) async fn thirty_starts_with_a_wrong_column_of_the_inbox_cost_no_messa
     broker.publish(&numbered(0..100, 1)).await;
     for _ in 0..30 {
         let wrong = consumer(&database.pool).with_column("tpoic", |_| Ok(Some("orders")));
-        let error = refusal(broker.ordered(wrong), broker.source().await).await;
+        let error = refusal(wrong, broker.source().await).await;
         assert!(error.contains("tpoic"), "{error}");
     }
-    let right = broker.ordered(consumer(&database.pool));
-    right
+    consumer(&database.pool)
         .run(broker.source().await, worked(&database, 100), work)
         .await
         .unwrap();
@@ -180,7 +186,7 @@ pub(super) async fn large_messages_are_prefetched_by_their_size(broker: impl Bro
     let watch = async {
         paused(&health, "prefetch is full").await;
         assert!(
-            (4..=5).contains(&health.waiting().0),
+            (4..=5).contains(&health.waiting().messages),
             "{:?}",
             health.waiting()
         );
@@ -195,4 +201,98 @@ pub(super) async fn large_messages_are_prefetched_by_their_size(broker: impl Bro
         .run(broker.source().await, watch, handler)
         .await
         .unwrap();
+}
+
+pub(super) async fn if_every_message_fails_the_consumer_pauses_and_then_goes_on(
+    broker: impl Broker,
+) {
+    fail_for_all_and_recover(broker, 1).await;
+}
+
+pub(super) async fn if_every_batch_fails_the_consumer_pauses_and_then_goes_on(broker: impl Broker) {
+    fail_for_all_and_recover(broker, 50).await;
+}
+
+/// With one attempt, each failure that counts makes a dead letter. So exactly nine may count.
+async fn fail_for_all_and_recover(broker: impl Broker, batch_size: usize) {
+    const MESSAGES: usize = 2_000;
+    const DEAD: usize = 9;
+
+    let database = prepared().await;
+    broker.publish(&numbered(0..MESSAGES, MESSAGES)).await;
+    let recovered = CancellationToken::new();
+    let handler = async |transaction, delivery| {
+        anyhow::ensure!(recovered.is_cancelled(), "503 Service Unavailable");
+        work(transaction, delivery).await
+    };
+    let consumer = consumer(&database.pool)
+        .with_attempts(1)
+        .with_batches(batch_size, Duration::from_millis(10));
+    let health = consumer.health();
+
+    let mut letters = Vec::new();
+    let script = async {
+        paused(&health, "the handler failed: 503 Service Unavailable").await;
+        recovered.cancel();
+        let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
+        worked(&database, MESSAGES - DEAD).await;
+        letters = receive_all(&mut dead, DEAD).await;
+        dead.close().await;
+        working(&health).await;
+    };
+    let source = broker.source().await;
+    consumer.run(source, script, handler).await.unwrap();
+
+    let mut ids: Vec<i32> = database.value("select array_agg(id::int) from work").await;
+    for letter in letters {
+        ids.push(letter.header(ID_HEADER).unwrap().parse().unwrap());
+    }
+    ids.sort_unstable();
+    assert!(ids.into_iter().eq(0..MESSAGES as i32));
+}
+
+pub(super) async fn bad_messages_become_dead_letters_and_do_not_stop_the_good_ones(
+    broker: impl Broker,
+) {
+    let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
+    for batch_size in [1, 50] {
+        let database = prepared().await;
+        let rejects = CancellationToken::new();
+        let handler = async |transaction, delivery| match work(transaction, delivery).await {
+            Err(error) if rejects.is_cancelled() => Err(Failure::reject(error).into()),
+            result => result,
+        };
+        let script = async {
+            let alone = poison(0..1);
+            let among_good = [numbered(0..10, 10), poison(1..2), numbered(10..20, 20)].concat();
+            for messages in [alone, among_good] {
+                broker.publish(&messages).await;
+                let letter = receive(&mut dead, PATIENCE).await.expect("a dead letter");
+                let reason = letter.header(REASON_HEADER);
+                assert_eq!(reason, Some("the handler failed: attempt 3"));
+            }
+
+            let in_a_row = [poison(2..32), numbered(20..120, 120)].concat();
+            broker.publish(&in_a_row).await;
+            worked(&database, 120).await;
+            rejects.cancel();
+            for letter in receive_all(&mut dead, 30).await {
+                assert_eq!(letter.payload, b"poison");
+            }
+            broker.drained().await;
+        };
+
+        consumer(&database.pool)
+            .with_attempts(3)
+            .with_batches(batch_size, Duration::from_millis(10))
+            .run(broker.source().await, script, handler)
+            .await
+            .unwrap();
+        assert_eq!(
+            database.value::<i64>("select count(*) from work").await,
+            120
+        );
+        broker.clear().await;
+    }
+    dead.close().await;
 }

@@ -2,25 +2,25 @@
 
 use std::sync::Mutex;
 
-use inboxd::consumer::broker::{MemorySource, SourceError};
+use inboxd::consumer::broker::{MemoryReceipt, MemorySource, Received, SourceError, Waiting};
 use sqlx::Executor;
 use tokio::time::sleep;
 
 use super::{rules::consume, *};
 
 /// Delivers its messages with a pause before each, and then stays open.
-struct Trickle(MemorySource, Duration);
+pub(super) struct Trickle(MemorySource, Duration);
 
 impl Source for Trickle {
     const SYSTEM: &'static str = "trickle";
 
-    type Receipt = <MemorySource as Source>::Receipt;
+    type Receipt = MemoryReceipt;
 
     async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<Option<(Delivery, Self::Receipt)>, SourceError> {
+    async fn next(&mut self) -> Result<Option<Received<MemoryReceipt>>, SourceError> {
         sleep(self.1).await;
         match self.0.next().await? {
             None => pending().await,
@@ -31,7 +31,7 @@ impl Source for Trickle {
     async fn close(self) {}
 }
 
-fn trickle(messages: Vec<Delivery>) -> Trickle {
+pub(super) fn trickle(messages: Vec<RawDelivery>) -> Trickle {
     Trickle(MemorySource::new(messages), Duration::from_millis(20))
 }
 
@@ -59,8 +59,10 @@ async fn blocked_messages_among_flowing_ones_are_counted_and_do_not_pause_the_co
     let watch = eventually("the other messages, and three seconds more", async || {
         seen.lock().unwrap().push(health.status());
         let done: i64 = database.value("select count(*) from work").await;
-        let (waiting, oldest) = health.waiting();
-        (done == 100 && waiting == 20 && oldest > Duration::from_secs(6)).then_some(())
+        let Waiting {
+            messages, oldest, ..
+        } = health.waiting();
+        (done == 100 && messages == 20 && oldest > Duration::from_secs(6)).then_some(())
     });
     consumer
         .run(trickle(messages), watch, run_payload)
@@ -100,7 +102,10 @@ async fn an_idle_consumer_notices_that_the_database_is_away() {
     let health = consumer.health();
     let watch = async {
         worked(&database, 1).await;
-        eventually("the ack", async || (health.waiting().0 == 0).then_some(())).await;
+        eventually("the ack", async || {
+            (health.waiting().messages == 0).then_some(())
+        })
+        .await;
         proxy.cut();
         paused(&health, "not available").await;
     };
@@ -139,7 +144,9 @@ async fn a_message_that_times_out_while_others_pass_is_dead_lettered_and_a_lock_
     consumer.run(source, watch, run_payload).await.unwrap();
     let dead = memory.dead_letters();
     assert_eq!(
-        dead.iter().map(|letter| &*letter.id).collect::<Vec<_>>(),
+        dead.iter()
+            .map(|letter| letter.header(ID_HEADER).unwrap())
+            .collect::<Vec<_>>(),
         ["slow"]
     );
     assert!(dead[0].header(REASON_HEADER).unwrap().contains("57014"));

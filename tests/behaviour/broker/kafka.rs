@@ -2,6 +2,7 @@
 //! of a group's leader, so consumers are killed on librdkafka's mock cluster.
 
 mod group;
+mod positions;
 mod settings;
 
 use std::{
@@ -102,6 +103,24 @@ impl Kafka {
             cluster,
         }
     }
+
+    /// The group's committed offset in each partition of [`QUEUE`].
+    async fn positions(&self) -> Vec<Option<u64>> {
+        let config = self.config.clone();
+        let read = move || {
+            let consumer: BaseConsumer = config.create().unwrap();
+            let mut partitions = TopicPartitionList::new();
+            partitions.add_partition_range(QUEUE, 0, PARTITIONS - 1);
+            let committed = consumer
+                .committed_offsets(partitions, Duration::from_secs(10))
+                .unwrap();
+            let offset = |element: TopicPartitionListElem<'_>| {
+                u64::try_from(element.offset().to_raw().unwrap()).ok()
+            };
+            committed.elements().into_iter().map(offset).collect()
+        };
+        tokio::task::spawn_blocking(read).await.unwrap()
+    }
 }
 
 impl Broker for Kafka {
@@ -109,8 +128,8 @@ impl Broker for Kafka {
 
     const HAS_KEYS: bool = true;
 
-    async fn publish(&self, messages: &[Delivery]) {
-        let send = |message: &Delivery| {
+    async fn publish(&self, messages: &[RawDelivery]) {
+        let send = |message: &RawDelivery| {
             let mut headers = OwnedHeaders::new();
             for (key, value) in &message.headers {
                 let value = Some(value);
@@ -139,24 +158,7 @@ impl Broker for Kafka {
     }
 
     async fn unacknowledged(&self) -> u64 {
-        let config = self.config.clone();
-        let count = move || {
-            let consumer: BaseConsumer = config.create().unwrap();
-            let mut partitions = TopicPartitionList::new();
-            partitions.add_partition_range(QUEUE, 0, PARTITIONS - 1);
-            let committed = consumer
-                .committed_offsets(partitions, Duration::from_secs(10))
-                .unwrap();
-            let offset =
-                |element: TopicPartitionListElem<'_>| element.offset().to_raw().unwrap().max(0);
-            committed
-                .elements()
-                .into_iter()
-                .map(offset)
-                .sum::<i64>()
-                .unsigned_abs()
-        };
-        let acknowledged = tokio::task::spawn_blocking(count).await.unwrap();
+        let acknowledged: u64 = self.positions().await.into_iter().flatten().sum();
         self.published.load(Ordering::SeqCst) - acknowledged
     }
 
@@ -184,7 +186,7 @@ impl Broker for Kafka {
     }
 }
 
-conformance!(start());
+conformance!(unordered: start(), ordered: start());
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_worked_on_once() {

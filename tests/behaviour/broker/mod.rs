@@ -7,6 +7,7 @@ mod health;
 mod kafka;
 mod names;
 mod nats;
+mod pause;
 mod rabbitmq;
 mod rules;
 mod storm;
@@ -18,7 +19,8 @@ use std::{future::pending, ops::Range, time::Duration};
 use inboxd::consumer::{
     Failure, HandlerTransaction, Inbox,
     broker::{
-        Consumer, Delivery, Demand, Health, IdSource, REASON_HEADER, Receipt, Source, Status,
+        Consumer, Delivery, Demand, Health, ID_HEADER, IdSource, REASON_HEADER, RawDelivery,
+        Receipt, Source, Status,
     },
 };
 use sqlx::{PgPool, postgres::PgPoolOptions};
@@ -38,7 +40,7 @@ trait Broker {
     const HAS_KEYS: bool = false;
 
     /// Sends messages to [`QUEUE`], in their order.
-    async fn publish(&self, messages: &[Delivery]);
+    async fn publish(&self, messages: &[RawDelivery]);
 
     /// Sends a message to [`QUEUE`] that has the id "latin" and a header or property in Latin-1.
     /// Returns how an error names it, or `None` if the broker's client can parse it.
@@ -117,12 +119,12 @@ fn named(name: &str, inbox: &str, pool: &PgPool) -> Consumer {
         .with_backoff(Duration::from_millis(10), Duration::from_millis(100))
 }
 
-fn message(id: impl ToString, payload: &str) -> Delivery {
+fn message(id: impl ToString, payload: &str) -> RawDelivery {
     Delivery::new(QUEUE, payload).with_header("event-id", id.to_string())
 }
 
 /// Sound messages whose ids are numbers, spread over a number of keys.
-fn numbered(ids: Range<usize>, keys: usize) -> Vec<Delivery> {
+fn numbered(ids: Range<usize>, keys: usize) -> Vec<RawDelivery> {
     ids.map(|id| message(id, "sound").with_header("key", (id % keys).to_string()))
         .collect()
 }
@@ -133,7 +135,7 @@ fn key(delivery: &Delivery) -> Option<String> {
 
 async fn record(mut transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Result<()> {
     sqlx::query("insert into work (id, key, attempt) values ($1, $2, $3)")
-        .bind(delivery.id)
+        .bind(delivery.id.as_str())
         .bind(delivery.key)
         .bind(delivery.attempt as i32)
         .execute(&mut *transaction)
@@ -144,14 +146,19 @@ async fn record(mut transaction: HandlerTransaction, delivery: Delivery) -> anyh
 /// A handler that records its work, and then fails as its message says.
 async fn work(transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Result<()> {
     record(transaction, delivery.clone()).await?;
-    match (delivery.payload.as_slice(), delivery.attempt) {
-        (b"malformed", attempt) => Err(Failure::reject(format!("attempt {attempt}")).into()),
-        (b"poison", attempt) | (b"flaky", attempt @ 1) => {
-            Err(std::io::Error::other(format!("attempt {attempt}")).into())
-        }
-        (b"flaky", 2) => std::panic::resume_unwind(Box::new("a panic without a backtrace")),
+    let reason = format!("attempt {}", delivery.attempt);
+    match delivery.payload.as_slice() {
+        b"malformed" => Err(Failure::reject(reason).into()),
+        b"poison" => Err(std::io::Error::other(reason).into()),
         _ => Ok(()),
     }
+}
+
+/// Messages for which [`work`] always fails, each with a key of its own.
+fn poison(numbers: Range<usize>) -> Vec<RawDelivery> {
+    numbers
+        .map(|number| message(format!("bad {number}"), "poison"))
+        .collect()
 }
 
 /// Waits until the work of this many messages is committed. On a busy machine, it is enough that
@@ -179,6 +186,11 @@ async fn paused(health: &Health, cause: &str) {
     .await;
 }
 
+async fn working(health: &Health) {
+    let is_working = async || (health.status() == Status::Working).then_some(());
+    eventually("a working consumer", is_working).await;
+}
+
 /// The error with which a run ends.
 async fn refusal(consumer: Consumer, source: impl Source) -> String {
     let health = consumer.health();
@@ -202,8 +214,17 @@ async fn connected<S: Source>(mut source: S) -> S {
 }
 
 /// The next message, acknowledged, unless none comes in time.
-async fn receive(source: &mut impl Source, patience: Duration) -> Option<Delivery> {
-    let (delivery, receipt) = timeout(patience, source.next()).await.ok()?.unwrap()?;
-    receipt.ack().await.unwrap();
-    Some(delivery)
+async fn receive(source: &mut impl Source, patience: Duration) -> Option<RawDelivery> {
+    let received = timeout(patience, source.next()).await.ok()?.unwrap()?;
+    received.receipt.ack().await.unwrap();
+    Some(received.delivery)
+}
+
+/// Takes this many dead letters from their queue.
+async fn receive_all(dead: &mut impl Source, count: usize) -> Vec<RawDelivery> {
+    let mut letters = Vec::new();
+    for _ in 0..count {
+        letters.push(receive(dead, PATIENCE).await.expect("a dead letter"));
+    }
+    letters
 }

@@ -1,6 +1,6 @@
 //! Two services get the same messages, as from a fanout, and use one inbox.
 
-use inboxd::consumer::broker::MemorySource;
+use inboxd::consumer::{Error, broker::MemorySource};
 
 use super::{rules::consume, *};
 
@@ -29,39 +29,102 @@ async fn a_second_name_is_refused_and_a_replica_shares_the_work() {
     )
     .await;
     assert_eq!(rows(&database).await, 100);
-    let own_ids = named("mail", "inbox", &other).with_own_ids();
-    consume(own_ids, numbered(0..100, 1), work).await;
     database
         .execute("create table second (message_id uuid unique)")
         .await;
     consume(named("stock", "second", &other), numbered(0..100, 1), work).await;
-    assert_eq!(rows(&database).await, 300);
+    assert_eq!(rows(&database).await, 200);
+}
+
+/// Creates a role that may only insert into the inbox, and connects as it.
+async fn with_own_role(database: &Database, name: &str) -> Database {
+    let role = format!("{name}_of_{}", database.name());
+    let create = format!("create role {role} login; grant insert on inbox to {role}");
+    database.execute(&create).await;
+    database.as_role(&role)
+}
+
+async fn start_and_stop(name: &str, database: &Database) -> Result<(), Error> {
+    let consumer = named(name, "inbox", &database.pool);
+    let source = MemorySource::new([]);
+    consumer.run(source, pending::<()>(), work).await
 }
 
 #[tokio::test]
-async fn a_second_name_is_refused_after_the_first_has_stopped() {
-    let database = prepared().await;
-    let role = format!("consumer_of_{}", database.name());
-    database.execute(&format!("create role {role} login")).await;
-    let run = inboxd(&database, &["init", "--consumer-roles", &role]);
-    run.run().await.success();
-    let start = async |name| {
-        let pool = own_pool(&database.as_role(&role));
-        let consumer = named(name, "inbox", &pool);
-        let result = consumer
-            .run(MemorySource::new([]), pending::<()>(), work)
-            .await;
-        pool.close().await;
-        let ended = format!("select from pg_stat_activity having every(usename <> '{role}')");
-        database.wait_for(&ended).await;
-        result
+async fn a_consumer_with_a_role_of_its_own_keeps_an_adopted_table_while_it_restarts() {
+    let database = database().await;
+    database
+        .execute("create table inbox (message_id uuid primary key)")
+        .await;
+    let billing = with_own_role(&database, "billing").await;
+    let mail = with_own_role(&database, "mail").await;
+
+    // The consumer runs since before the adoption, when there was no place for its name.
+    let consumer = named("billing", "inbox", &billing.pool);
+    let health = consumer.health();
+    let adopt = async {
+        working(&health).await;
+        let arguments = ["adopt", "--yes", "--watch", "0s", "--retention", "7d"];
+        inboxd(&database, &arguments).run().await.success();
+        database.wait_for("select from inboxd.consumers").await;
     };
-    start("billing").await.unwrap();
-    let error = start("mail").await.unwrap_err().to_string();
+    let run = consumer.run(health::trickle(Vec::new()), adopt, work);
+    run.await.unwrap();
+
+    let error = start_and_stop("mail", &mail).await.unwrap_err().to_string();
     assert!(error.contains(r#"with the consumer "billing""#), "{error}");
-    start("billing").await.unwrap();
+    start_and_stop("billing", &billing).await.unwrap();
     database.execute("delete from inboxd.consumers").await;
-    start("invoices").await.unwrap();
+    start_and_stop("invoices", &billing).await.unwrap();
+}
+
+#[tokio::test]
+async fn only_a_role_that_may_insert_into_the_inbox_can_register_a_name() {
+    let database = prepared().await;
+    let role = format!("stranger_of_{}", database.name());
+    database.execute(&format!("create role {role} login")).await;
+    let register = "select inboxd.register_consumer('inbox', 'stranger')";
+
+    let logged_in = database.as_role(&role).psql(register).await;
+    let with_set_role = database.psql(&format!("set role {role}; {register}")).await;
+    for result in [logged_in, with_set_role] {
+        assert!(result.unwrap_err().contains("may not insert"));
+    }
+}
+
+#[tokio::test]
+async fn a_consumer_that_may_not_register_is_refused_until_a_run_grants_that_again() {
+    let database = prepared().await;
+    let billing = with_own_role(&database, "billing").await;
+    for revoke in [
+        "revoke usage on schema inboxd from public",
+        "revoke execute on function inboxd.register_consumer from public",
+    ] {
+        database.execute(revoke).await;
+        let error = start_and_stop("billing", &billing).await.unwrap_err();
+        assert!(error.to_string().contains("`inboxd run`"), "{error}");
+
+        inboxd(&database, &["run"]).run().await.success();
+        start_and_stop("billing", &billing).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn without_the_control_schema_the_start_logs_that_nothing_is_checked() {
+    let database = database().await;
+    database
+        .execute("create table inbox (message_id uuid primary key)")
+        .await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+    // With only one subscriber, an event that another test meets first would stay disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _default = tracing::subscriber::set_default(subscriber.finish());
+
+    start_and_stop("billing", &database).await.unwrap();
+    start_and_stop("mail", &database).await.unwrap();
+    let log = std::fs::read_to_string(log).unwrap();
+    assert_eq!(log.matches("nothing checks").count(), 2, "{log}");
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use async_nats::{
     jetstream::{self, consumer::pull, stream},
 };
 use inboxd::consumer::broker::NatsSource;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::{throughput::ByHand, *};
 use crate::support::{Process, free_port};
@@ -66,28 +67,10 @@ async fn connect(port: u16) -> jetstream::Context {
     jetstream::new(options.connect(format!("127.0.0.1:{port}")).await.unwrap())
 }
 
-impl Broker for Nats {
-    type Source = NatsSource;
-
-    async fn publish(&self, messages: &[Delivery]) {
-        let mut confirmations = Vec::new();
-        for message in messages {
-            let mut headers = HeaderMap::new();
-            for (name, value) in &message.headers {
-                headers.append(name.as_str(), str::from_utf8(value).unwrap());
-            }
-            let payload = message.payload.clone().into();
-            let publish = self.context.publish_with_headers(QUEUE, headers, payload);
-            confirmations.push(publish.await.unwrap());
-        }
-        for confirmation in confirmations {
-            assert!(!confirmation.await.unwrap().duplicate);
-        }
-    }
-
-    async fn publish_latin_1(&self) -> Option<&'static str> {
-        use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-        let header = b"NATS/1.0\r\nevent-id: latin\r\ncity: K\xf6ln\r\n\r\n";
+impl Nats {
+    /// Sends a message with a header that the client would refuse to send.
+    async fn publish_with_city(&self, city: &[u8]) {
+        let header = &[b"NATS/1.0\r\nevent-id: raw\r\ncity: ", city, b"\r\n\r\n"].concat()[..];
         let start = format!(
             "CONNECT {{\"headers\":true}}\r\nSUB done 1\r\nHPUB {QUEUE} done {0} {0}\r\n",
             header.len()
@@ -108,12 +91,40 @@ impl Broker for Nats {
         let mut config = stream.consumer_info("worker").await.unwrap().config;
         config.ack_wait = Duration::from_secs(2);
         stream.create_consumer(config).await.unwrap();
+    }
+
+    async fn remove(&self, sequence: u64) {
+        let stream = self.context.get_stream(QUEUE).await.unwrap();
+        assert!(stream.delete_message(sequence).await.unwrap());
+    }
+}
+
+impl Broker for Nats {
+    type Source = NatsSource;
+
+    async fn publish(&self, messages: &[RawDelivery]) {
+        let mut confirmations = Vec::new();
+        for message in messages {
+            let mut headers = HeaderMap::new();
+            for (name, value) in &message.headers {
+                headers.append(name.as_str(), str::from_utf8(value).unwrap());
+            }
+            let payload = message.payload.clone().into();
+            let publish = self.context.publish_with_headers(QUEUE, headers, payload);
+            confirmations.push(publish.await.unwrap());
+        }
+        for confirmation in confirmations {
+            assert!(!confirmation.await.unwrap().duplicate);
+        }
+    }
+
+    async fn publish_latin_1(&self) -> Option<&'static str> {
+        self.publish_with_city(b"K\xf6ln").await;
         Some("nats stream rmm orders 51")
     }
 
     async fn remove_latin_1(&self) {
-        let stream = self.context.get_stream(QUEUE).await.unwrap();
-        assert!(stream.delete_message(51).await.unwrap());
+        self.remove(51).await;
     }
 
     async fn source_of(&self, queue: &str, dead_letters: &str) -> NatsSource {
@@ -146,7 +157,7 @@ impl Broker for Nats {
     }
 }
 
-conformance!(start());
+conformance!(unordered: start(), ordered: start());
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_worked_on_once() {
@@ -222,6 +233,47 @@ async fn headers_for_the_server_neither_stop_a_dead_letter_nor_change_its_id() {
     }
     consume(true).await;
     assert_worked_once_in_order(&database, 10).await;
+}
+
+#[tokio::test]
+async fn a_header_that_kills_the_client_ends_the_run_and_the_next_start_names_its_message() {
+    let (broker, database) = (start().await, prepared().await);
+    broker.publish(&numbered(0..50, 50)).await;
+    broker.publish_with_city(b"Ko\rln").await;
+    broker.publish(&numbered(50..100, 100)).await;
+
+    for cause in ["client has died", "nats stream rmm orders 51"] {
+        let error = refusal(consumer(&database.pool), broker.source().await).await;
+        assert!(error.contains(cause), "{error}");
+    }
+
+    broker.remove(51).await;
+    let run = consumer(&database.pool).run(broker.source().await, worked(&database, 100), work);
+    run.await.unwrap();
+    assert_worked_once_in_order(&database, 100).await;
+}
+
+#[tokio::test]
+async fn a_client_that_ends_while_the_prefetch_is_full_ends_the_run() {
+    let (broker, database) = (start().await, prepared().await);
+    broker.publish(&numbered(0..10, 10)).await;
+    let context = connect(broker.port).await;
+    let source = NatsSource::new(context.clone(), QUEUE, "worker", DEAD_LETTERS);
+    let consumer = consumer(&database.pool).with_prefetch(2);
+    let health = consumer.health();
+    let end_client = async {
+        let is_full = async || (health.waiting().messages == 2).then_some(());
+        eventually("a full prefetch", is_full).await;
+        context.client().drain().await.unwrap();
+        tokio::time::sleep(PATIENCE).await;
+    };
+
+    let postpone = async |_, _| Err(Failure::retry_after(10 * PATIENCE, "not yet"));
+    let error = consumer
+        .run(source, end_client, postpone)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("was closed"), "{error}");
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! RabbitMQ 4, with quorum queues of default settings. `tests/setup` installs the server.
 
 mod delivery_limit;
+mod order;
 
 use inboxd::consumer::broker::RabbitSource;
 use lapin::{
@@ -12,6 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{throughput::ByHand, *};
 use crate::support::rabbitmq::node;
+
+const DELIVERY_LIMIT: &str = "x-delivery-limit";
 
 struct Rabbit {
     proxy: Proxy,
@@ -29,6 +32,18 @@ fn uri(port: u16) -> String {
 
 async fn start() -> Rabbit {
     start_with(&[]).await
+}
+
+/// The arguments of a queue that keeps an order.
+fn ordered_arguments() -> Vec<(&'static str, AMQPValue)> {
+    vec![
+        (DELIVERY_LIMIT, (-1_i32).into()),
+        ("x-single-active-consumer", true.into()),
+    ]
+}
+
+async fn start_ordered() -> Rabbit {
+    start_with(&ordered_arguments()).await
 }
 
 async fn start_with(further: &[(&str, AMQPValue)]) -> Rabbit {
@@ -85,7 +100,7 @@ impl Rabbit {
 impl Broker for Rabbit {
     type Source = RabbitSource;
 
-    async fn publish(&self, messages: &[Delivery]) {
+    async fn publish(&self, messages: &[RawDelivery]) {
         let mut confirmations = Vec::new();
         for message in messages {
             let mut headers = FieldTable::default();
@@ -161,7 +176,12 @@ impl Broker for Rabbit {
     }
 
     async fn source_of(&self, queue: &str, dead_letters: &str) -> RabbitSource {
-        RabbitSource::new(uri(self.port), self.queue(queue), self.queue(dead_letters))
+        let source = RabbitSource::new(uri(self.port), self.queue(queue), self.queue(dead_letters));
+        if self.arguments.contains_key(DELIVERY_LIMIT) {
+            source.without_delivery_limit()
+        } else {
+            source
+        }
     }
 
     async fn unacknowledged(&self) -> u64 {
@@ -204,7 +224,7 @@ impl Broker for Rabbit {
     }
 }
 
-conformance!(start());
+conformance!(unordered: start(), ordered: start_ordered());
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_worked_on_once() {
@@ -213,8 +233,7 @@ async fn every_message_is_worked_on_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_keep_each_key_in_order() {
-    let broker = start_with(&[("x-single-active-consumer", true.into())]).await;
-    storm::in_ordered_batches(broker).await;
+    storm::in_ordered_batches(start_ordered().await).await;
 }
 
 #[tokio::test]

@@ -16,14 +16,14 @@ use super::*;
 /// Consumes all messages, and returns the reasons of the dead letters.
 pub(super) async fn consume<F: Future<Output = anyhow::Result<()>>>(
     consumer: Consumer,
-    messages: Vec<Delivery>,
+    messages: Vec<RawDelivery>,
     handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
 ) -> Vec<String> {
     let (count, source) = (messages.len(), MemorySource::new(messages));
     let run = consumer.run(source.clone(), pending::<()>(), handler);
     timeout(PATIENCE, run).await.unwrap().unwrap();
     assert_eq!(source.acknowledged(), count);
-    let reason = |letter: &Delivery| letter.header(REASON_HEADER).unwrap().to_owned();
+    let reason = |letter: &RawDelivery| letter.header(REASON_HEADER).unwrap().to_owned();
     source.dead_letters().iter().map(reason).collect()
 }
 
@@ -144,6 +144,32 @@ async fn a_handler_that_never_returns_is_dead_lettered() {
 }
 
 #[tokio::test]
+async fn a_slow_handler_that_the_server_ends_is_not_taken_for_an_outage() {
+    let database = prepared().await;
+    // The server's reason is the answer to the next statement, to the commit, or to the rollback.
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        let pid: i32 = sqlx::query_scalar("select pg_backend_pid()")
+            .fetch_one(&mut *transaction)
+            .await?;
+        let limit = "set local idle_in_transaction_session_timeout = 50";
+        transaction.execute(limit).await?;
+        let has_ended = format!("select from pg_stat_activity having every(pid <> {pid})");
+        database.wait_for(&has_ended).await;
+        match delivery.id.as_str() {
+            "statement" => work(transaction, delivery).await,
+            "commit" => Ok(()),
+            _ => anyhow::bail!("the mail server does not answer"),
+        }
+    };
+    for id in ["statement", "commit", "rollback"] {
+        let consumer = consumer(&database.pool).with_attempts(1);
+        let dead = consume(consumer, vec![message(id, "sound")], handler).await;
+        assert!(dead[0].starts_with("the handler took longer"), "{dead:?}");
+        assert!(dead[0].contains("25P03"), "{dead:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_postponed_message_holds_up_only_its_own_key() {
     let database = prepared().await;
     let (others, pause) = (AtomicUsize::new(0), Duration::from_millis(500));
@@ -178,7 +204,7 @@ async fn poison_of_each_kind_is_isolated_and_the_others_commit_together() {
     messages[20].payload = "malformed".into();
     messages[60].topic = "refused".into();
     let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
-        let statement = match &*delivery.id {
+        let statement = match delivery.id.as_str() {
             "110" => "select 1 / 0",
             "160" => "insert into work (id) values ('fails at commit'), ('fails at commit')",
             _ => return work(transaction, delivery).await,
@@ -209,7 +235,7 @@ async fn a_panic_in_a_function_of_the_user_rejects_only_its_message() {
     let consumer = Consumer::new("billing", inbox, database.pool.clone(), id)
         .ordered_by(|delivery| Some(key(delivery).unwrap()))
         .with_column("tenant", |delivery| {
-            Ok(Some((6 / delivery.id.parse::<i32>()?).to_string()))
+            Ok(Some((6 / delivery.id.as_str().parse::<i32>()?).to_string()))
         });
     let mut messages = vec![Delivery::new(QUEUE, "no id"), message(9, "no key")];
     messages.extend(numbered(0..3, 1));

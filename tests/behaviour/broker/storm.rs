@@ -1,9 +1,12 @@
 //! Messages are sent twice while handlers fail and panic, consumers join, stop and are killed, and
 //! the connections to the database and to the broker are cut.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use super::*;
@@ -20,6 +23,31 @@ enum Fault {
     Stop,
 }
 
+/// How often each flaky message was handled. `Delivery::attempt` stands still in a pause.
+#[derive(Default)]
+struct Flaky(Mutex<HashMap<String, u32>>);
+
+impl Flaky {
+    /// A flaky message fails the first time, and panics the second time.
+    fn misbehave(&self, delivery: &Delivery) -> anyhow::Result<()> {
+        if delivery.payload != b"flaky" {
+            return Ok(());
+        }
+        match self.count_call(delivery) {
+            1 => anyhow::bail!("a failure"),
+            2 => std::panic::resume_unwind(Box::new("a panic without a backtrace")),
+            _ => Ok(()),
+        }
+    }
+
+    fn count_call(&self, delivery: &Delivery) -> u32 {
+        let mut all = self.0.lock().unwrap();
+        let calls = all.entry(delivery.id.to_string()).or_default();
+        *calls += 1;
+        *calls
+    }
+}
+
 struct Running {
     task: tokio::task::JoinHandle<Result<(), inboxd::consumer::Error>>,
     stop: CancellationToken,
@@ -29,11 +57,13 @@ struct Running {
 impl Running {
     /// The consumer postpones messages from `gate` on, so that each fault meets unsettled ones.
     fn start(consumer: Consumer, source: impl Source + 'static, gate: Arc<AtomicUsize>) -> Self {
+        let flaky = Arc::new(Flaky::default());
         let handler = async move |transaction, delivery: Delivery| {
-            if delivery.id.parse::<usize>()? >= gate.load(Ordering::SeqCst) {
+            if delivery.id.as_str().parse::<usize>()? >= gate.load(Ordering::SeqCst) {
                 return Err(Failure::retry_after(Duration::from_millis(300), "not yet").into());
             }
-            work(transaction, delivery).await
+            work(transaction, delivery.clone()).await?;
+            flaky.misbehave(&delivery)
         };
         let consumer = consumer.with_attempts(3).with_concurrency(4);
         let (stop, health) = (CancellationToken::new(), consumer.health());

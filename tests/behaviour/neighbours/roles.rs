@@ -226,7 +226,8 @@ async fn a_name_in_the_control_schema_is_neither_executed_nor_dropped() {
     assert!(scenario.exists("precious").await);
 }
 
-/// What the role `other` may do with our objects.
+/// What the role `other` may do with our objects. Every role may call `register_consumer`, which
+/// checks its caller itself.
 async fn rights_of_other(scenario: &Scenario) -> Vec<String> {
     let query = "select array(
         select distinct privilege from pg_class,
@@ -234,6 +235,7 @@ async fn rights_of_other(scenario: &Scenario) -> Vec<String> {
         where oid >= 16384 and relname <> 'inbox' and has_table_privilege('other', oid, privilege)
         union select 'execute' from pg_proc
         where oid >= 16384 and prosecdef and has_function_privilege('other', oid, 'execute')
+            and proname <> 'register_consumer'
         union select 'create' from pg_namespace
         where nspname ~ '^inboxd' and has_schema_privilege('other', oid, 'create'))";
     scenario.admin.value(query).await
@@ -306,7 +308,7 @@ async fn a_stranger_does_not_get_the_control_schema_by_marking_a_table() {
     assert!(
         !scenario
             .admin
-            .value::<bool>("select has_schema_privilege('mallory', 'inboxd', 'usage')")
+            .value::<bool>("select has_table_privilege('mallory', 'inboxd.runs', 'select, insert')")
             .await
     );
 }

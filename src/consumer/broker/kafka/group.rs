@@ -1,12 +1,12 @@
 //! The callbacks of librdkafka's group member: what happens to offsets at a rebalance, and which
 //! errors end the run.
 
-use std::{mem, sync::Mutex};
+use std::{mem, sync::Mutex, time::Duration};
 
 use rdkafka::{
-    ClientContext,
-    consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance},
-    error::{KafkaError, RDKafkaErrorCode as Code},
+    ClientConfig, ClientContext, Offset, TopicPartitionList,
+    consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code},
 };
 
 use super::offsets::Partitions;
@@ -20,17 +20,29 @@ const BAD_CERTIFICATE: [&str; 4] = [
     "unknown ca",
 ];
 
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub(super) type Client = BaseConsumer<Group>;
 
 /// The state that the polling thread shares with librdkafka's callbacks.
-#[derive(Default)]
 pub(super) struct Group {
     pub(super) partitions: Partitions,
+    /// Whether a partition without a committed position is read from its end.
+    starts_at_end: bool,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
     reason: Mutex<String>,
 }
 
 impl Group {
+    pub(super) fn new(config: &ClientConfig) -> Self {
+        let reset = config.get("auto.offset.reset").unwrap_or_default();
+        Self {
+            partitions: Partitions::default(),
+            starts_at_end: matches!(reset.to_lowercase().as_str(), "latest" | "largest" | "end"),
+            reason: Mutex::default(),
+        }
+    }
+
     /// Passes each partition's processed offset to librdkafka, which commits it in the background.
     pub(super) fn store_offsets(&self, client: &Client) {
         for (partition, position) in self.partitions.take_changed_positions() {
@@ -72,20 +84,8 @@ impl Group {
             Some(SourceError::Transient(error))
         }
     }
-}
 
-impl ClientContext for Group {
-    fn error(&self, _: KafkaError, reason: &str) {
-        *lock(&self.reason) = reason.to_owned();
-    }
-}
-
-impl ConsumerContext for Group {
-    fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
-        let Rebalance::Revoke(revoked) = rebalance else {
-            return;
-        };
-
+    fn give_up(&self, client: &Client, revoked: &TopicPartitionList) {
         // Resume revoked partitions, or they would still be paused when they are assigned again.
         if let Err(error) = client.resume(revoked) {
             tracing::warn!(%error, "revoked partitions stay paused");
@@ -96,4 +96,50 @@ impl ConsumerContext for Group {
             found.is_some()
         });
     }
+}
+
+impl ClientContext for Group {
+    fn error(&self, _: KafkaError, reason: &str) {
+        *lock(&self.reason) = reason.to_owned();
+    }
+}
+
+impl ConsumerContext for Group {
+    fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
+        match rebalance {
+            Rebalance::Assign(assigned) if self.starts_at_end => {
+                if let Err(error) = commit_missing_positions(client, assigned) {
+                    tracing::warn!(%error, "new partitions get a position with their first record");
+                }
+            }
+            Rebalance::Revoke(revoked) => self.give_up(client, revoked),
+            Rebalance::Assign(_) | Rebalance::Error(_) => {}
+        }
+    }
+}
+
+/// Commits the end of each partition in which the group has no position yet. Otherwise the next
+/// owner would start at a later end, and skip the records in between.
+fn commit_missing_positions(client: &Client, assigned: &TopicPartitionList) -> KafkaResult<()> {
+    if assigned.count() == 0 {
+        return Ok(());
+    }
+    let committed = client.committed_offsets(assigned.clone(), REQUEST_TIMEOUT)?;
+
+    let mut ends = TopicPartitionList::new();
+    for position in committed.elements() {
+        // After an error the offset is invalid too, although the group may have a position.
+        position.error()?;
+        if position.offset() == Offset::Invalid {
+            let topic = position.topic();
+            let partition = position.partition();
+            let (_start, end) = client.fetch_watermarks(topic, partition, REQUEST_TIMEOUT)?;
+            ends.add_partition_offset(topic, partition, Offset::Offset(end))?;
+        }
+    }
+
+    if ends.count() > 0 {
+        client.commit(&ends, CommitMode::Sync)?;
+    }
+    Ok(())
 }

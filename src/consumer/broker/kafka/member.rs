@@ -18,9 +18,13 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     buffer::{self, Record},
     group::Client,
-    offsets::Partition,
+    offsets::{Partition, Place},
 };
-use crate::consumer::{BoxError, broker::source::SourceError, lock};
+use crate::consumer::{
+    BoxError,
+    broker::{panics, source::SourceError},
+    lock,
+};
 
 /// If the buffer stays full for this long, the polling thread pauses its Kafka partitions. The wait
 /// is short because a member that stops polling is evicted from its group.
@@ -115,7 +119,11 @@ struct Poller {
 
 impl Poller {
     fn run(mut self) {
-        if let Err(error) = self.consume() {
+        let result = panics::catch(|| self.consume()).unwrap_or_else(|panic| {
+            let reason = format!("the thread of the Kafka client has died: {panic}");
+            Err(SourceError::permanent(reason))
+        });
+        if let Err(error) = result {
             // This fails only if the member has been dropped.
             let _ = self.errors.blocking_send(error);
         }
@@ -174,9 +182,19 @@ impl Poller {
         };
         let partitions = &self.client.context().partitions;
         let tracked = partitions.receive(&partition, message.offset());
-        if tracked.was_truncated {
+        if tracked.place == Place::Truncated {
+            tracing::warn!(
+                topic = partition.topic,
+                partition = partition.number,
+                offset = message.offset(),
+                "the log was truncated; the group continues from here"
+            );
+        }
+        if tracked.place != Place::Later {
             let position = lock(&tracked.segment).position();
-            self.commit_back(&partition, position);
+            if let Err(error) = self.commit(&partition, position) {
+                tracing::warn!(%error, "the offset was not committed");
+            }
         }
 
         self.records.push(Record {
@@ -185,25 +203,15 @@ impl Poller {
         });
     }
 
-    /// Moves the group's offset back after a log was truncated, by an unclean election or because
-    /// the topic was created again. librdkafka commits only forward, so after a restart the group
-    /// would skip the new messages before its old offset.
-    fn commit_back(&self, partition: &Partition, offset: i64) {
-        tracing::warn!(
-            topic = partition.topic,
-            partition = partition.number,
-            offset,
-            "the log was truncated; the group continues from here"
-        );
-        if let Err(error) = self.commit(partition, offset) {
-            tracing::warn!(%error, "the offset was not committed");
-        }
-    }
-
+    /// Commits a position before a record from there on is processed. The group's own may be
+    /// missing or outside the log, and the partition's next owner would then skip that record.
+    ///
+    /// The position is lower than the group's after a log was truncated, by an unclean election or
+    /// because the topic was created again. librdkafka by itself commits only forward.
     fn commit(&self, partition: &Partition, offset: i64) -> KafkaResult<()> {
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(&partition.topic, partition.number, Offset::Offset(offset))?;
-        self.client.commit(&list, CommitMode::Async)
+        self.client.commit(&list, CommitMode::Sync)
     }
 
     /// Passes the received records to the consumer. If its buffer stays full, the partitions are

@@ -8,6 +8,7 @@ mod offsets;
 mod record;
 
 use std::{
+    fmt,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -28,8 +29,8 @@ use self::{
     member::Member,
 };
 use super::{
-    delivery::Delivery,
-    source::{Demand, Receipt, Source, SourceError},
+    delivery::RawDelivery,
+    source::{Demand, Receipt, Received, Source, SourceError},
 };
 use crate::consumer::{BoxError, lock};
 
@@ -40,6 +41,9 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 /// After a crash or a rebalance, Kafka redelivers a partition from its first unfinished message.
 /// The inbox skips the later messages that were already processed, as long as no message has waited
 /// for longer than the inbox's retention.
+///
+/// The group's position in a partition is committed before its first record is processed. So
+/// `auto.offset.reset = latest` applies once, and a restart skips nothing.
 ///
 /// # Examples
 /// TLS and SCRAM need the feature `kafka-tls`. For Kerberos or OIDC, enable `gssapi` or `curl` of
@@ -128,7 +132,7 @@ impl KafkaSource {
         let producer = self.producer_config().create().map_err(describe_refusal)?;
         let client = self
             .config
-            .create_with_context(Group::default())
+            .create_with_context(Group::new(&self.config))
             .map_err(describe_refusal)?;
         let member = Member::join(client, &self.topics)?;
         Ok(Clients { member, producer })
@@ -143,6 +147,16 @@ impl KafkaSource {
         config.set("message.timeout.ms", "9000");
         config.set("message.max.bytes", "100000000");
         config
+    }
+}
+
+/// Leaves out the settings, which may have a password.
+impl fmt::Debug for KafkaSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KafkaSource")
+            .field("topics", &self.topics)
+            .field("dead_letter_topic", &self.dead_letter_topic)
+            .finish_non_exhaustive()
     }
 }
 
@@ -177,7 +191,7 @@ impl Source for KafkaSource {
         }
     }
 
-    async fn next(&mut self) -> Result<Option<(Delivery, KafkaReceipt)>, SourceError> {
+    async fn next(&mut self) -> Result<Option<Received<KafkaReceipt>>, SourceError> {
         let clients = self.clients.as_mut().ok_or("not connected")?;
         let record = clients.member.next().await?;
         let delivery = record::delivery(&record.message);
@@ -186,7 +200,7 @@ impl Source for KafkaSource {
             producer: clients.producer.clone(),
             dead_letter_topic: Arc::clone(&self.dead_letter_topic),
         };
-        Ok(Some((delivery, receipt)))
+        Ok(Some(Received::new(delivery, receipt)))
     }
 
     async fn close(self) {
@@ -203,6 +217,16 @@ pub struct KafkaReceipt {
     dead_letter_topic: Arc<str>,
 }
 
+impl fmt::Debug for KafkaReceipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KafkaReceipt")
+            .field("topic", &self.record.message.topic())
+            .field("partition", &self.record.message.partition())
+            .field("offset", &self.record.message.offset())
+            .finish_non_exhaustive()
+    }
+}
+
 impl Receipt for KafkaReceipt {
     async fn ack(self) -> Result<(), BoxError> {
         lock(&self.record.segment).settle(self.record.message.offset());
@@ -211,7 +235,7 @@ impl Receipt for KafkaReceipt {
 
     async fn dead_letter(
         &self,
-        _: &Delivery,
+        _: &RawDelivery,
         further: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         let message = &self.record.message;

@@ -23,22 +23,20 @@ pub(super) struct Segment {
     /// The offset after the last message that was received.
     end: i64,
     /// The offset that was last passed to librdkafka to be committed.
-    stored: i64,
+    stored: Option<i64>,
     is_revoked: bool,
 }
 
 impl Segment {
     fn new(start: i64, earlier: Option<Arc<Mutex<Segment>>>) -> Self {
-        let mut segment = Self {
+        Self {
             earlier,
             start,
             unsettled: BTreeSet::new(),
             end: start,
-            stored: start,
+            stored: None,
             is_revoked: false,
-        };
-        segment.stored = segment.position();
-        segment
+        }
     }
 
     /// The offset to commit: the first unacknowledged one still in the log, or else `end`.
@@ -80,32 +78,36 @@ pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Mutex<Segment>>>>);
 /// Where a received offset is tracked.
 pub(super) struct Tracked {
     pub(super) segment: Arc<Mutex<Segment>>,
-    /// Whether the offset is lower than an earlier one, so that the log was truncated there.
-    pub(super) was_truncated: bool,
+    pub(super) place: Place,
+}
+
+/// How an offset relates to those that were received before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    /// It is the first since the partition was assigned.
+    First,
+    Later,
+    /// It is lower than an earlier one, so the log was truncated there.
+    Truncated,
 }
 
 impl Partitions {
     /// Records a received message.
     pub(super) fn receive(&self, partition: &Partition, offset: i64) -> Tracked {
         let mut partitions = lock(&self.0);
-        let current = partitions.get(partition).cloned();
-        let tracked = match current {
-            Some(segment) if offset >= lock(&segment).end => Tracked {
-                segment,
-                was_truncated: false,
-            },
-            earlier => {
-                let was_truncated = earlier.is_some();
-                let segment = Arc::new(Mutex::new(Segment::new(offset, earlier)));
-                partitions.insert(partition.clone(), Arc::clone(&segment));
-                Tracked {
-                    segment,
-                    was_truncated,
-                }
-            }
+        let place = match partitions.get(partition) {
+            None => Place::First,
+            Some(segment) if offset < lock(segment).end => Place::Truncated,
+            Some(_) => Place::Later,
         };
-        lock(&tracked.segment).receive(offset);
-        tracked
+        if place != Place::Later {
+            let segment = Segment::new(offset, partitions.remove(partition));
+            partitions.insert(partition.clone(), Arc::new(Mutex::new(segment)));
+        }
+
+        let segment = Arc::clone(&partitions[partition]);
+        lock(&segment).receive(offset);
+        Tracked { segment, place }
     }
 
     /// Returns the offset to commit for each partition in which it has changed since the last call.
@@ -114,8 +116,8 @@ impl Partitions {
         for (partition, segment) in lock(&self.0).iter() {
             let mut segment = lock(segment);
             let position = segment.position();
-            if position != segment.stored {
-                segment.stored = position;
+            if segment.stored != Some(position) {
+                segment.stored = Some(position);
                 changed.push((partition.clone(), position));
             }
         }
@@ -155,6 +157,7 @@ mod tests {
         for offset in [5, 6, 9] {
             partitions.receive(&orders(), offset);
         }
+        assert_eq!(changes(&partitions), [4]);
 
         for (settled, committed) in [(5, vec![]), (9, vec![]), (4, vec![6]), (6, vec![10])] {
             lock(&segment).settle(settled);
@@ -166,12 +169,13 @@ mod tests {
     fn a_log_that_was_truncated_is_followed_from_there() {
         let partitions = Partitions::default();
         let old = partitions.receive(&orders(), 5);
-        assert!(!partitions.receive(&orders(), 100).was_truncated);
+        assert_eq!(old.place, Place::First);
+        assert_eq!(partitions.receive(&orders(), 100).place, Place::Later);
         let new = partitions.receive(&orders(), 7);
-        assert!(new.was_truncated);
+        assert_eq!(new.place, Place::Truncated);
 
         lock(&new.segment).settle(7);
-        assert!(changes(&partitions).is_empty(), "5 is not settled");
+        assert_eq!(changes(&partitions), [5], "5 is not settled");
         lock(&old.segment).settle(5);
         assert_eq!(changes(&partitions), [8]);
     }

@@ -3,11 +3,11 @@
 use chrono::DateTime;
 use rdkafka::message::{Header, Headers, Message, OwnedHeaders, OwnedMessage};
 
-use crate::consumer::broker::{delivery::Delivery, panics};
+use crate::consumer::broker::{delivery::RawDelivery, panics};
 
-pub(super) fn delivery(message: &OwnedMessage) -> Delivery {
+pub(super) fn delivery(message: &OwnedMessage) -> RawDelivery {
     let topic = message.topic();
-    let mut delivery = Delivery::new(topic, message.payload().unwrap_or_default());
+    let mut delivery = RawDelivery::new(topic, message.payload().unwrap_or_default());
     for header in headers(message) {
         delivery = delivery.with_header(header.key, header.value.unwrap_or_default());
     }

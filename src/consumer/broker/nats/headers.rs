@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use async_nats::{HeaderMap, HeaderValue, jetstream::message::StreamMessage};
 
-use crate::consumer::{BoxError, broker::delivery::Delivery};
+use crate::consumer::{BoxError, MessageId, broker::delivery::RawDelivery};
 
 const ID_HEADER: &str = "Nats-Msg-Id";
 
@@ -18,10 +18,12 @@ const ORIGINAL_PREFIX: &str = "inboxd-original-";
 /// The prefix of a dead letter's `Nats-Msg-Id`. The id lets NATS drop a copy that is sent twice.
 const DEAD_LETTER_ID_PREFIX: &str = "inboxd-dead-letter:";
 
-pub(super) fn delivery(message: StreamMessage, stream_id: &str) -> Delivery {
-    let mut delivery = Delivery::new(message.subject.as_str(), message.payload);
+pub(super) fn delivery(message: StreamMessage, stream_id: &str) -> RawDelivery {
+    let mut delivery = RawDelivery::new(message.subject.as_str(), message.payload);
     delivery.headers = restore(&message.headers);
-    delivery.id_property = delivery.header(ID_HEADER).map(str::to_owned);
+    delivery.id_property = delivery
+        .header(ID_HEADER)
+        .and_then(|id| MessageId::new(id).ok());
     delivery.timestamp = Some(SystemTime::from(message.time).into());
     delivery.position = Some(format!("nats:{stream_id}:{}", message.sequence));
     delivery
@@ -29,7 +31,7 @@ pub(super) fn delivery(message: StreamMessage, stream_id: &str) -> Delivery {
 
 /// The headers of a delivery's dead letter. `id` is the same for each copy of that dead letter.
 pub(super) fn for_dead_letter(
-    delivery: &Delivery,
+    delivery: &RawDelivery,
     further: &[(&'static str, String)],
     id: &str,
 ) -> Result<HeaderMap, BoxError> {

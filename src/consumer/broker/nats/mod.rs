@@ -8,6 +8,7 @@ mod stored;
 mod subjects;
 
 use std::{
+    fmt,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -21,8 +22,8 @@ use async_nats::jetstream::{
 
 use self::{order::Order, outstanding::Outstanding, pull::Puller, stored::StoredMessages};
 use super::{
-    delivery::Delivery,
-    source::{Demand, Receipt, Source, SourceError},
+    delivery::RawDelivery,
+    source::{Demand, Receipt, Received, Source, SourceError},
 };
 use crate::consumer::BoxError;
 
@@ -31,8 +32,9 @@ use crate::consumer::BoxError;
 /// The source marks its unacknowledged messages as in progress three times per `ack_wait`. It
 /// refuses a consumer with `max_deliver`, because each restart counts towards that limit.
 ///
-/// `async-nats` drops its connection at a header that is not UTF-8. The source then searches the
-/// unacknowledged messages, and ends the run with the sequence number of the one to remove.
+/// `async-nats` drops its connection at a header that is not UTF-8, and dies at one with a carriage
+/// return. The run then ends with an error. Whenever the source connects, it searches the
+/// unacknowledged messages for such a header, and names the sequence number of the one to remove.
 ///
 /// # Examples
 /// The stream, a durable consumer with the ack policy `explicit`, and a stream that takes the dead
@@ -59,8 +61,8 @@ pub struct NatsSource {
     stream: String,
     consumer: String,
     dead_letter_subject: String,
-    /// After a lost connection, the sequence number up to which all messages could be parsed.
-    searched: Option<u64>,
+    /// The sequence number up to which all messages could be parsed.
+    searched: u64,
     subscription: Option<Subscription>,
 }
 
@@ -95,7 +97,7 @@ impl NatsSource {
             stream: stream.into(),
             consumer: consumer.into(),
             dead_letter_subject: dead_letter_subject.into(),
-            searched: None,
+            searched: 0,
             subscription: None,
         }
     }
@@ -113,9 +115,7 @@ impl NatsSource {
             stream: self.stream.clone(),
             filters: subjects::filters(&info.config),
         };
-        if let Some(searched) = &mut self.searched {
-            stored.search_unparsable(info, searched).await?;
-        }
+        stored.search_unparsable(info, &mut self.searched).await?;
         let order = if demand.is_ordered {
             Some(Order::new(consumer.clone(), stored)?)
         } else {
@@ -207,6 +207,16 @@ impl NatsSource {
     }
 }
 
+impl fmt::Debug for NatsSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NatsSource")
+            .field("stream", &self.stream)
+            .field("consumer", &self.consumer)
+            .field("dead_letter_subject", &self.dead_letter_subject)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Source for NatsSource {
     const SYSTEM: &'static str = "nats";
 
@@ -214,15 +224,19 @@ impl Source for NatsSource {
 
     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
         if let Some(lost) = self.subscription.take() {
-            // A message that cannot be parsed may have broken the connection, so search for one.
-            self.searched.get_or_insert(0);
             lost.puller.hand_back().await;
+        }
+        if pull::has_died(&self.context.client()) {
+            return Err(SourceError::permanent(
+                "the NATS client has died or was closed. It dies at a header with a carriage \
+                 return; start again with a new client, which names such a message",
+            ));
         }
         self.subscription = Some(self.subscribe(demand).await?);
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<Option<(Delivery, NatsReceipt)>, SourceError> {
+    async fn next(&mut self) -> Result<Option<Received<NatsReceipt>>, SourceError> {
         let subscription = self.subscription.as_mut().ok_or("not connected")?;
         let fetched = match &mut subscription.order {
             Some(order) => order.next(&mut subscription.puller).await?,
@@ -241,7 +255,7 @@ impl Source for NatsSource {
             link: Arc::clone(&subscription.link),
         };
         let delivery = headers::delivery(fetched.message, &subscription.link.stream_id);
-        Ok(Some((delivery, receipt)))
+        Ok(Some(Received::new(delivery, receipt)))
     }
 
     async fn close(self) {
@@ -260,6 +274,14 @@ pub struct NatsReceipt {
     link: Arc<Link>,
 }
 
+impl fmt::Debug for NatsReceipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NatsReceipt")
+            .field("sequence", &self.sequence)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Receipt for NatsReceipt {
     async fn ack(self) -> Result<(), BoxError> {
         match self.number {
@@ -271,7 +293,7 @@ impl Receipt for NatsReceipt {
 
     async fn dead_letter(
         &self,
-        delivery: &Delivery,
+        delivery: &RawDelivery,
         further: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         let link = &self.link;

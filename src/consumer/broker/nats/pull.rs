@@ -15,7 +15,7 @@ use async_nats::{
         message::StreamMessage,
     },
 };
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -137,6 +137,10 @@ impl Task {
 
         let room = self.outstanding.wait_for_room().await;
         if room == 0 {
+            // Without a request, nothing else would show that no message can be acknowledged.
+            if has_died(client) {
+                return Err("the client has died".into());
+            }
             return Ok(());
         }
         let request = self.request_for(room);
@@ -219,6 +223,12 @@ impl Task {
         let _ = self.messages.send(Ok(fetched));
         Ok(())
     }
+}
+
+/// Whether the task of the client's connection has ended. The client then still reports that it is
+/// connected, but refuses every command at once.
+pub(super) fn has_died(client: &Client) -> bool {
+    matches!(client.flush().now_or_never(), Some(Err(_)))
 }
 
 /// Reads a limit of a JetStream consumer, in which zero and negative numbers mean no limit.

@@ -113,7 +113,7 @@ impl StoredMessages {
         let stream = &self.stream;
         Err(SourceError::permanent(format!(
             "message {sequence} of the stream {stream:?} cannot be parsed, as when a header is not \
-             UTF-8; remove it with `nats stream rmm {stream} {sequence}`"
+             UTF-8 or has a carriage return; remove it with `nats stream rmm {stream} {sequence}`"
         )))
     }
 }

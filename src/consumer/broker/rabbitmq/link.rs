@@ -1,5 +1,7 @@
 //! The connections to RabbitMQ: one that consumes, and one that publishes copies of messages.
 
+use std::fmt;
+
 use lapin::{
     BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer,
     options::{
@@ -159,5 +161,14 @@ impl Link {
             .confirm_select(ConfirmSelectOptions::default())
             .await?;
         Ok(channel)
+    }
+}
+
+/// Leaves out the URI, which has the password.
+impl fmt::Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Link")
+            .field("queue", &self.address.queue)
+            .finish_non_exhaustive()
     }
 }

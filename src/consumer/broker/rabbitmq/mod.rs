@@ -5,19 +5,20 @@ mod link;
 mod prefetch;
 mod properties;
 
-use std::{io, sync::Arc};
+use std::{fmt, io, sync::Arc};
 
-use futures_util::StreamExt;
-use lapin::{ErrorKind, message::Delivery as AmqpMessage, tcp::OwnedTLSConfig};
+use futures_util::{StreamExt, future::BoxFuture};
+use lapin::{BasicProperties, ErrorKind, message::Delivery as AmqpMessage, tcp::OwnedTLSConfig};
 use tokio::time::timeout;
 
 use self::{
     link::{Address, Link},
-    prefetch::{Prefetch, Standing},
+    prefetch::Prefetch,
 };
 use super::{
-    delivery::Delivery,
-    source::{Demand, Receipt, Source, SourceError},
+    delivery::RawDelivery,
+    delivery_limit::{BackOfQueue, DeliveryLimit},
+    source::{Demand, Receipt, Received, Source, SourceError},
     timeouts::CONNECT_TIMEOUT,
 };
 use crate::consumer::BoxError;
@@ -32,10 +33,6 @@ const NOT_ALLOWED: u16 = 530;
 
 /// A queue of RabbitMQ. Declare and bind it yourself, as `examples/rabbitmq.rs` does with `lapin`.
 ///
-/// RabbitMQ spreads messages over the consumers of a queue without regard to keys. To keep their
-/// [order](super::Consumer::ordered_by) with several processes, also during a deployment, declare
-/// the queue with `x-single-active-consumer`.
-///
 /// Handlers see numbers in headers as text, and nested headers under names such as
 /// `x-death.0.queue`. The properties `content-type`, `content-encoding`, `correlation-id`,
 /// `reply-to`, `type` and `app-id` appear as headers too.
@@ -44,17 +41,25 @@ const NOT_ALLOWED: u16 = 530;
 /// A restart, or a message that is unacknowledged for 30 minutes, returns all prefetched messages.
 /// A quorum queue of RabbitMQ 4 drops a message that has returned 20 times. To prevent that:
 ///
-/// 1. After 5 returns, messages are processed one at a time, so a crash can be traced to one.
-/// 2. Without an [order](super::Consumer::ordered_by), they are fetched one at a time too. One that
-///    has to wait is copied to the back of the queue, which resets its count.
-/// 3. With an order, one that has to wait holds up all others, and the consumer does not subscribe
-///    again until it is processed. After 10 returns, a restart dead-letters the first new one.
-/// 4. After 15 returns, any message is dead-lettered.
+/// 1. After 5 returns, messages are fetched one at a time, so a crash can be traced to one.
+/// 2. One of those that has to wait is copied to the back of the queue, which resets its count.
+/// 3. After 15 returns, a message is dead-lettered, because it may crash the process.
 ///
-/// With an order the prefetch is constant, so only `with_prefetch` limits the memory.
+/// # Order
+/// A message cannot move to the back and keep its [order](super::Consumer::ordered_by). So an
+/// ordered consumer needs a queue without a delivery limit, and refuses to start without
+/// [`RabbitSource::without_delivery_limit`]. Declare the queue with these arguments:
+///
+/// | argument | why |
+/// | --- | --- |
+/// | `x-delivery-limit = -1` | restarts never drop a waiting message |
+/// | `x-single-active-consumer = true` | two processes never share a key, as in a deployment |
+///
+/// With an order the prefetch is constant, so only `with_prefetch` limits the memory. Lower it only
+/// while the queue is empty, because RabbitMQ reorders returned messages that are not all fetched.
 pub struct RabbitSource {
     address: Address,
-    delivery_limit: u32,
+    delivery_limit: Option<u32>,
     prefetch: Prefetch,
     subscription: Option<Subscription>,
 }
@@ -80,7 +85,7 @@ impl RabbitSource {
         };
         Self {
             address,
-            delivery_limit: DEFAULT_DELIVERY_LIMIT,
+            delivery_limit: Some(DEFAULT_DELIVERY_LIMIT),
             prefetch: Prefetch::default(),
             subscription: None,
         }
@@ -94,11 +99,55 @@ impl RabbitSource {
     }
 
     /// States the queue's `delivery-limit` if it is not 20, because AMQP has no way to read it.
-    /// Pass `u32::MAX` for a quorum queue without a limit, which is the default of RabbitMQ 3.
     #[must_use]
     pub fn with_delivery_limit(mut self, limit: u32) -> Self {
-        self.delivery_limit = limit.max(4);
+        self.delivery_limit = Some(limit.max(4));
         self
+    }
+
+    /// States that the queue has no delivery limit, which an [order](#order) requires. That is true
+    /// of a classic queue, and of a quorum queue with `x-delivery-limit = -1` for which no policy
+    /// sets a limit. On RabbitMQ 3, a quorum queue has no limit unless one is set.
+    ///
+    /// **AMQP has no way to check this. If the queue has a limit, restarts can lose messages.**
+    ///
+    /// Nothing sets a message aside that [crashes the process](super#a-message-that-crashes).
+    #[must_use]
+    pub fn without_delivery_limit(mut self) -> Self {
+        self.delivery_limit = None;
+        self
+    }
+
+    /// Refuses an order on a queue that may drop the messages that wait for it.
+    fn check_order(&self, demand: Demand) -> Result<(), SourceError> {
+        if demand.is_ordered && self.delivery_limit.is_some() {
+            return Err(SourceError::permanent(format!(
+                "ordered_by needs a queue without a delivery limit, or restarts would lose the \
+                 messages that wait. Declare {:?} with x-delivery-limit = -1, and state that with \
+                 RabbitSource::without_delivery_limit",
+                self.address.queue
+            )));
+        }
+        Ok(())
+    }
+
+    /// Compares the returns of a message with a quarter, and three quarters, of the queue's limit.
+    fn distance_to_limit(&self, message: &AmqpMessage, link: &Arc<Link>) -> DeliveryLimit {
+        let Some(limit) = self.delivery_limit else {
+            return DeliveryLimit::Far;
+        };
+        let quarter = limit / 4;
+        let returns = properties::returns(message);
+        if returns < quarter {
+            DeliveryLimit::Far
+        } else if returns < 3 * quarter {
+            DeliveryLimit::Near(Box::new(Requeue {
+                link: Arc::clone(link),
+                properties: message.properties.clone(),
+            }))
+        } else {
+            DeliveryLimit::Reached
+        }
     }
 
     /// Connects again, because a quorum queue cannot change the prefetch of a subscription.
@@ -169,6 +218,17 @@ impl RabbitSource {
     }
 }
 
+/// Leaves out the URI, which has the password.
+impl fmt::Debug for RabbitSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RabbitSource")
+            .field("queue", &self.address.queue)
+            .field("dead_letter_queue", &self.address.dead_letter_queue)
+            .field("delivery_limit", &self.delivery_limit)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Source for RabbitSource {
     const SYSTEM: &'static str = "rabbitmq";
 
@@ -176,25 +236,35 @@ impl Source for RabbitSource {
 
     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
         self.address.check().map_err(SourceError::Permanent)?;
+        self.check_order(demand)?;
         self.prefetch.start(demand);
         self.subscribe().await
     }
 
-    async fn next(&mut self) -> Result<Option<(Delivery, RabbitReceipt)>, SourceError> {
+    async fn next(&mut self) -> Result<Option<Received<RabbitReceipt>>, SourceError> {
         loop {
             let (mut message, link) = self.receive().await?;
-            let Some(standing) = self.prefetch.admit(&message, self.delivery_limit) else {
+            self.prefetch.record_parsed(&message);
+
+            // A new subscription returns this message, so one near the limit is taken as it is.
+            let limit = self.distance_to_limit(&message, &link);
+            if matches!(limit, DeliveryLimit::Far) && self.prefetch.adjust_window(&message) {
                 timeout(CONNECT_TIMEOUT, self.subscribe()).await??;
                 continue;
-            };
+            }
 
             let delivery = properties::take_delivery(&mut message);
             let receipt = RabbitReceipt {
-                message: Box::new(message),
-                standing,
+                delivery_tag: message.delivery_tag,
+                properties: Box::new(message.properties),
+                window: self.prefetch.window(),
                 link,
             };
-            return Ok(Some((delivery, receipt)));
+            return Ok(Some(Received {
+                delivery,
+                receipt,
+                limit,
+            }));
         }
     }
 
@@ -223,60 +293,65 @@ fn is_permanent(error: &lapin::Error) -> bool {
 }
 
 /// Acknowledges or dead-letters one RabbitMQ message. The ack uses the channel that delivered it.
+#[derive(Debug)]
 pub struct RabbitReceipt {
-    message: Box<AmqpMessage>,
-    standing: Standing,
+    delivery_tag: u64,
+    properties: Box<BasicProperties>,
+    /// The prefetch of the subscription.
+    window: usize,
     link: Arc<Link>,
-}
-
-impl RabbitReceipt {
-    /// Copies the message to a queue, and waits for the broker's confirmation.
-    async fn copy_to(
-        &self,
-        queue: &str,
-        payload: &[u8],
-        headers: &[(&str, String)],
-    ) -> Result<(), BoxError> {
-        let properties = properties::for_copy(&self.message.properties, headers);
-        self.link.publish(queue, payload, properties).await
-    }
 }
 
 impl Receipt for RabbitReceipt {
     async fn ack(self) -> Result<(), BoxError> {
-        self.link.ack(self.message.delivery_tag).await?;
+        self.link.ack(self.delivery_tag).await?;
         Ok(())
     }
 
     async fn dead_letter(
         &self,
-        delivery: &Delivery,
+        delivery: &RawDelivery,
         headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         let queue = &self.link.address.dead_letter_queue;
-        self.copy_to(queue, &delivery.payload, headers).await
+        let properties = properties::for_copy(&self.properties, headers);
+        self.link
+            .publish(queue, &delivery.payload, properties)
+            .await
     }
 
     /// A message that is processed alone is kept after a disconnect. The consumer connects again
     /// only when it is done, so its count stands still in an outage. The redelivery is a duplicate.
     fn is_revoked(&self) -> bool {
-        self.standing.window > 1 && !self.link.is_connected()
+        self.window > 1 && !self.link.is_connected()
     }
 
     fn window(&self) -> usize {
-        self.standing.window
+        self.window
     }
+}
 
-    fn may_have_crashed(&self) -> bool {
-        self.standing.may_have_crashed
-    }
+/// Copies one message to the back of its queue.
+#[derive(Debug)]
+struct Requeue {
+    link: Arc<Link>,
+    properties: BasicProperties,
+}
 
-    fn is_exhausted(&self) -> bool {
-        self.standing.is_exhausted
-    }
-
-    async fn move_to_back(&self, delivery: &Delivery, headers: &[(&'static str, String)]) -> bool {
-        let copy = self.copy_to(&self.link.address.queue, &delivery.payload, headers);
-        self.standing.is_suspect && self.link.is_connected() && copy.await.is_ok()
+impl BackOfQueue for Requeue {
+    fn publish<'a>(
+        &'a self,
+        payload: &'a [u8],
+        headers: &'a [(&'static str, String)],
+    ) -> BoxFuture<'a, Result<(), BoxError>> {
+        Box::pin(async move {
+            // The original could not be acknowledged, so each copy would be one more message.
+            if !self.link.is_connected() {
+                return Err("the broker has taken the message back".into());
+            }
+            let queue = &self.link.address.queue;
+            let properties = properties::for_copy(&self.properties, headers);
+            self.link.publish(queue, payload, properties).await
+        })
     }
 }

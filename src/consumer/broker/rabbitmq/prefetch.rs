@@ -5,7 +5,6 @@
 
 use lapin::message::Delivery as AmqpMessage;
 
-use super::properties;
 use crate::consumer::broker::source::Demand;
 
 /// An unparsable message is the first of the queue if this many connections in a row fail at once.
@@ -30,15 +29,6 @@ pub(super) struct Prefetch {
     parse_failures: u32,
 }
 
-/// What its number of returns means for a message.
-pub(super) struct Standing {
-    pub(super) is_suspect: bool,
-    pub(super) may_have_crashed: bool,
-    pub(super) is_exhausted: bool,
-    /// How many messages the consumer may hold together with this one.
-    pub(super) window: usize,
-}
-
 impl Prefetch {
     pub(super) fn window(&self) -> usize {
         self.window
@@ -52,30 +42,16 @@ impl Prefetch {
         self.has_shrunk = false;
     }
 
-    /// Returns `None` if the source must subscribe again with another prefetch.
-    pub(super) fn admit(&mut self, message: &AmqpMessage, limit: u32) -> Option<Standing> {
-        self.record_parsed(message);
-
-        let returns = properties::returns(message);
-        let is_suspect = returns >= limit / 4;
-        if !is_suspect && let Some(window) = self.better_window(message) {
-            if window < self.window {
-                self.has_shrunk = true;
-            }
-            self.window = window;
-            return None;
+    /// Returns whether the window has changed, so that the source must subscribe again.
+    pub(super) fn adjust_window(&mut self, message: &AmqpMessage) -> bool {
+        let Some(window) = self.better_window(message) else {
+            return false;
+        };
+        if window < self.window {
+            self.has_shrunk = true;
         }
-
-        let is_ordered = self.demand.is_ordered;
-        let is_exhausted = returns >= limit / 4 * 3;
-        let is_alone = is_ordered && is_suspect && !is_exhausted;
-        Some(Standing {
-            is_suspect,
-            // Without an order the count of the guilty message pulls ahead, and is proof enough.
-            may_have_crashed: is_ordered && returns >= limit / 2,
-            is_exhausted,
-            window: if is_alone { 1 } else { self.window },
-        })
+        self.window = window;
+        true
     }
 
     /// Begins or continues the search for a message that cannot be parsed.
@@ -90,7 +66,7 @@ impl Prefetch {
         self.parse_failures >= PARSE_FAILURES
     }
 
-    fn record_parsed(&mut self, message: &AmqpMessage) {
+    pub(super) fn record_parsed(&mut self, message: &AmqpMessage) {
         let bytes = message.data.len();
         self.average_bytes = match self.average_bytes {
             Some(average) => Some(average - average / AVERAGE_OVER + bytes / AVERAGE_OVER),

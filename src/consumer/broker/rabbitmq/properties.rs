@@ -9,7 +9,7 @@ use lapin::{
     types::{AMQPValue, FieldTable, ShortString},
 };
 
-use crate::consumer::broker::delivery::Delivery;
+use crate::consumer::{MessageId, broker::delivery::RawDelivery};
 
 const DELIVERY_COUNT: &str = "x-delivery-count";
 
@@ -69,7 +69,7 @@ pub(super) fn returns(message: &AmqpMessage) -> u32 {
 }
 
 /// Builds the delivery of a message, and moves the payload into it.
-pub(super) fn take_delivery(message: &mut AmqpMessage) -> Delivery {
+pub(super) fn take_delivery(message: &mut AmqpMessage) -> RawDelivery {
     // Without a routing key, as with a fanout exchange, the exchange's name serves as the topic.
     let topic = match message.routing_key.as_str() {
         "" => message.exchange.as_str(),
@@ -77,10 +77,13 @@ pub(super) fn take_delivery(message: &mut AmqpMessage) -> Delivery {
     };
     let properties = &message.properties;
 
-    let mut delivery = Delivery::new(topic, mem::take(&mut message.data));
+    let mut delivery = RawDelivery::new(topic, mem::take(&mut message.data));
     delivery.headers = headers(properties);
     delivery.timestamp = timestamp(properties);
-    delivery.id_property = properties.message_id().as_ref().map(ToString::to_string);
+    delivery.id_property = properties
+        .message_id()
+        .as_ref()
+        .and_then(|id| MessageId::new(id).ok());
     delivery
 }
 

@@ -239,14 +239,6 @@ impl Parent {
         &self.readers() - &writers
     }
 
-    /// The consumer roles of the policy that can insert. A role that was dropped is left out.
-    pub(crate) fn granted_consumer_roles(&self) -> impl Iterator<Item = &Identifier> {
-        let consumer_roles = self.stored_consumer_roles();
-        self.grants_of("INSERT")
-            .map(|grant| &grant.role)
-            .filter(move |role| consumer_roles.contains(role))
-    }
-
     fn grants_of(&self, privilege: &str) -> impl Iterator<Item = &Grant> {
         self.grants
             .iter()
@@ -427,6 +419,5 @@ mod tests {
 
         assert_eq!(brief(table.readers()), "backup, consumers");
         assert_eq!(brief(table.backup_roles()), "backup");
-        assert_eq!(brief(table.granted_consumer_roles()), "consumers");
     }
 }

@@ -116,12 +116,11 @@ pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Access {
     Read,
-    RegisterName,
     Write,
 }
 
-/// Lets the owners of these inboxes use the control schema, their backup roles read it, and their
-/// consumer roles register a name.
+/// Lets the owners of these inboxes use the control schema, their backup roles read it, and
+/// every consumer register its name.
 pub(super) fn share(owner: &Identifier, inboxes: &[&Parent]) -> Vec<Sql> {
     let mut grants = BTreeSet::new();
     for inbox in inboxes {
@@ -129,26 +128,21 @@ pub(super) fn share(owner: &Identifier, inboxes: &[&Parent]) -> Vec<Sql> {
         for role in inbox.backup_roles() {
             grants.insert((role, Access::Read));
         }
-        for role in inbox.granted_consumer_roles() {
-            grants.insert((role, Access::RegisterName));
+    }
+
+    let mut statements = vec![sql!(sql_file!("privileges/let_consumers_register"))];
+    for (role, access) in grants {
+        if role != owner {
+            statements.push(grant(role, access));
         }
     }
-    grants
-        .into_iter()
-        .filter(|(role, _)| *role != owner)
-        .map(|(role, access)| grant(role, access))
-        .collect()
+    statements
 }
 
 fn grant(role: &Identifier, access: Access) -> Sql {
-    let (privileges, only_table) = match access {
-        Access::Read => ("select", None),
-        Access::RegisterName => ("select, insert", Some("consumers")),
-        Access::Write => ("select, insert, update, delete", None),
-    };
-    let tables = match only_table {
-        Some(name) => sql!("inboxd.{name}", name = Sql::fixed(name)),
-        None => sql!("all tables in schema inboxd"),
+    let privileges = match access {
+        Access::Read => "select",
+        Access::Write => "select, insert, update, delete",
     };
     // A role that has the last privilege of the list was already granted all of them.
     let last_privilege = privileges.rsplit(' ').next();
@@ -157,8 +151,6 @@ fn grant(role: &Identifier, access: Access) -> Sql {
         role,
         role_name = role.0,
         privileges = Sql::fixed(privileges),
-        only_table,
-        tables,
         last_privilege,
     )
 }

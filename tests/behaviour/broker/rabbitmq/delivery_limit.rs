@@ -1,5 +1,7 @@
 //! A quorum queue drops a message that has returned 20 times, whoever is at fault.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use super::*;
 
 const OTHERS: usize = 1_500;
@@ -11,29 +13,16 @@ async fn start_with_short_timeout() -> Rabbit {
     start_with(&[("x-consumer-timeout", CONSUMER_TIMEOUT_MS.into())]).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_message_that_crashes_the_process_is_the_only_dead_letter() {
-    crash(false).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn with_an_order_it_is_the_only_dead_letter_too_and_the_order_holds() {
-    crash(true).await;
-}
-
-fn configured(pool: &PgPool, is_ordered: bool) -> Consumer {
+fn configured(pool: &PgPool) -> Consumer {
     // After the crashes, a whole prefetch is processed one at a time. A small one saves time.
-    let consumer = consumer(pool)
+    consumer(pool)
         .with_batches(50, Duration::ZERO)
-        .with_prefetch(100);
-    match is_ordered {
-        true => consumer.ordered_by(key),
-        false => consumer,
-    }
+        .with_prefetch(100)
 }
 
 /// A crash is a cut connection and a dropped run, so the consumer can hand nothing back.
-async fn crash(is_ordered: bool) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_crashes_the_process_is_the_only_dead_letter() {
     let (broker, database) = (start().await, prepared().await);
     let mut messages = numbered(0..OTHERS, 10);
     messages.insert(20, message("guilty", "crash").with_header("key", "0"));
@@ -49,7 +38,7 @@ async fn crash(is_ordered: bool) {
             }
             work(transaction, delivery).await
         };
-        let consumer = configured(&database.pool, is_ordered);
+        let consumer = configured(&database.pool);
         let done = async {
             worked(&database, OTHERS).await;
             let is_stored = async || (broker.declare(DEAD_LETTERS).await > 0).then_some(());
@@ -94,13 +83,13 @@ async fn thirty_starts_with_a_wrong_column_in_the_handler_cost_no_message() {
             result.map(drop)
         };
         let stop = timeout(PATIENCE, failed.cancelled());
-        configured(&database.pool, false)
+        configured(&database.pool)
             .run(broker.source().await, stop, handler)
             .await
             .unwrap();
         assert!(failed.is_cancelled());
     }
-    let consumer = configured(&database.pool, false);
+    let consumer = configured(&database.pool);
     consumer
         .run(broker.source().await, worked(&database, OTHERS), work)
         .await
@@ -109,71 +98,62 @@ async fn thirty_starts_with_a_wrong_column_in_the_handler_cost_no_message() {
     assert_eq!(broker.declare(DEAD_LETTERS).await, 0);
 }
 
-/// Neither the order nor the broker lets these messages stay, so they become dead letters.
 #[tokio::test(flavor = "multi_thread")]
-async fn with_an_order_the_prefetched_messages_are_dead_letters_before_the_broker_drops_them() {
+async fn thirty_restarts_of_a_paused_consumer_cost_no_message() {
     let (broker, database) = (start().await, prepared().await);
-    broker.publish(&numbered(0..20, 2)).await;
-    database.execute("alter table work rename to away").await;
-    for _ in 0..20 {
-        let failed = CancellationToken::new();
-        let handler = async |transaction, delivery| {
-            failed.cancel();
-            work(transaction, delivery).await
+    broker.publish(&numbered(0..OTHERS, 10)).await;
+    for _ in 0..30 {
+        let calls = AtomicUsize::new(0);
+        let handler = async |_, _| {
+            calls.fetch_add(1, Ordering::SeqCst);
+            Err("503 Service Unavailable")
         };
-        let is_over = async || {
-            (failed.is_cancelled() || broker.declare(DEAD_LETTERS).await >= 20).then_some(())
-        };
-        let stop = eventually("a failure, or all dead letters", is_over);
-        let consumer = configured(&database.pool, true);
-        consumer
-            .run(broker.source().await, stop, handler)
+        // One at a time, these calls reach beyond the ten failures that begin the pause.
+        let is_paused = async || (calls.load(Ordering::SeqCst) >= 12).then_some(());
+        consumer(&database.pool)
+            .with_prefetch(100)
+            .run(
+                broker.source().await,
+                eventually("a pause", is_paused),
+                handler,
+            )
             .await
             .unwrap();
     }
-    assert!(broker.declare(DEAD_LETTERS).await >= 20);
+
+    configured(&database.pool)
+        .run(broker.source().await, worked(&database, OTHERS), work)
+        .await
+        .unwrap();
+    assert_worked_once_in_order(&database, OTHERS).await;
+    assert_eq!(broker.declare(DEAD_LETTERS).await, 0);
 }
 
-/// One consumer loses its database, and one with an order loses its handler's table.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outage_of_25_consumer_timeouts_costs_no_message() {
-    let outage = async |is_ordered: bool| {
-        let (broker, database) = (start_with_short_timeout().await, prepared().await);
-        let proxy = Proxy::start(database.options.get_port()).await;
-        let pool = PgPoolOptions::new().acquire_timeout(Duration::from_secs(1));
-        let pool = pool.connect_lazy_with(database.options.clone().port(proxy.port));
-        // Afterwards, a busy machine must get through the prefetch within the short timeout.
-        let consumer = configured(&pool, is_ordered).with_prefetch(20);
-        let health = consumer.health();
-        let script = async {
-            let is_working = async || (health.status() == Status::Working).then_some(());
-            eventually("the start", is_working).await;
-            match is_ordered {
-                true => database.execute("alter table work rename to away").await,
-                false => proxy.cut(),
-            }
-            broker.publish(&numbered(0..OTHERS, 10)).await;
-            // The first timeouts return the prefetch. With an order, one message then stays in
-            // memory. Without one, messages keep moving to the back.
-            let stays = async || (health.waiting().1 > OUTAGE).then_some(());
-            match is_ordered {
-                true => eventually("25 timeouts without a return", stays).await,
-                false => tokio::time::sleep(2 * OUTAGE).await,
-            }
-            proxy.restore();
-            database
-                .execute("alter table if exists away rename to work")
-                .await;
-            worked(&database, OTHERS).await;
-        };
-        consumer
-            .run(broker.source().await, script, work)
-            .await
-            .unwrap();
-        assert_worked_once_in_order(&database, OTHERS).await;
-        assert_eq!(broker.declare(DEAD_LETTERS).await, 0);
+    let (broker, database) = (start_with_short_timeout().await, prepared().await);
+    let proxy = Proxy::start(database.options.get_port()).await;
+    let pool = PgPoolOptions::new().acquire_timeout(Duration::from_secs(1));
+    let pool = pool.connect_lazy_with(database.options.clone().port(proxy.port));
+    // Afterwards, a busy machine must get through the prefetch within the short timeout.
+    let consumer = configured(&pool).with_prefetch(20);
+    let health = consumer.health();
+    let script = async {
+        working(&health).await;
+        proxy.cut();
+        broker.publish(&numbered(0..OTHERS, 10)).await;
+        // The first timeouts return the prefetch. Then messages keep moving to the back.
+        tokio::time::sleep(2 * OUTAGE).await;
+        proxy.restore();
+        worked(&database, OTHERS).await;
     };
-    tokio::join!(outage(false), outage(true));
+
+    consumer
+        .run(broker.source().await, script, work)
+        .await
+        .unwrap();
+    assert_worked_once_in_order(&database, OTHERS).await;
+    assert_eq!(broker.declare(DEAD_LETTERS).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

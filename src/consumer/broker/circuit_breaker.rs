@@ -1,0 +1,141 @@
+//! Pauses a consumer whose messages all fail. A broken deployment or a service that is down is no
+//! fault of the messages, and must not turn a whole queue into dead letters.
+
+use tokio::time::Instant;
+
+use super::queue::LONGEST_WAIT;
+use crate::consumer::{Message, backoff::Backoff};
+
+/// The consumer pauses once this many different messages in a row have failed.
+pub(super) const FAILURES_IN_A_ROW: usize = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Circuit {
+    /// Messages flow, and a failure uses up an attempt.
+    Closed,
+    /// The consumer is paused. It tries messages in rounds, and a failure uses up no attempt.
+    Open,
+}
+
+/// Counts the failures that would use up an attempt, since a handler last committed.
+///
+/// 1. The circuit opens when [`FAILURES_IN_A_ROW`] different messages have failed.
+/// 2. After a pause, a round begins. It ends after as many failures, and the next pause is longer.
+/// 3. Only a handler that commits closes the circuit.
+pub(super) struct CircuitBreaker {
+    backoff: Backoff,
+    /// The different messages that have failed. A redelivery is the same message.
+    failed: Vec<Message>,
+    failures_in_round: usize,
+    pauses: u32,
+    next_round: Option<Instant>,
+}
+
+impl CircuitBreaker {
+    pub(super) fn new(backoff: Backoff) -> Self {
+        Self {
+            backoff,
+            failed: Vec::new(),
+            failures_in_round: 0,
+            pauses: 0,
+            next_round: None,
+        }
+    }
+
+    pub(super) fn circuit(&self) -> Circuit {
+        if self.failed.len() < FAILURES_IN_A_ROW {
+            Circuit::Closed
+        } else {
+            Circuit::Open
+        }
+    }
+
+    /// The end of the current pause between two rounds. `None` if messages may be tried.
+    pub(super) fn wait_until(&self, now: Instant) -> Option<Instant> {
+        self.next_round.filter(|next_round| *next_round > now)
+    }
+
+    pub(super) fn record_failure(&mut self, message: &Message, now: Instant) {
+        if self.circuit() == Circuit::Closed {
+            if !self.failed.contains(message) {
+                self.failed.push(message.clone());
+            }
+            if self.circuit() == Circuit::Open {
+                self.begin_pause(now);
+            }
+            return;
+        }
+
+        // A failure during a pause belongs to the round before it.
+        if self.wait_until(now).is_none() {
+            self.failures_in_round += 1;
+            if self.failures_in_round == FAILURES_IN_A_ROW {
+                self.begin_pause(now);
+            }
+        }
+    }
+
+    /// Records that a handler has committed. A duplicate proves nothing about the handler.
+    pub(super) fn record_success(&mut self) {
+        *self = Self::new(self.backoff);
+    }
+
+    fn begin_pause(&mut self, now: Instant) {
+        self.pauses = self.pauses.saturating_add(1);
+        self.failures_in_round = 0;
+        let pause = self.backoff.after(self.pauses).min(LONGEST_WAIT);
+        self.next_round = Some(now + pause);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::consumer::MessageId;
+
+    fn fail(breaker: &mut CircuitBreaker, ids: impl IntoIterator<Item = u32>, now: Instant) {
+        for id in ids {
+            let message = Message::new(MessageId::new(id).unwrap(), "orders");
+            breaker.record_failure(&message, now);
+        }
+    }
+
+    #[test]
+    fn only_ten_different_messages_without_a_success_between_them_open_the_circuit() {
+        let now = Instant::now();
+        let mut breaker = CircuitBreaker::new(Backoff::DEFAULT);
+        fail(&mut breaker, (0..9).cycle().take(100), now);
+        assert_eq!(breaker.circuit(), Circuit::Closed);
+
+        breaker.record_success();
+        fail(&mut breaker, 9..18, now);
+        assert_eq!(breaker.circuit(), Circuit::Closed);
+        assert_eq!(breaker.wait_until(now), None);
+
+        fail(&mut breaker, [18], now);
+        assert_eq!(breaker.circuit(), Circuit::Open);
+
+        breaker.record_success();
+        assert_eq!(breaker.circuit(), Circuit::Closed);
+        assert_eq!(breaker.wait_until(now), None);
+    }
+
+    #[test]
+    fn each_round_of_ten_failures_is_followed_by_a_longer_pause() {
+        let mut now = Instant::now();
+        let mut breaker = CircuitBreaker::new(Backoff::DEFAULT);
+        for limit in [200, 400, 800, 1_600, 3_200, 6_400, 10_000, 10_000] {
+            fail(&mut breaker, 0..9, now);
+            assert_eq!(breaker.wait_until(now), None);
+
+            // The tenth ends the round. The others were in progress by then.
+            fail(&mut breaker, 9..30, now);
+            let next_round = breaker.wait_until(now).unwrap();
+            let limit = Duration::from_millis(limit);
+            assert!((limit / 2..=limit).contains(&(next_round - now)));
+            now = next_round;
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Keeps two services from sharing an inbox whose key cannot tell them apart. Each would skip the
+//! other's messages as duplicates, so the first name is registered and any other is refused.
+
+use sqlx::PgConnection;
+
+use super::settings::Settings;
+use crate::consumer::{Error, ErrorKind};
+
+const CAN_REGISTER: &str = include_str!("../../../sql/consumer/can_register.sql");
+const REGISTER: &str = "select inboxd.register_consumer($1::text::regclass, $2)";
+
+/// What keeps other services away from a consumer's messages.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Protection {
+    NameInKey,
+    Registered,
+    /// inboxd has not set up the database, so there is no place for the name.
+    Unchecked,
+}
+
+/// Registers the consumer's name if that is necessary. Fails if the inbox has another name.
+pub(super) async fn register(
+    settings: &Settings,
+    connection: &mut PgConnection,
+) -> Result<Protection, Error> {
+    if settings.is_name_in_key {
+        return Ok(Protection::NameInKey);
+    }
+
+    let is_allowed: Option<bool> = sqlx::query_scalar(CAN_REGISTER)
+        .persistent(false)
+        .fetch_optional(&mut *connection)
+        .await?;
+    match is_allowed {
+        None => return Ok(Protection::Unchecked),
+        Some(false) => return Err(missing_privilege()),
+        Some(true) => {}
+    }
+
+    let registered: String = sqlx::query_scalar(REGISTER)
+        .bind(settings.inbox.target.name.quoted())
+        .bind(&settings.name)
+        .persistent(false)
+        .fetch_one(connection)
+        .await?;
+    if registered != settings.name {
+        return Err(refusal(settings, &registered));
+    }
+    Ok(Protection::Registered)
+}
+
+fn missing_privilege() -> Error {
+    let reason = "the role may not call inboxd.register_consumer, which checks that no other \
+        service uses the inbox. Run `inboxd run`, which grants that again";
+    Error::new(ErrorKind::Blocked, reason)
+}
+
+fn refusal(settings: &Settings, other: &str) -> Error {
+    Error::misconfigured(format!(
+        "{:?} cannot share {} with the consumer {other:?}, because each would skip the other's \
+         messages as duplicates. Give the service that has not used this inbox before its own \
+         inbox, or use an inbox with a column `consumer` in its key. If they never get the same \
+         message, give both one name. To rename {other:?}, stop it and delete its row in \
+         inboxd.consumers",
+        settings.name, settings.inbox.target.name
+    ))
+}

@@ -1,0 +1,191 @@
+//! An order needs a queue without a delivery limit. There, no number of returns costs a message.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use super::*;
+
+const BACKLOG: usize = 1_500;
+const KEYS: usize = 10;
+
+fn ordered(pool: &PgPool) -> Consumer {
+    consumer(pool).ordered_by(key)
+}
+
+/// Five messages of a key that [`Postponed`] keeps waiting.
+fn late_messages() -> Vec<RawDelivery> {
+    (10_000..10_005)
+        .map(|id| message(id, "sound").with_header("key", "late"))
+        .collect()
+}
+
+/// A handler that postpones the key "late" until it is released.
+#[derive(Default)]
+struct Postponed {
+    released: CancellationToken,
+    /// How often the broker has delivered the first of these messages.
+    deliveries: AtomicUsize,
+}
+
+impl Postponed {
+    async fn handle(
+        &self,
+        transaction: HandlerTransaction,
+        delivery: Delivery,
+    ) -> anyhow::Result<()> {
+        if delivery.header("key") != Some("late") || self.released.is_cancelled() {
+            return work(transaction, delivery).await;
+        }
+        if delivery.attempt == 1 {
+            self.deliveries.fetch_add(1, Ordering::SeqCst);
+        }
+        Err(Failure::retry_after(Duration::from_millis(100), "not yet").into())
+    }
+
+    async fn delivered(&self, times: usize) {
+        let is_delivered = async || (self.deliveries.load(Ordering::SeqCst) >= times).then_some(());
+        eventually("another delivery of the postponed message", is_delivered).await;
+    }
+}
+
+async fn assert_nothing_is_lost(broker: &Rabbit, database: &Database, messages: usize) {
+    assert_worked_once_in_order(database, messages).await;
+    assert_eq!(broker.declare(DEAD_LETTERS).await, 0);
+}
+
+#[tokio::test]
+async fn an_order_is_refused_unless_the_queue_is_said_to_have_no_limit() {
+    let (broker, database) = (start().await, prepared().await);
+    broker.publish(&numbered(0..10, KEYS)).await;
+    let with_high_limit = broker.source().await.with_delivery_limit(1_000);
+    for source in [broker.source().await, with_high_limit] {
+        assert!(!format!("{source:?}").contains("guest"), "{source:?}");
+        let error = refusal(ordered(&database.pool), source).await;
+        assert!(error.contains("x-delivery-limit = -1"), "{error}");
+        assert!(error.contains("without_delivery_limit"), "{error}");
+    }
+    assert_nothing_is_lost(&broker, &database, 0).await;
+}
+
+/// A kill is a cut connection and a dropped run, so the consumer can hand nothing back.
+#[tokio::test(flavor = "multi_thread")]
+async fn twenty_five_kills_at_random_moments_cost_no_message_and_keep_the_order() {
+    let (mut broker, database) = (start_ordered().await, prepared().await);
+    broker.publish(&numbered(0..BACKLOG, KEYS)).await;
+    let slow = async |transaction, delivery| {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        work(transaction, delivery).await
+    };
+    for _ in 0..25 {
+        let proxy = Proxy::start(node().port).await;
+        broker.port = proxy.port;
+        let consumer = ordered(&database.pool);
+        let health = consumer.health();
+        let kill = async {
+            working(&health).await;
+            tokio::time::sleep(Duration::from_millis(rand::random_range(0..200))).await;
+            proxy.cut();
+        };
+        let source = broker.source().await;
+        tokio::select! {
+            result = consumer.run(source, pending::<()>(), slow) => panic!("{result:?}"),
+            () = kill => {}
+        }
+    }
+
+    broker.port = node().port;
+    ordered(&database.pool)
+        .with_batches(50, Duration::ZERO)
+        .run(broker.source().await, worked(&database, BACKLOG), work)
+        .await
+        .unwrap();
+    assert_nothing_is_lost(&broker, &database, BACKLOG).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_ten_rolling_deployments_a_postponed_key_waits_and_the_others_go_on() {
+    let (broker, database) = (start_ordered().await, prepared().await);
+    let postponed = Arc::new(Postponed::default());
+    let start_replica = async || {
+        let postponed = Arc::clone(&postponed);
+        let handler =
+            async move |transaction, delivery| postponed.handle(transaction, delivery).await;
+        let consumer = ordered(&database.pool).with_batches(50, Duration::ZERO);
+        let health = consumer.health();
+        let stop = CancellationToken::new();
+        let run = consumer.run(
+            broker.source().await,
+            stop.clone().cancelled_owned(),
+            handler,
+        );
+        let task = tokio::spawn(run);
+        working(&health).await;
+        (stop, task)
+    };
+    let mut replicas = VecDeque::new();
+    for _ in 0..3 {
+        replicas.push_back(start_replica().await);
+    }
+    broker.publish(&late_messages()).await;
+    broker.publish(&numbered(0..BACKLOG, KEYS)).await;
+
+    // The oldest replica is the active one, so each replacement returns all waiting messages.
+    let mut sent = BACKLOG;
+    for _ in 0..10 * replicas.len() {
+        replicas.push_back(start_replica().await);
+        let (stop, task) = replicas.pop_front().unwrap();
+        stop.cancel();
+        task.await.unwrap().unwrap();
+
+        broker.publish(&numbered(sent..sent + KEYS, KEYS)).await;
+        sent += KEYS;
+        worked(&database, sent).await;
+    }
+    postponed.delivered(21).await;
+
+    postponed.released.cancel();
+    let all = sent + late_messages().len();
+    worked(&database, all).await;
+    for (stop, task) in replicas {
+        stop.cancel();
+        task.await.unwrap().unwrap();
+    }
+    assert_nothing_is_lost(&broker, &database, all).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_ten_consumer_timeouts_a_postponed_key_waits_and_the_others_go_on() {
+    let mut arguments = ordered_arguments();
+    arguments.push(("x-consumer-timeout", 500_i32.into()));
+    let (broker, database) = (start_with(&arguments).await, prepared().await);
+    broker.publish(&late_messages()).await;
+
+    let postponed = Postponed::default();
+    let all = BACKLOG + late_messages().len();
+    let script = async {
+        let step = BACKLOG / 10;
+        for timeouts in 1..=10 {
+            let sent = timeouts * step;
+            broker.publish(&numbered(sent - step..sent, KEYS)).await;
+            worked(&database, sent).await;
+            postponed.delivered(1 + timeouts).await;
+        }
+        postponed.released.cancel();
+        worked(&database, all).await;
+    };
+    let handler = async |transaction, delivery| postponed.handle(transaction, delivery).await;
+
+    // A busy machine must get through the prefetch within the short timeout.
+    ordered(&database.pool)
+        .with_prefetch(50)
+        .with_batches(50, Duration::ZERO)
+        .run(broker.source().await, script, handler)
+        .await
+        .unwrap();
+    assert_nothing_is_lost(&broker, &database, all).await;
+}
