@@ -1,12 +1,13 @@
 //! Support for Citus, which stores the rows of a distributed inbox on its worker nodes.
 //!
 //! 1. Citus cannot distribute a table with triggers, so a UUIDv7 inbox's partitions get none.
-//! 2. Citus refuses a concurrent detach, and `lock_timeout` does not reach its workers.
+//! 2. Citus refuses a concurrent detach, and passes `lock_timeout` to its workers only on request.
 //! 3. Citus cannot lock rows across shards, so the test insert has no stored row to repeat. Each
 //!    health check reads from every shard instead.
 //! 4. The coordinator's tables are empty, so sizes and row counts come from the workers.
 //! 5. Citus forwards a whole multi-statement query with an `alter table` to the workers, and fails.
 //! 6. Citus can distribute each new schema. inboxd's own schemas must stay local.
+//! 7. With a foreign key to a reference table, Citus must change the shards one after the other.
 
 use std::time::Duration;
 
@@ -34,8 +35,31 @@ pub(super) async fn prepare(session: &mut Session) -> Result<()> {
     session.execute(&script).await
 }
 
-/// Locks a distributed inbox on all nodes before a detach. The detach itself would wait without
-/// limit for a transaction on a worker, while inserts queue behind its lock on the coordinator.
+/// Gives the workers this transaction's `lock_timeout`. Without it, a statement would wait there
+/// for any open transaction, while inserts queue behind it. No other setting is passed on.
+pub(super) fn limit_locks_on_workers(lock_timeout: Duration) -> Sql {
+    sql!(
+        "do $body$ begin
+           set local citus.propagate_set_commands = 'local';
+           set local lock_timeout = {lock_timeout};
+           set local citus.propagate_set_commands = 'none';
+         end $body$",
+        lock_timeout
+    )
+}
+
+/// The statement that must begin a transaction which changes the days of this inbox, if any.
+pub(super) fn before_change_of_days(table: &Parent) -> Option<Sql> {
+    if !table.is_distributed() || table.related_tables.is_empty() {
+        return None;
+    }
+    Some(sql!(
+        "set local citus.multi_shard_modify_mode = 'sequential'"
+    ))
+}
+
+/// Locks a distributed inbox on all nodes before a detach, within one short timeout. The detach
+/// itself would wait for each shard in turn, while inserts queue on the coordinator.
 pub(super) fn lock_before_detach(table: &Parent) -> Vec<Sql> {
     if table.is_distributed() {
         lock_limits::lock_briefly(&table.name, "access exclusive")

@@ -202,6 +202,32 @@ async fn an_inbox_that_citus_distributes_is_never_detached_concurrently() {
     assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
 }
 
+/// The event trigger stands for Citus, which refuses the attach in its parallel mode.
+#[tokio::test]
+async fn a_distributed_inbox_with_a_foreign_key_gets_its_days_shard_by_shard() {
+    let scenario = Scenario::empty().await;
+    let has_citus = "alter database postgres set citus.version = '14'";
+    scenario.admin.execute(has_citus).await;
+    scenario.ok(&["init", "--partition-by=message_id"]).await;
+    let distribute = "create table topics (name varchar(255) primary key);
+        alter table inbox add foreign key (topic) references topics;
+        create function citus_truncate_trigger() returns trigger
+            language plpgsql as 'begin return null; end';
+        create trigger truncate_trigger after truncate on inbox
+            execute function citus_truncate_trigger()";
+    scenario.app.execute(distribute).await;
+    let refuse = "create function refuse() returns event_trigger language plpgsql as $$ begin
+            assert current_setting('citus.multi_shard_modify_mode', true) = 'sequential';
+            assert current_setting('citus.propagate_set_commands', true) = 'none';
+        end $$;
+        create event trigger refuse on ddl_command_start when tag in ('ALTER TABLE')
+            execute function refuse()";
+    scenario.admin.execute(refuse).await;
+
+    scenario.skip_days(1);
+    assert_eq!(scenario.run().await.done("create"), ["inbox_2027_03_09"]);
+}
+
 #[tokio::test]
 async fn odd_settings_of_the_role_change_nothing() {
     let scenario = Scenario::empty().await;

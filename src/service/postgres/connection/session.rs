@@ -231,8 +231,12 @@ impl Session {
         returns: Returns,
     ) -> Result<Option<String>> {
         let mut transaction = vec![script.settings(Scope::Transaction)];
+        let may_change_shards = self.backend.has_citus && returns == Returns::Nothing;
+        if may_change_shards {
+            transaction.push(citus::limit_locks_on_workers(script.lock_timeout));
+        }
         for statement in statements {
-            let statement = if self.backend.has_citus && returns == Returns::Nothing {
+            let statement = if may_change_shards {
                 citus::isolate(statement)
             } else {
                 statement.clone()

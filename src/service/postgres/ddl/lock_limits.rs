@@ -10,7 +10,7 @@ use crate::service::{
     inbox::QualifiedName,
     inspect::Parent,
     postgres::{
-        Part, Role, Script, Session, Sql,
+        Part, Role, Script, Session, Sql, citus,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql, sql_file,
     },
@@ -65,7 +65,12 @@ pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql
 
 /// Runs statements that change an inbox's partitions, as its owner. The timeout is long, because
 /// checking `keep_while` or reattaching a partition reads all of that partition's rows.
-pub(crate) async fn execute(session: &mut Session, table: &Parent, part: Part) -> Result<()> {
+pub(crate) async fn execute(session: &mut Session, table: &Parent, mut part: Part) -> Result<()> {
+    if let Part::Transaction(statements) = &mut part
+        && let Some(first) = citus::before_change_of_days(table)
+    {
+        statements.insert(0, first);
+    }
     let script = Script::new(Role::owner(&table.owner), vec![part])
         .with_timeouts(lock_timeout(table), SCAN_TIMEOUT);
     session.execute(&script).await
