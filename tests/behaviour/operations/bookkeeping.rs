@@ -107,7 +107,7 @@ async fn a_control_schema_of_another_version_is_refused_with_the_way_on() {
         (r#"{"version":1000}"#, "Use the newest version"),
         (
             "another format",
-            "`drop schema inboxd cascade` and `inboxd run`",
+            "`drop schema inboxd cascade` and `inboxd repair`",
         ),
     ] {
         let comment = format!("comment on schema inboxd is 'Managed by inboxd: {state}'");
@@ -122,7 +122,10 @@ async fn a_control_schema_of_another_version_is_refused_with_the_way_on() {
     }
 
     scenario.app.execute("drop schema inboxd cascade").await;
-    scenario.run().await;
+    assert_eq!(
+        scenario.ok(&["repair", "--json"]).await.done("filter"),
+        ["inbox"]
+    );
     assert_eq!(scenario.problems().await, [""; 0]);
     assert_eq!(scenario.deliver(1).await, Ok(0));
 }

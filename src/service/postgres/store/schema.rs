@@ -61,11 +61,12 @@ impl ControlSchema {
                 "Use the newest version",
             ));
         }
+        // The remedy needs a repair, because a filter in another format would miss duplicates.
         if self.is_marked && self.version.is_none() {
             return Err(Error::refused(
                 "the schema inboxd is that of an earlier version, and cannot be upgraded",
-                "Stop that version. Then run `drop schema inboxd cascade` and `inboxd run`. This \
-                 deletes the history, but no message, policy or hold",
+                "Stop that version. Then run `drop schema inboxd cascade` and `inboxd repair`. \
+                 This deletes the history, but no message, policy or hold",
             ));
         }
         // A restore is in progress. Adding a row or object now would make the rest of it fail.
