@@ -27,3 +27,20 @@ pub(super) fn analyze(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let reason = "the planner takes it for almost empty, and would scan it sequentially";
     Some(Step::new(inbox, Phase::Analyze, action, reason))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::service::example::*;
+
+    #[test]
+    fn only_today_is_analysed_and_only_if_it_has_outgrown_its_statistics() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.plan();
+
+            unchanged() => "";
+            facts.day(22).has_outgrown_statistics = true => "analyze 22";
+            facts.day(21).has_outgrown_statistics = true => "";
+        }
+    }
+}

@@ -76,7 +76,8 @@ mod tests {
             facts.day(21).vacuumed_at = Some(at(22, 0)) => "freeze 23";
             facts.day(21).vacuumed_at = Some(at(21, 23)) => "freeze 21, freeze 23";
             facts.day(23).comment = None => "freeze 21";
-            facts.change_guard(|state| state.filter = None) => "build the filter, freeze 23";
+            facts.change_guard(|state| state.filter = None)
+                => "build the filter, remove the old filter days.inbox_filter_1, freeze 23";
             facts.table.citus = Citus::Distributed => "";
         }
     }
