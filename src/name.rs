@@ -132,13 +132,8 @@ impl FromStr for QualifiedName {
         let (parsed, rest) = match after_first.strip_prefix('.') {
             Some(after_dot) => {
                 let (name, rest) = read_name(after_dot)?;
-                (
-                    Self {
-                        schema: first,
-                        name,
-                    },
-                    rest,
-                )
+                let schema = first;
+                (Self { schema, name }, rest)
             }
             None => (Self::default_inbox().sibling(first), after_first),
         };

@@ -76,9 +76,8 @@ pub(crate) fn check_fixed_settings(inbox: &Inbox, settings: &Settings) -> Result
     let schema = inbox.object_names().prefix.schema;
     let hint = "It is only for a new inbox. Remove the setting, or correct it";
 
-    if settings
-        .partition_by
-        .is_some_and(|wanted| wanted != inbox.partition_by)
+    if let Some(wanted) = settings.partition_by
+        && wanted != inbox.partition_by
     {
         let message = format!(
             "partition_by cannot change: {name} is partitioned by {}",
@@ -86,10 +85,8 @@ pub(crate) fn check_fixed_settings(inbox: &Inbox, settings: &Settings) -> Result
         );
         return Err(Error::refused(message, hint));
     }
-    if settings
-        .partition_schema
-        .as_ref()
-        .is_some_and(|wanted| *wanted != schema)
+    if let Some(wanted) = &settings.partition_schema
+        && *wanted != schema
     {
         let message = format!("partition_schema cannot change: the days of {name} are in {schema}");
         return Err(Error::refused(message, hint));

@@ -172,7 +172,9 @@ pub(crate) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
         // invalid_authorization_specification
         sqlx::Error::Database(error) => error.code().as_deref() == Some("28000"),
         sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::InvalidData,
-        other => matches!(other, sqlx::Error::Tls(_)),
+        sqlx::Error::Tls(_) => true,
+        // The other errors have nothing to do with encryption.
+        _ => false,
     }
 }
 

@@ -5,10 +5,15 @@ use std::{fmt::Display, time::Duration};
 use bytesize::ByteSize;
 use chrono::{DateTime, TimeDelta, Utc};
 
+const SECONDS_PER_HOUR: u64 = 3_600;
+const HOURS_PER_DAY: u64 = 24;
+
+/// Formats a day as `Fri 25 Dec`.
 pub(crate) fn date(instant: DateTime<Utc>) -> String {
     instant.format("%a %-d %b").to_string()
 }
 
+/// Formats a time as `Fri 25 Dec 14:30 UTC`.
 pub(crate) fn time(instant: DateTime<Utc>) -> String {
     instant.format("%a %-d %b %H:%M UTC").to_string()
 }
@@ -20,6 +25,7 @@ pub(crate) fn timestamp(instant: DateTime<Utc>) -> String {
 
 /// Rounds a duration to one unit, such as `3 days`, `5 hours` or `20 minutes`.
 pub(crate) fn rounded(duration: TimeDelta) -> String {
+    // Round to the nearest minute, so that a moment less than three days is still `3 days`.
     let minutes = (duration.num_seconds() + 30) / 60;
     let hours = minutes / 60;
     let days = hours / 24;
@@ -35,7 +41,7 @@ pub(crate) fn rounded(duration: TimeDelta) -> String {
 /// Like [`rounded`], but shows a duration under two minutes in seconds: `40 seconds`.
 pub(crate) fn elapsed(duration: TimeDelta) -> String {
     let seconds = duration.num_seconds();
-    if seconds < 120 {
+    if duration < TimeDelta::minutes(2) {
         count(seconds.max(1), "second")
     } else {
         rounded(duration)
@@ -54,6 +60,7 @@ pub(crate) fn count(number: impl ToString, noun: &str) -> String {
 
 /// Rounds a count: `950`, `12,000`, `1.5 million` or `2 billion`.
 pub(crate) fn round_number(number: i64) -> String {
+    // A range ends where rounding would reach the next unit.
     match number {
         ..10_000 => number.to_string(),
         10_000..999_500 => format!("{},000", (number + 500) / 1_000),
@@ -68,9 +75,9 @@ pub(crate) fn bytes(bytes: i64) -> String {
 
 /// Formats a setting such as the retention in whole days, or else in hours: `7 days`, `36 hours`.
 pub(crate) fn duration(duration: Duration) -> String {
-    let hours = duration.as_secs().div_ceil(3_600);
-    if hours.is_multiple_of(24) {
-        count(hours / 24, "day")
+    let hours = duration.as_secs().div_ceil(SECONDS_PER_HOUR);
+    if hours.is_multiple_of(HOURS_PER_DAY) {
+        count(hours / HOURS_PER_DAY, "day")
     } else {
         count(hours, "hour")
     }
@@ -78,9 +85,9 @@ pub(crate) fn duration(duration: Duration) -> String {
 
 /// Formats a duration as the value of a flag, rounded up to whole hours: `7d` or `36h`.
 pub(crate) fn duration_argument(duration: Duration) -> String {
-    let hours = duration.as_secs().div_ceil(3_600);
-    if hours.is_multiple_of(24) {
-        format!("{}d", hours / 24)
+    let hours = duration.as_secs().div_ceil(SECONDS_PER_HOUR);
+    if hours.is_multiple_of(HOURS_PER_DAY) {
+        format!("{}d", hours / HOURS_PER_DAY)
     } else {
         format!("{hours}h")
     }

@@ -26,6 +26,7 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
         Command::Completions { shell } => manual::print_completions(*shell)?,
         Command::Manual { folder } => manual::write_pages(folder)?,
         Command::Serve(options) => serve(arguments, options, stop).await?,
+        // Every other command works on the databases, and ends by itself.
         _ => return execute_once(arguments, stop).await,
     }
     Ok(exit_code::SUCCESS)
@@ -85,7 +86,7 @@ async fn execute_on_all(arguments: &Arguments, contexts: Vec<Context>) -> Result
     }
 }
 
-/// Returns `None` if the command was interrupted.
+/// Executes the command on one database. Returns `None` if it was interrupted.
 async fn execute_on_database(
     arguments: &Arguments,
     mut context: Context,
@@ -106,7 +107,7 @@ async fn execute_on_database(
         context.stop.run_until_cancelled(work).await
     };
 
-    // An error can mean that the database is silent, and a second wait for it would help nobody.
+    // Skip the cleanup if the database does not answer, because it would wait a second time.
     let has_lost_database = matches!(&result, Some(Err(error)) if is_unreachable(error));
     if command.changes_objects() && !has_lost_database {
         adopt::remove_abandoned_watch(&context.database).await;

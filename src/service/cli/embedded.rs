@@ -34,6 +34,9 @@ const USUAL_PLACES: [&str; 6] = [
 const PORT: u16 = 5432;
 const SOCKET: &str = ".s.PGSQL.5432";
 
+/// The number of lines of the server's log that an error quotes.
+const QUOTED_LOG_LINES: usize = 5;
+
 /// A running private PostgreSQL server. Call [`Embedded::stop`] to shut it down.
 pub(super) struct Embedded {
     /// The folder that holds the server's data directory, socket and log.
@@ -72,15 +75,23 @@ impl Embedded {
             server.create_data().await?;
         }
         // Reuse a server that a killed inboxd has left running. The file lock proves it is unused.
-        if UnixStream::connect(server.folder.join(SOCKET)).is_err() {
-            let settings = format!(
-                "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
-                server.folder.display()
-            );
-            let arguments = ["start", "-w", "-D", "data", "-l", "log", "-o", &settings];
-            server.run("pg_ctl", &arguments).await?;
+        if !server.is_running() {
+            server.launch().await?;
         }
         Ok(server)
+    }
+
+    fn is_running(&self) -> bool {
+        UnixStream::connect(self.folder.join(SOCKET)).is_ok()
+    }
+
+    async fn launch(&self) -> Result<()> {
+        let settings = format!(
+            "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
+            self.folder.display()
+        );
+        let arguments = ["start", "-w", "-D", "data", "-l", "log", "-o", &settings];
+        self.run("pg_ctl", &arguments).await
     }
 
     /// Runs `initdb` under a temporary name, so an interruption leaves no half-built `data` folder.
@@ -107,6 +118,7 @@ impl Embedded {
         ConnectionString::parse(&url, |_| None).map_err(anyhow::Error::msg)
     }
 
+    /// Returns the shell command that opens `psql` on this server.
     pub(super) fn psql(&self) -> String {
         let own = self.programs.join("psql");
         let psql = if which("psql").is_err() && own.exists() {
@@ -158,7 +170,7 @@ impl Embedded {
             .and_then(io::read_to_string)
             .unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(5)..].join("\n")
+        lines[lines.len().saturating_sub(QUOTED_LOG_LINES)..].join("\n")
     }
 }
 
@@ -208,8 +220,9 @@ fn folder(is_root: bool) -> Result<PathBuf> {
     Ok(data.join("inboxd"))
 }
 
+/// Creates the server's private folder, and returns its locked lock file.
 fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
-    let create = || format!("create the folder {}", folder.display());
+    let attempt = || format!("create the folder {}", folder.display());
     // As root, refuse symlinks: the folder's owner could use one to reach root's files.
     for path in [folder.to_owned(), folder.join("lock"), folder.join("log")] {
         ensure!(
@@ -219,15 +232,15 @@ fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
         );
     }
 
-    fs::create_dir_all(folder).with_context(create)?;
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(create)?;
+    fs::create_dir_all(folder).with_context(attempt)?;
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(attempt)?;
     if let Some(Account { user, group }) = account {
-        let opened = open(File::options().read(true), folder).with_context(create)?;
-        fchown(opened, Some(user), Some(group)).with_context(create)?;
+        let opened = open(File::options().read(true), folder).with_context(attempt)?;
+        fchown(opened, Some(user), Some(group)).with_context(attempt)?;
     }
 
     let path = folder.join("lock");
-    let lock = open(File::options().append(true).create(true), &path).with_context(create)?;
+    let lock = open(File::options().append(true).create(true), &path).with_context(attempt)?;
     ensure!(
         lock.try_lock().is_ok(),
         "another `inboxd serve --embedded` uses {}",
@@ -251,6 +264,7 @@ async fn server_account() -> Result<Account> {
     bail!("PostgreSQL refuses to run as root, and there is no user named postgres or nobody")
 }
 
+/// Returns the user id (`-u`) or the group id (`-g`) of an account. `None` if it does not exist.
 async fn id(flag: &str, name: &str) -> Option<u32> {
     let output = Command::new("id").args([flag, name]).output().await.ok()?;
     String::from_utf8_lossy(&output.stdout).trim().parse().ok()

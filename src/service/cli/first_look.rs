@@ -39,8 +39,10 @@ async fn serve_on(
     let named = context.scope.named_tables().pop();
     let inbox = named.unwrap_or_else(QualifiedName::default_inbox);
     print_note(texts::first_look(postgres, &inbox, config.http.listen));
+    // The inbox was created above.
+    let should_init = false;
     tokio::select! {
-        result = server::serve(config, vec![context], false, stop) => result,
+        result = server::serve(config, vec![context], should_init, stop) => result,
         never = sample_messages::send(&database, &inbox), if with_samples => match never {},
     }
 }

@@ -25,8 +25,10 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
         .with_ansi(std::io::stderr().is_terminal());
     // Drop library logs that can leak secrets: sqlx logs `.pgpass` lines, and reqwest logs URLs.
     let no_secrets = filter_fn(|event| {
-        event.target().starts_with("inboxd")
-            || *event.level() <= LevelFilter::WARN && event.fields().field("line").is_none()
+        let is_ours = event.target().starts_with("inboxd");
+        let is_warning_or_error = *event.level() <= LevelFilter::WARN;
+        let quotes_line = event.fields().field("line").is_some();
+        is_ours || (is_warning_or_error && !quotes_line)
     });
 
     if arguments.json || config.log.format == LogFormat::Json {
@@ -50,7 +52,9 @@ fn filter(arguments: &Arguments, config: &Config) -> Result<EnvFilter> {
         .all(|level| level.trim().parse::<LevelFilter>().is_ok());
     match EnvFilter::builder().parse(text) {
         Ok(filter) if has_valid_levels => Ok(filter),
-        _ => bail!("{LOG_VARIABLE} is invalid: use a level such as info, or target=level"),
+        Ok(_) | Err(_) => {
+            bail!("{LOG_VARIABLE} is invalid: use a level such as info, or target=level")
+        }
     }
 }
 

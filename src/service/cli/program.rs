@@ -43,9 +43,10 @@ fn show_error(error: &anyhow::Error, arguments: &Arguments) -> ExitCode {
     } else {
         print_note(format!("inboxd: {error:#}"));
     }
-    match arguments.command {
-        Command::Status => ExitCode::from(exit_code::UNKNOWN),
-        _ => ExitCode::from(exit_code::ERROR),
+    if matches!(arguments.command, Command::Status) {
+        ExitCode::from(exit_code::UNKNOWN)
+    } else {
+        ExitCode::from(exit_code::ERROR)
     }
 }
 
@@ -60,10 +61,13 @@ fn parse_arguments() -> Result<Arguments, clap::Error> {
 /// Treats an empty environment variable as unset, because Compose and Helm pass it for no value.
 /// It also keeps the variable's value out of `--help`.
 fn ignore_empty_variable(argument: clap::Arg) -> clap::Arg {
-    match argument.get_env().and_then(std::env::var_os) {
-        Some(value) if value.is_empty() => argument.env(None),
-        _ if argument.get_env().is_some() => argument.hide_env_values(true),
-        _ => argument,
+    let Some(variable) = argument.get_env() else {
+        return argument;
+    };
+    if std::env::var_os(variable).is_some_and(|value| value.is_empty()) {
+        argument.env(None)
+    } else {
+        argument.hide_env_values(true)
     }
 }
 
@@ -100,12 +104,13 @@ fn redact_input(error: &mut clap::Error) {
             ContextValue::StyledStrs(_) => {
                 error.remove(kind);
             }
+            // The other values are numbers and clap's own texts.
             _ => {}
         }
     }
 }
 
-/// Looks at the raw arguments, because they could not be parsed.
+/// Whether the raw command line has this word. It is used when parsing has failed.
 fn has_argument(word: &str) -> bool {
     std::env::args_os().any(|argument| argument == word)
 }

@@ -13,10 +13,11 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Installs the signal handlers. Returns a token that the first Ctrl-C or SIGTERM cancels.
 pub(super) fn stop_on_signal() -> Result<CancellationToken> {
-    let mut interrupt = signal(SignalKind::interrupt()).context("listen for signals")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listen for signals")?;
+    let listen = |kind| signal(kind).context("listen for signals");
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     // Ignore SIGHUP, so that a closed terminal or a log rotation does not stop the service.
-    let mut hangup = signal(SignalKind::hangup()).context("listen for signals")?;
+    let mut hangup = listen(SignalKind::hangup())?;
     let stop = CancellationToken::new();
     let cancel = stop.clone();
     tokio::spawn(async move {
@@ -27,13 +28,17 @@ pub(super) fn stop_on_signal() -> Result<CancellationToken> {
                 _ = terminate.recv() => {}
                 _ = hangup.recv() => continue,
             }
-            if first.get_or_insert_with(Instant::now).elapsed() > DEBOUNCE {
-                std::process::exit(INTERRUPTED.into());
+            match first {
+                None => {
+                    first = Some(Instant::now());
+                    if !cancel.is_cancelled() {
+                        print_note("inboxd: stopping. Press Ctrl-C again to end at once.");
+                    }
+                    cancel.cancel();
+                }
+                Some(at) if at.elapsed() > DEBOUNCE => std::process::exit(INTERRUPTED.into()),
+                Some(_) => {}
             }
-            if !cancel.is_cancelled() {
-                print_note("inboxd: stopping. Press Ctrl-C again to end at once.");
-            }
-            cancel.cancel();
         }
     });
     Ok(stop)

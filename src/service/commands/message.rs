@@ -37,7 +37,7 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     let event = context.event(Some(name), format!("forget {name} {}", format::tuple(key)));
     match messages::delete(&mut session, inbox, key, event).await? {
         Deletion::Deleted => Ok(name.clone()),
-        Deletion::NotFound => Err(unknown()),
+        Deletion::NotFound => Err(unknown_message()),
         Deletion::InProgress => Err(Error::new(
             ErrorKind::InProgress,
             "a transaction is processing this message: try again later",
@@ -77,7 +77,7 @@ async fn locate(
         )));
     }
     if found.is_empty() {
-        return Err(unknown());
+        return Err(unknown_message());
     }
     Ok(found)
 }
@@ -101,6 +101,6 @@ async fn search(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<
     }
 }
 
-fn unknown() -> Error {
+fn unknown_message() -> Error {
     Error::not_found("this message is unknown: its next delivery will be processed")
 }

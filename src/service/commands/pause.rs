@@ -5,7 +5,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use crate::service::{
     error::{Error, Result},
     format,
-    inbox::PartitionBy,
+    inbox::{Inbox, PartitionBy},
     postgres::{
         Pause, Store,
         store::{self, pause},
@@ -24,23 +24,7 @@ pub(crate) async fn pause(
     let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
     let until = end(now);
 
-    let runway_end = inboxes
-        .iter()
-        .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)
-        .filter_map(|inbox| inbox.runway_end(now))
-        .min();
-    if let Some(runway_end) = runway_end
-        && runway_end <= until
-    {
-        return Err(Error::invalid(format!(
-            "the partitions run out on {}: choose a shorter pause",
-            format::time(runway_end)
-        )));
-    }
-    if until <= now || until > now + MAX_PAUSE {
-        let text = "a pause must end in the future, and within a year";
-        return Err(Error::invalid(text));
-    }
+    check_end(until, &inboxes, now)?;
 
     let reason = context.audit.reason.clone();
     let statements = vec![
@@ -62,4 +46,27 @@ pub(crate) async fn resume(context: &Context) -> Result<bool> {
     }
     store.write(statements).await?;
     Ok(was_paused)
+}
+
+/// Fails if a pause would outlast the partitions of a UUIDv7 inbox, or has an invalid length.
+fn check_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>) -> Result<()> {
+    let runway_end = inboxes
+        .iter()
+        .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)
+        .filter_map(|inbox| inbox.runway_end(now))
+        .min();
+    if let Some(runway_end) = runway_end
+        && runway_end <= until
+    {
+        return Err(Error::invalid(format!(
+            "the partitions run out on {}: choose a shorter pause",
+            format::time(runway_end)
+        )));
+    }
+
+    if until <= now || until > now + MAX_PAUSE {
+        let text = "a pause must end in the future, and within a year";
+        return Err(Error::invalid(text));
+    }
+    Ok(())
 }

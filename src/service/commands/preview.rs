@@ -30,7 +30,7 @@ pub(crate) struct PlannedStep {
 pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
     let mut session = context.database.connect().await?;
     let mut observation = context.observe(&mut session).await?;
-    pretend_settings(&mut observation, &context.scope);
+    preview_settings(&mut observation, &context.scope);
     for UnusableTable { name, defect } in &observation.unusable_tables {
         tracing::warn!("nothing is planned for {name}: {defect}");
     }
@@ -43,7 +43,7 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
 }
 
 /// Applies the settings to the observed inboxes, in memory only.
-fn pretend_settings(observation: &mut Observation, scope: &Scope) {
+fn preview_settings(observation: &mut Observation, scope: &Scope) {
     for inbox in &mut observation.inboxes {
         let settings = scope.settings_for(inbox.name());
         if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {

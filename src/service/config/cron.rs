@@ -6,6 +6,10 @@ use chrono::{DateTime, TimeDelta, Utc};
 use croner::parser::{CronParser, Seconds};
 use serde::Deserialize;
 
+const DEFAULT_PATTERN: &str = "*/10 * * * *";
+const DEFAULT_INTERVAL: TimeDelta = TimeDelta::minutes(10);
+const FIELDS_WITHOUT_SECONDS: usize = 5;
+
 /// A parsed cron pattern. A pattern that never fires, such as 31 February, is refused.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(try_from = "String")]
@@ -22,12 +26,12 @@ impl Cron {
 
     /// Whether the pattern has fired in the last ten minutes. With the default, it always has.
     pub(crate) fn has_just_fired(&self, now: DateTime<Utc>) -> bool {
-        let next = self.next_after(now - TimeDelta::minutes(10));
+        let next = self.next_after(now - DEFAULT_INTERVAL);
         next.is_some_and(|next| next <= now)
     }
 
     pub(crate) fn next_after(&self, instant: DateTime<Utc>) -> Option<DateTime<Utc>> {
-        self.cron.find_next_occurrence(&instant, false).ok()
+        next_occurrence(&self.cron, instant)
     }
 }
 
@@ -40,12 +44,13 @@ impl TryFrom<String> for Cron {
             .dom_and_dow(true)
             .build();
         let invalid =
-            |reason| format!("it {reason}; write it as \"*/10 * * * *\", every ten minutes");
+            |reason| format!("it {reason}; write it as \"{DEFAULT_PATTERN}\", every ten minutes");
         let cron = parser
             .parse(&with_seconds(&text))
             .map_err(|_| invalid("is not a cron pattern"))?;
-        cron.find_next_occurrence(&DateTime::UNIX_EPOCH, false)
-            .map_err(|_| invalid("never fires"))?;
+        if next_occurrence(&cron, DateTime::UNIX_EPOCH).is_none() {
+            return Err(invalid("never fires"));
+        }
         Ok(Self { text, cron })
     }
 }
@@ -53,7 +58,7 @@ impl TryFrom<String> for Cron {
 impl Default for Cron {
     #[expect(clippy::expect_used, reason = "a constant that a test reads")]
     fn default() -> Self {
-        Self::try_from("*/10 * * * *".to_owned()).expect("a valid pattern")
+        Self::try_from(DEFAULT_PATTERN.to_owned()).expect("a valid pattern")
     }
 }
 
@@ -64,9 +69,14 @@ impl fmt::Display for Cron {
 }
 
 fn with_seconds(pattern: &str) -> String {
-    if pattern.split_whitespace().count() == 5 {
+    if pattern.split_whitespace().count() == FIELDS_WITHOUT_SECONDS {
         format!("0 {pattern}")
     } else {
         pattern.to_owned()
     }
+}
+
+fn next_occurrence(cron: &croner::Cron, after: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    let is_inclusive = false;
+    cron.find_next_occurrence(&after, is_inclusive).ok()
 }

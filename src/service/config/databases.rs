@@ -89,7 +89,8 @@ impl Sources<'_> {
         Ok(targets)
     }
 
-    /// A database's own sections outrank the common ones. Flags and variables outrank both.
+    /// Combines the settings for one database. Its own sections outrank the common ones, and flags
+    /// and variables outrank both.
     pub(super) fn scope(&self, own_sections: Vec<Settings>) -> Scope {
         let mut settings = self.inbox_sections.to_vec();
         settings.extend(own_sections);
@@ -167,7 +168,8 @@ impl Sources<'_> {
         UrlSource::file(setting, file.to_owned(), self.variables.clone())
     }
 
-    /// A missing or invalid secret is no error here, so that the other databases are maintained.
+    /// Reads a URL from a variable. A missing or invalid one fails only when it is used, so that
+    /// the other databases are still maintained.
     fn url_in_variable(&self, section: &str, variable: &str) -> UrlSource {
         let setting = format!("{section}.variable");
         let Some(url) = self.variables.get(variable) else {
@@ -180,7 +182,7 @@ impl Sources<'_> {
     }
 }
 
-/// The name is a part of URLs and of environment variables.
+/// Fails unless a database's name can be a part of URLs and of environment variables.
 fn check_name(name: &str) -> Result<()> {
     let is_plain = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '_' | '-');
     ensure!(

@@ -9,6 +9,8 @@ use serde_json::{Map, Value};
 
 use super::{Cron, Variables, databases, input, tokens::Http};
 
+const DEFAULT_OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
+
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct File {
@@ -54,7 +56,7 @@ pub(crate) struct Observer {
 
 impl Observer {
     pub(crate) fn interval(&self) -> Duration {
-        self.interval.unwrap_or(Duration::from_secs(5))
+        self.interval.unwrap_or(DEFAULT_OBSERVER_INTERVAL)
     }
 }
 

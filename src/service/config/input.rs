@@ -39,7 +39,8 @@ pub(super) fn read_tree(path: Option<&Path>, variables: &Variables) -> Result<Ma
     Ok(tree)
 }
 
-/// Finds or creates a section such as `databases__shard_01`. `None` if a value has its name.
+/// Finds or creates a section such as `databases__shard_01`. `None` if a part of the path names a
+/// value instead of a section.
 fn find_section<'a>(
     tree: &'a mut Map<String, Value>,
     path: &str,
@@ -64,6 +65,7 @@ fn read_toml(path: &Path) -> Result<Map<String, Value>> {
     })
 }
 
+/// Deserializes settings. An error names the setting, and does not quote its value.
 pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Result<T, Invalid> {
     serde_path_to_error::deserialize(Value::Object(tree)).map_err(|error| {
         let key = error.path().to_string();

@@ -33,7 +33,7 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// `database` is the value of `--database`.
+    /// Loads the file, the variables and the flags. `database` is the value of `--database`.
     pub(crate) fn load(
         path: Option<&Path>,
         variables: Variables,
@@ -57,7 +57,9 @@ impl Config {
         if !OBSERVER_INTERVALS.contains(&file.observer.interval()) {
             errors.push("observer.interval: use 100ms to 60s".into());
         }
-        if !file.webhook.url.as_ref().is_none_or(is_web_url) {
+        if let Some(url) = &file.webhook.url
+            && !is_web_url(url)
+        {
             errors.push("webhook.url: expected a URL that begins with https:// or http://".into());
         }
         ensure!(

@@ -1,6 +1,10 @@
 //! The section `[http]`: the address to listen on, and the files or variables that hold the tokens.
 
-use std::{fs, net::SocketAddr, path::PathBuf};
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use secrecy::{ExposeSecret, SecretString};
@@ -8,6 +12,7 @@ use serde::Deserialize;
 
 use super::Variables;
 
+const DEFAULT_PORT: u16 = 8087;
 const MIN_TOKEN_CHARACTERS: usize = 16;
 
 /// These two environment variables set HTTP access tokens without a configuration file.
@@ -85,7 +90,7 @@ impl TokenSource {
                 Some(text) => Ok(Secret::Fixed(text.as_str().into())),
                 None => bail!("the environment variable is not set"),
             },
-            _ => bail!("set either file or variable"),
+            (Some(_), Some(_)) | (None, None) => bail!("set either file or variable"),
         }
     }
 }
@@ -93,7 +98,7 @@ impl TokenSource {
 impl Default for Http {
     fn default() -> Self {
         Self {
-            listen: SocketAddr::from(([127, 0, 0, 1], 8087)),
+            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
             read_tokens: Vec::new(),
             admin_tokens: Vec::new(),
         }
@@ -102,12 +107,13 @@ impl Default for Http {
 
 impl Http {
     /// Loads the HTTP tokens. Only `inboxd serve` does, so other commands work without the secrets.
-    pub(crate) fn read_tokens(&self, variables: &Variables) -> Result<Vec<Token>> {
+    pub(crate) fn load_tokens(&self, variables: &Variables) -> Result<Vec<Token>> {
         let mut tokens = Vec::new();
-        for (kind, variable, sources) in [
+        let kinds = [
             ("read", READ_TOKEN, &self.read_tokens),
             ("admin", ADMIN_TOKEN, &self.admin_tokens),
-        ] {
+        ];
+        for (kind, variable, sources) in kinds {
             let may_change = variable == ADMIN_TOKEN;
             if let Some(text) = variables.get(variable) {
                 let token = Token {

@@ -36,8 +36,8 @@ use crate::service::{
 pub(crate) struct Checker {
     pub(crate) session: Session,
     pub(crate) statistics: StatisticsByTable,
-    /// Whether the session has read the metadata. Planning that query leaves 15 MB in the backend,
-    /// which only the end of the backend frees.
+    /// Whether the session has read the metadata. That query leaves 15 MB in the backend until the
+    /// session ends.
     pub(crate) has_large_backend: bool,
     cache: Option<Cache>,
     test_inserts: TestInserts,
@@ -139,8 +139,9 @@ impl Checker {
     ) -> Result<Observation> {
         let scope = &context.scope;
         let server = catalog::server_state(&mut self.session).await?;
+        let catalog = catalog::version(&mut self.session, &scope.named_tables()).await?;
         let version = Version {
-            catalog: catalog::version(&mut self.session, &scope.named_tables()).await?,
+            catalog,
             last_run,
             last_event,
         };
@@ -163,12 +164,18 @@ impl Checker {
         Ok(observation)
     }
 
-    /// Returns the metadata of this version from the cache, or else reads it.
+    /// Returns the cached metadata if it has this version. Otherwise reads it, and makes the test
+    /// inserts due again if the change can affect them.
     async fn metadata(&mut self, version: Version, scope: &Scope) -> Result<Metadata> {
-        match &self.cache {
-            Some(cache) if cache.version == version => return Ok(cache.metadata.clone()),
-            Some(cache) if !version.affects_inserts(&cache.version) => {}
-            Some(_) | None => self.test_inserts.repeat_all(),
+        if let Some(cache) = &self.cache
+            && cache.version == version
+        {
+            return Ok(cache.metadata.clone());
+        }
+
+        let previous = self.cache.as_ref().map(|cache| &cache.version);
+        if previous.is_none_or(|previous| version.affects_inserts(previous)) {
+            self.test_inserts.repeat_all();
         }
 
         self.has_large_backend = true;
@@ -180,7 +187,7 @@ impl Checker {
         Ok(metadata)
     }
 
-    /// Adds to an observation what the consumers wait for, and whether they could connect.
+    /// Reads the locks that block inserts, the stalls and the number of free connections.
     async fn gather_evidence(
         &mut self,
         observation: Observation,
@@ -206,7 +213,7 @@ impl Checker {
         })
     }
 
-    /// Returns all problems. Test inserts go only to the inboxes that seem to work without them.
+    /// Sends test inserts to the inboxes that are not failing already, and returns all problems.
     async fn test_and_judge(
         &mut self,
         evidence: &mut Evidence,

@@ -29,18 +29,16 @@ pub(super) fn shortage(connections: &Connections, open: &[OpenProblem]) -> Optio
         return None;
     }
 
-    let problem = Problem::warning(
-        ProblemKind::Connections,
-        "The server is short of connections",
-    )
-    .detail(format!(
-        "{used} of {allowed} connections are in use, {used_by_inboxd} of them by inboxd. \
+    let summary = "The server is short of connections";
+    let problem = Problem::warning(ProblemKind::Connections, summary)
+        .detail(format!(
+            "{used} of {allowed} connections are in use, {used_by_inboxd} of them by inboxd. \
              Consumers and runs may be refused."
-    ))
-    .remedy(
-        "Raise max_connections, or shrink the pools. Each replica of inboxd takes one \
+        ))
+        .remedy(
+            "Raise max_connections, or shrink the pools. Each replica of inboxd takes one \
              connection for each database, and four more.",
-    );
+        );
     Some(problem)
 }
 
@@ -53,6 +51,7 @@ pub(super) fn unreadable(error: &Error) -> Problem {
         ErrorKind::LoginRefused => "The server refuses the login",
         ErrorKind::NoDatabase => "The database does not exist",
         ErrorKind::NoFreeConnection => "The server has no free connection",
+        // Any other error comes from a query, after the connection was made.
         _ => "The state of the inboxes cannot be read",
     };
 
@@ -65,8 +64,8 @@ pub(super) fn unreadable(error: &Error) -> Problem {
     problem.caused_by(error).remedy(remedy(error))
 }
 
-/// The problem of a service whose runs fail before they are in the history. Its health checks can
-/// still pass, because they keep their connection.
+/// Reports that runs fail before they are recorded in the history. Health checks can still pass
+/// meanwhile, because they keep their connection.
 pub(crate) fn runs_cannot_start(error: &Error) -> Problem {
     Problem::warning(ProblemKind::RunFailed, "Maintenance runs cannot start")
         .detail("No day is created or removed, and nothing is repaired.")
@@ -74,6 +73,7 @@ pub(crate) fn runs_cannot_start(error: &Error) -> Problem {
         .remedy(remedy(error))
 }
 
+/// Returns the remedy for a failed connection, or a general one for any other error.
 fn remedy(error: &Error) -> &'static str {
     match error.kind {
         ErrorKind::Unreachable => "Check that the server runs, and that its address is right.",

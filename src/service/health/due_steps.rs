@@ -18,6 +18,8 @@ use crate::service::{
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 
 const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
+const HARMLESS: &str = "Messages are not affected.";
+const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Remove the cause. The next run tries again.";
 
 /// The steps that are due for one inbox, and what became of them in the last run.
@@ -97,7 +99,7 @@ impl<'a> DueSteps<'a> {
         };
         let last_open_day = self.inbox.last_open_day();
         let problem = if !self.inbox.accepts_messages(now) {
-            Problem::failing(kind, "no partition for today").detail("Inserts fail.")
+            Problem::failing(kind, NONE_FOR_TODAY).detail("Inserts fail.")
         } else if last_open_day.is_some_and(|last| last.end() <= first) {
             Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
         } else if first > now {
@@ -166,12 +168,13 @@ impl<'a> DueSteps<'a> {
             return None;
         }
 
-        let problem = Problem::failing(ProblemKind::MissingPartition, "no partition for today")
+        let problem = Problem::failing(ProblemKind::MissingPartition, NONE_FOR_TODAY)
             .detail("Inserts fail. This day was removed, and is not created again.")
             .remedy("Check the clocks. If they are right, restore the day or create it by hand.");
         Some(problem)
     }
 
+    /// Warns if the last run could not store the policy or set the privileges.
     fn failed_configuration(&self) -> Option<Problem> {
         let summary = "the policy or privileges cannot be changed";
         let problem = Problem::warning(ProblemKind::Configuration, summary);
@@ -182,15 +185,16 @@ impl<'a> DueSteps<'a> {
             return Some(self.with_cause(Phase::Configure, problem));
         }
 
+        let error = self.error_of_settings()?;
         let problem = problem
             .detail("No day is removed until the configured settings are stored.")
-            .caused_by(self.error_of_settings()?)
+            .caused_by(error)
             .remedy("Correct the configuration file or the variables, or remove the cause.");
         Some(problem)
     }
 
-    /// Why the last run could not store its settings. No plan has that step, because reading an
-    /// inbox does not look at settings.
+    /// Returns why the last run could not store its settings. The planner never sees settings, so
+    /// that step is not among the due ones.
     fn error_of_settings(&self) -> Option<&'a Error> {
         self.steps_of_last_run()
             .iter()
@@ -216,26 +220,23 @@ impl<'a> DueSteps<'a> {
         let remedy = "End the long query or dump on the standby, or the long transaction on the \
                       primary. Or set schedule.cron to a time at which the standby is idle.";
         let summary = "removals are waiting for a standby";
-        Some(
-            Problem::warning(ProblemKind::Removal, summary)
-                .detail(detail)
-                .remedy(remedy),
-        )
+        let problem = Problem::warning(ProblemKind::Removal, summary)
+            .detail(detail)
+            .remedy(remedy);
+        Some(problem)
     }
 
-    /// A filter that is only in use, as by a dump, is small enough to wait without a warning.
+    /// Warns if an old filter cannot be dropped. A lock on it, such as that of a dump, causes no
+    /// warning, because the table is small.
     fn blocked_filter_removal(&self) -> Option<Problem> {
         let errors = self.failures(Phase::RemoveFilter);
-        let mut error = errors
+        let error = errors
             .into_iter()
-            .find(|error| error.kind != ErrorKind::Busy)?
-            .clone();
-        // Omit PostgreSQL's hint: it suggests `drop … cascade`, which drops the user's objects.
-        error.hint = None;
+            .find(|error| error.kind != ErrorKind::Busy)?;
 
         let problem = Problem::warning(ProblemKind::Removal, "an old filter cannot be removed")
-            .detail("Messages are not affected.")
-            .caused_by(&error)
+            .detail(HARMLESS)
+            .caused_by(&without_hint(error))
             .remedy(REMOVE_CAUSE);
         Some(problem)
     }
@@ -245,6 +246,7 @@ impl<'a> DueSteps<'a> {
         let remedy = match errors.first()?.kind {
             ErrorKind::Busy => "Removal goes on by itself once that transaction ends.",
             ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
+            // No other kind of error has a remedy of its own.
             _ => REMOVE_CAUSE,
         };
         let summary = match errors.len() {
@@ -253,13 +255,10 @@ impl<'a> DueSteps<'a> {
         };
 
         let mut problem = Problem::warning(ProblemKind::Removal, summary)
-            .detail("Messages are not affected.")
+            .detail(HARMLESS)
             .remedy(remedy);
         for error in errors {
-            // Omit PostgreSQL's hint: it suggests `drop … cascade`, which drops the user's objects.
-            let mut error = error.clone();
-            error.hint = None;
-            problem = problem.caused_by(&error);
+            problem = problem.caused_by(&without_hint(error));
         }
         Some(problem)
     }
@@ -286,7 +285,7 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
-    /// Returns the remedy for a failed step. It follows from the catalog, and not from the error.
+    /// Returns the remedy for a failed step. The owner's privileges decide it, not the error.
     fn remedy_for_error(&self) -> String {
         let parent = &self.inbox.parent;
         let owner = &parent.owner.name;
@@ -326,5 +325,13 @@ impl<'a> DueSteps<'a> {
             Some(run) => &run.steps,
             None => &[],
         }
+    }
+}
+
+/// Omits PostgreSQL's hint. It suggests `drop … cascade`, which drops the user's objects.
+fn without_hint(error: &Error) -> Error {
+    Error {
+        hint: None,
+        ..error.clone()
     }
 }

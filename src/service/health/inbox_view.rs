@@ -111,7 +111,12 @@ impl InboxView {
             .attached()
             .map(|day| PartitionView::new(day, inbox, statistics, observation))
             .collect();
-        let markers = inbox.partitions.iter().filter_map(|day| day.marker.clone());
+        let holds = inbox
+            .partitions
+            .iter()
+            .filter_map(|day| day.marker.clone())
+            .flat_map(|marker| marker.holds)
+            .collect();
 
         let mut view = Self {
             name: inbox.name().clone(),
@@ -126,7 +131,7 @@ impl InboxView {
             dead_rows: attached.iter().map(|day| day.dead_rows).sum(),
             vacuums: attached.iter().map(|day| day.vacuums).sum(),
             doubled_messages: inbox.doubled.messages,
-            holds: markers.flat_map(|marker| marker.holds).collect(),
+            holds,
             partitions: attached,
             ..Self::default()
         };
@@ -188,6 +193,7 @@ impl InboxView {
         self.partitions.sort_by_key(|partition| partition.from);
     }
 
+    /// Formats the retention for display, such as `7 days`.
     pub(crate) fn retention(&self) -> String {
         match self.policy.as_ref().and_then(|policy| policy.retention) {
             Some(retention) => format::duration(retention),
@@ -195,6 +201,7 @@ impl InboxView {
         }
     }
 
+    /// Marks the new messages and the duplicates per minute as unknown, for this reason.
     pub(crate) fn forget_rates(&mut self, reason: &'static str) {
         self.set_rates(Err(reason), Err(reason));
     }

@@ -34,7 +34,7 @@ pub(super) fn problems(
 }
 
 fn of_gone(inbox: &Inbox, gone: &[&Partition], inboxd: &Command) -> Option<Problem> {
-    let summary = format!("the messages of {} are gone", describe(gone)?);
+    let summary = format!("the messages of {} are gone", describe_days(gone)?);
     let acknowledge = acknowledge_command(inbox, gone, inboxd);
     let tables: Vec<_> = gone.iter().map(|day| &day.name).collect();
 
@@ -58,7 +58,7 @@ fn of_detached(
     due: &DueSteps,
     inboxd: &Command,
 ) -> Option<Problem> {
-    let summary = format!("the messages of {} are detached", describe(detached)?);
+    let summary = format!("the messages of {} are detached", describe_days(detached)?);
     let effect = if inbox.accepts_messages(observation.now) {
         effect_of_loss(inbox)
     } else {
@@ -125,7 +125,7 @@ fn days(lost: &[&Partition]) -> Vec<Day> {
 }
 
 /// Formats the lost days, such as `Fri 25 Dec and 2 more days`. Returns `None` if there are none.
-fn describe(lost: &[&Partition]) -> Option<String> {
+fn describe_days(lost: &[&Partition]) -> Option<String> {
     let days = days(lost);
     let first_day = format::date(days.first()?.start());
     let has_lower_bound = lost.first()?.range.from.instant().is_some();

@@ -117,6 +117,7 @@ impl PartitionView {
         }
     }
 
+    /// Formats the day for display, such as `Fri 25 Dec`.
     pub(crate) fn date(&self) -> String {
         match (self.from, self.to) {
             (Some(from), _) => date(from),
@@ -125,6 +126,7 @@ impl PartitionView {
         }
     }
 
+    /// Formats the day with its state, and with the reason for a hold.
     pub(crate) fn label(&self) -> String {
         match &self.hold {
             Some(reason) => format!("{}: {}, {reason}", self.date(), self.state),

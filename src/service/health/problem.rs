@@ -118,6 +118,7 @@ pub(crate) struct Problem {
 }
 
 impl Status {
+    /// Returns the severity of the worst problem, or `Healthy` if there is none.
     pub(crate) fn of<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Self {
         let severities = problems.into_iter().map(|problem| problem.severity);
         severities.max().unwrap_or_default()
@@ -174,7 +175,7 @@ impl Problem {
         self.detail(error.to_string())
     }
 
-    /// The text of the error that has caused the problem, if an error has.
+    /// Returns the text of the error that caused the problem. `None` if no error did.
     pub(crate) fn error_text(&self) -> Option<String> {
         self.errors.first().map(Error::to_string)
     }

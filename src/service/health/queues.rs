@@ -1,4 +1,4 @@
-//! Tells a queue of consumers from a stall.
+//! Distinguishes a queue of consumers from a stall.
 //!
 //! Consumers that change the same row take turns, and a slow handler lets the others wait for
 //! seconds. That is normal while the transaction at the head of the queue changes. So such a wait
@@ -39,8 +39,8 @@ struct Waiting {
 }
 
 impl Queues {
-    /// Adds one poll of all writers, and returns the waits that are not a normal queue.
-    pub(super) fn abnormal_waits(&mut self, writers: &[Writer], now: Instant) -> Waits {
+    /// Records one poll of all writers, and returns the waits that are not a normal queue.
+    pub(super) fn record_poll(&mut self, writers: &[Writer], now: Instant) -> Waits {
         self.heads
             .retain(|head, _| writers.iter().any(|writer| writer.id == head.transaction));
 
@@ -82,8 +82,8 @@ impl Queues {
         waiting.seen_at = now;
     }
 
-    /// The wait of `waiter` for `head`, by the server's clock. It is limited to the time since the
-    /// last poll, so that a jump of that clock raises no alarm.
+    /// Returns how long `waiter` has waited for `head`, as the server reports it. The result is at
+    /// most the time since the last poll, so that a jump of the clock raises no alarm.
     fn reported_wait(&self, waiter: &Writer, head: &Writer, now: Instant) -> Duration {
         if !waiter.blockers.contains(&head.pid) {
             return Duration::ZERO;
@@ -160,7 +160,7 @@ mod tests {
         let mut alarms = Vec::new();
         for (second, writers) in (0..).step_by(10).zip(polls) {
             let now = start + Duration::from_secs(second);
-            if !queues.abnormal_waits(writers, now).is_empty() {
+            if !queues.record_poll(writers, now).is_empty() {
                 alarms.push(second);
             }
         }

@@ -207,9 +207,14 @@ fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
             ));
         }
     }
-    (!sentences.is_empty()).then(|| sentences.join(" "))
+    if sentences.is_empty() {
+        return None;
+    }
+    Some(sentences.join(" "))
 }
 
+/// Returns the advice for objects that inboxd did not create. `noun` is their kind, such as
+/// `index`.
 fn ask_owner(noun: &str, objects: &[TableObject], advice: &str) -> String {
     let names: Vec<String> = objects
         .iter()
@@ -257,6 +262,7 @@ pub(super) fn of_publication(
         ))
 }
 
+/// Formats the sentence of a remedy that asks the operator to run these statements.
 pub(super) fn run_sql(statements: impl IntoIterator<Item = Sql>) -> String {
     format!("Run `{}`.", Sql::join(statements, "; "))
 }

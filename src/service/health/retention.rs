@@ -18,6 +18,7 @@ struct EarlyRemoval {
     at: DateTime<Utc>,
 }
 
+/// Warns if no retention is stored. An unreadable policy is reported as a defect instead.
 pub(super) fn unknown(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
     if inbox.policy().retention.is_some() || inbox.parent.has_unreadable_policy() {
         return None;
@@ -52,10 +53,11 @@ pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> 
     } else {
         return None;
     };
+    let retention = policy.retention?;
     let summary = format!(
         "the retention was shortened from {} to {}, which costs {}",
         format::duration(change.from),
-        format::duration(policy.retention?),
+        format::duration(retention),
         format::count(removals.len(), "day"),
     );
     let undo = inboxd

@@ -76,6 +76,7 @@ pub(super) async fn find(
             stalls.insert(inbox, of_waits(&suspect.waits));
         }
     }
+    // Without its synchronous standby, the server can block a commit in any inbox.
     if observation.server.lacks_standby {
         in_doubt = inboxes;
     }
@@ -124,7 +125,7 @@ async fn poll(
     let writers = stalls::writers(session, inboxes).await?;
 
     let mut polls: BTreeMap<u32, Poll> = BTreeMap::new();
-    for (inbox, waits) in queues.abnormal_waits(&writers, Instant::now()) {
+    for (inbox, waits) in queues.record_poll(&writers, Instant::now()) {
         polls.entry(inbox).or_default().waits = waits;
     }
     for writer in writers {
@@ -200,7 +201,10 @@ fn of_waits(waits: &[String]) -> Problem {
 
 fn of_commit() -> Problem {
     Problem::failing(ProblemKind::Stall, SUMMARY)
-        .detail("A small test write by inboxd did not commit within 2 seconds.")
+        .detail(format!(
+            "A small test write by inboxd did not commit within {} seconds.",
+            PATIENCE.as_secs()
+        ))
         .remedy(
             "Check the disk, and that the standbys of synchronous_standby_names are connected. \
              Consumers go on once commits do.",

@@ -80,6 +80,7 @@ impl TestInserts {
         Ok(())
     }
 
+    /// Checks that the inbox's shards can be reached, and sends a test insert if one is due.
     async fn test(
         &self,
         session: &mut Session,

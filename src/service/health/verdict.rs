@@ -125,6 +125,7 @@ fn phase_of_repair(defect: &Defect) -> Option<Phase> {
         Defect::MissingCtidCheck | Defect::UnprotectedDays(_) | Defect::WrongIdentity(_) => {
             Some(Phase::Adjust)
         }
+        // `remedies::explain` has the remedy for every other defect.
         _ => None,
     }
 }

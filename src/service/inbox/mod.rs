@@ -36,6 +36,6 @@ pub(crate) use self::{
     range::{Bound, Range, first_uuid},
     settings::{Scope, Settings},
     stored_policy::StoredPolicy,
-    wraparound::{Advice, Wraparound},
+    wraparound::{Advice, DAYS_FROZEN_EARLY, Wraparound},
 };
 pub(crate) use crate::name::{Identifier, QualifiedName};

@@ -15,7 +15,7 @@ const SETTING: &str = "autovacuum_freeze_max_age";
 const HIGHEST_LIMIT: i64 = 1_000_000_000;
 const DAY_SECONDS: i64 = 86_400;
 /// The advice assumes that a day is frozen on the day before it begins.
-const DAYS_FROZEN_EARLY: u16 = 1;
+pub(crate) const DAYS_FROZEN_EARLY: u16 = 1;
 
 /// How fast the server uses transaction ids, and the age at which it vacuums a table.
 #[derive(Debug, Clone, Copy, Deserialize)]

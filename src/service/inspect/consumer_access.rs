@@ -25,7 +25,7 @@ pub(super) fn logins(table: &Parent, stored: &StoredPolicy) -> BTreeMap<Identifi
         // Keep the same member for as long as it works, so that the stored policy does not change.
         let login = match stored.logins.get(group) {
             Some(last) if working.is_empty() || working.contains(&last) => Some(last),
-            _ => working.first().copied(),
+            Some(_) | None => working.first().copied(),
         };
         if let Some(login) = login {
             logins.insert(group.clone(), login.clone());
@@ -154,16 +154,19 @@ fn fails_inserts(setting: &SessionSetting, role: &RoleFacts, table: &Parent) -> 
         "statement_timeout" | "transaction_timeout" | "idle_in_transaction_session_timeout" => {
             is_too_short(&value)
         }
+        // No other setting is known to make an insert fail.
         _ => false,
     }
 }
 
-/// PostgreSQL accepts `on`, `1`, and any prefix of `true` and `yes`.
+/// Whether a boolean setting is on. PostgreSQL accepts `on`, `1`, and any prefix of `true` and
+/// `yes`.
 fn is_on(value: &str) -> bool {
     value == "on" || value.starts_with(['t', 'y', '1'])
 }
 
-/// A timeout without a unit is in milliseconds, and zero turns it off.
+/// Whether a timeout is below [`MIN_TIMEOUT`]. Its default unit is milliseconds, and zero turns it
+/// off.
 fn is_too_short(timeout: &str) -> bool {
     duration::parse(timeout)
         .or_else(|_| duration::parse(&format!("{timeout}ms")))
@@ -177,7 +180,8 @@ fn granted_roles(table: &Parent, stored: &StoredPolicy) -> Vec<Identifier> {
     groups
 }
 
-/// A group role and its members, except the table's owner, who may only be its administrator.
+/// Returns a group role and its members. The table's owner is left out, because it may be a member
+/// only to administer the group.
 fn members<'a>(table: &'a Parent, group: &Identifier) -> impl Iterator<Item = &'a RoleFacts> {
     table.roles.iter().filter(move |role| {
         role.name == *group || (role.is_in(group) && role.name != table.owner.name)

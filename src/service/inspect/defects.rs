@@ -9,7 +9,8 @@ use crate::service::inbox::{
     TableObject, Trigger, marker,
 };
 
-/// Checks that a table is partitioned and keyed as an inbox must be, and returns its key.
+/// Checks that a table is partitioned and keyed as an inbox must be, and returns its key. If
+/// `wanted` is `None`, either kind of partitioning is accepted.
 pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
     let guard_comment = table
         .guard_function()
@@ -122,7 +123,8 @@ fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
     })
 }
 
-/// The defect lists no day if only the trigger's function is damaged.
+/// Finds the days that lack the change trigger. The list is empty if only the trigger's function is
+/// damaged.
 fn missing_change_trigger(table: &Parent) -> Option<Defect> {
     if !table.takes_triggers() {
         return None;
@@ -153,7 +155,7 @@ fn unprotected_days(table: &Parent) -> Option<Defect> {
     non_empty(days).map(Defect::UnprotectedDays)
 }
 
-/// The replica identity matters only to a table that is published.
+/// Finds the tables with a wrong replica identity. It matters only if the inbox is published.
 fn wrong_identity(table: &Parent) -> Option<Defect> {
     if table.publications.is_empty() {
         return None;
@@ -212,10 +214,8 @@ fn after_triggers(table: &Parent) -> Option<Defect> {
 
 /// Finds the days that have lost inboxd's comment. Their trigger shows that they once had it.
 fn unmarked_days(table: &Parent) -> Option<Defect> {
-    days_where(table, |day| {
-        day.marker().is_none() && table.has_change_trigger(day)
-    })
-    .map(Defect::UnmarkedDays)
+    let has_lost_marker = |day: &Relation| day.marker().is_none() && table.has_change_trigger(day);
+    days_where(table, has_lost_marker).map(Defect::UnmarkedDays)
 }
 
 fn exhausted_sequences(table: &Parent) -> Option<Defect> {
@@ -292,12 +292,10 @@ fn users_triggers(table: &Parent, matches: impl Fn(&Trigger) -> bool) -> Option<
     let mut candidates = Vec::new();
     for day in &table.partitions {
         // A statement trigger on a partition does not fire for statements on the parent.
-        for trigger in day
-            .triggers
-            .iter()
-            .filter(|trigger| trigger.is_for_each_row())
-        {
-            candidates.push((&day.name, trigger));
+        for trigger in &day.triggers {
+            if trigger.is_for_each_row() {
+                candidates.push((&day.name, trigger));
+            }
         }
     }
     for trigger in &table.triggers {
@@ -332,7 +330,7 @@ fn days_where(table: &Parent, matches: impl Fn(&Relation) -> bool) -> Option<Vec
 fn is_closed(day: &Relation, guard: Option<&GuardState>) -> bool {
     match (day.range(), guard) {
         (Some(range), Some(guard)) => range.ends_by(guard.closed_before.start()),
-        _ => false,
+        (None, _) | (_, None) => false,
     }
 }
 

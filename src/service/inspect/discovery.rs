@@ -93,7 +93,7 @@ pub(crate) fn discover(
         detached,
         ..
     } = candidates;
-    tables.sort_by_cached_key(originals_first);
+    tables.sort_by_cached_key(Claim::of);
     let ordinary_tables: Vec<QualifiedName> = tables
         .iter()
         .filter(|table| table.partition_by().is_none())
@@ -128,12 +128,22 @@ pub(crate) fn discover(
     found
 }
 
-/// A copied table has the same inbox id in its comment. The original comes first, and keeps the id.
-fn originals_first(table: &Parent) -> u8 {
-    match table.stored_policy() {
-        Some(stored) if stored.table == table.name => 0,
-        Some(_) => 1,
-        None => 2,
+/// How well a table's comment supports its claim to an inbox id, the best first. A copied table has
+/// the same id in its comment as the original, which must keep that id.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    Original,
+    RenamedOrCopied,
+    NoPolicy,
+}
+
+impl Claim {
+    fn of(table: &Parent) -> Self {
+        match table.stored_policy() {
+            Some(stored) if stored.table == table.name => Self::Original,
+            Some(_) => Self::RenamedOrCopied,
+            None => Self::NoPolicy,
+        }
     }
 }
 
@@ -169,8 +179,8 @@ fn policy_of(table: &Parent, remembered: &Remembered) -> StoredPolicy {
     }
 }
 
-/// Other roles can edit the copy of a policy. So it keeps only the consumer roles that can read the
-/// inbox already.
+/// Keeps only the consumer roles that can read the inbox already, because other roles can edit the
+/// copy of a policy.
 fn without_new_access(mut copy: StoredPolicy, table: &Parent) -> StoredPolicy {
     let consumers = &table.readers() - &table.backup_roles();
     copy.policy
@@ -193,6 +203,7 @@ fn assemble(
         return Err(Defect::NotManaged);
     }
 
+    // The policy is new or was lost, so the unique indexes that exist now are accepted.
     if stored.key.is_empty() {
         stored.other_keys = key.count_other_keys(&table);
     }
@@ -216,16 +227,16 @@ fn assemble(
         stored,
     };
     inbox.apply_closings();
-    forget_taken_days(&mut inbox, now);
+    forget_harmless_losses(&mut inbox, now);
     Ok(inbox)
 }
 
 /// Forgets each dropped or abandoned partition, unless it held messages that have not expired yet.
-fn forget_taken_days(inbox: &mut Inbox, now: DateTime<Utc>) {
+fn forget_harmless_losses(inbox: &mut Inbox, now: DateTime<Utc>) {
     let mut partitions = std::mem::take(&mut inbox.partitions);
     partitions.retain(|day| {
-        let is_taken = day.stage == Stage::Gone || day.is_detached_and_unmarked();
-        !is_taken || inbox.is_lost(day, now)
+        let is_missing = day.stage == Stage::Gone || day.is_detached_and_unmarked();
+        !is_missing || inbox.is_lost(day, now)
     });
     inbox.partitions = partitions;
 }

@@ -48,12 +48,8 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if !has_function(objects, &names.guard(), &state.checksum, OF_GUARD) {
         defects.push(GuardDefect::Function(names.guard()));
     }
-    if !has_function(
-        objects,
-        &names.day_function(),
-        &day_checksum(state.open),
-        OF_DAY,
-    ) {
+    let checksum = day_checksum(state.open);
+    if !has_function(objects, &names.day_function(), &checksum, OF_DAY) {
         defects.push(GuardDefect::Function(names.day_function()));
     }
     if state.signature != guard_signature(table, key, &names.prefix.schema) {
@@ -96,9 +92,10 @@ fn has_function(
 /// Whether the guard's triggers are as inboxd creates them, on the parent and on all partitions.
 fn has_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
     let expected = Trigger::of_guard(names);
-    let is_parent_intact = expected
+    let has_all = expected
         .iter()
-        .all(|trigger| table.triggers.contains(trigger))
+        .all(|trigger| table.triggers.contains(trigger));
+    let is_parent_intact = has_all
         && table.key_trigger_columns == key.names()
         && table.stray_triggers().next().is_none();
 
@@ -139,7 +136,8 @@ fn has_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
     };
     let lowest_value = state.filter.as_ref().map_or(0, |filter| filter.latest_day);
 
-    sequence.limits == Some([1, i64::MAX])
+    let has_default_limits = sequence.limits == Some([1, i64::MAX]);
+    has_default_limits
         && !sequence.is_unlogged
         && objects.latest_day.is_none_or(|value| value >= lowest_value)
 }
@@ -151,11 +149,11 @@ fn has_filter_table(objects: &OwnObjects, filter: &Filter) -> bool {
     // A column that somebody has added does no harm.
     let first_columns = table.typed_columns().take(FILTER_COLUMNS.len());
 
+    let change_trigger = Trigger::of_filter_changes(&objects.names);
+
     first_columns.eq(FILTER_COLUMNS)
         && table.is_marked()
-        && table
-            .triggers
-            .contains(&Trigger::of_filter_changes(&objects.names))
+        && table.triggers.contains(&change_trigger)
         && !table.may_hide_or_add_rows
         && table.marker().is_none_or(|marker| !marker.is_damaged)
 }
@@ -218,8 +216,9 @@ pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String
 
 /// The SHA-256 of the last function body in an SQL script. The script must end with its `$tag$`.
 pub(crate) fn body_checksum(statement: &str) -> String {
-    let quote = statement.lines().last().unwrap_or_default();
-    let body = statement.rsplit(quote).nth(1).unwrap_or_default();
+    let closing_tag = statement.lines().last().unwrap_or_default();
+    // The body is the text between the last two tags.
+    let body = statement.rsplit(closing_tag).nth(1).unwrap_or_default();
     hex::encode(Sha256::digest(body))
 }
 

@@ -24,7 +24,7 @@ pub(super) fn list(
         let row = rows
             .extract_if(.., |row| is_row_of_partition(row, relation, is_restored))
             .last();
-        partitions.push(in_table(relation, range, row.as_ref()));
+        partitions.push(of_member(relation, range, row.as_ref()));
     }
 
     // The remaining rows belong to partitions that were detached or dropped.
@@ -35,7 +35,7 @@ pub(super) fn list(
         match relation {
             Some(relation) => {
                 let stage = Stage::Detached(row.detached_by());
-                partitions.push(describe(relation, row.range, stage, Some(&row)));
+                partitions.push(of_relation(relation, row.range, stage, Some(&row)));
             }
             // A run has completed its removal.
             None if row.is_removing => {}
@@ -47,8 +47,8 @@ pub(super) fn list(
     partitions
 }
 
-/// Recognizes a partition by its oid after a rename, and by inboxd's comment after a restore. An
-/// empty table that somebody has created in its place has neither.
+/// Whether the row records this partition. The oid identifies it after a rename, and inboxd's
+/// comment after a restore. A table that somebody has created in its place has neither.
 fn is_row_of_partition(row: &PartitionRow, relation: &Relation, is_restored: bool) -> bool {
     let has_same_place = row.name == relation.name || Some(row.range) == relation.range();
     has_same_oid(row, relation) || (has_same_place && (relation.is_marked() || is_restored))
@@ -60,21 +60,23 @@ fn is_row_of_detached(row: &PartitionRow, relation: &Relation, is_restored: bool
     row.name == relation.name || (row.table_oid == relation.oid && !is_restored && !row.is_removing)
 }
 
-/// The range must match too, because a restore can give the oid to another partition.
+/// Whether the row has the oid and the range of the table. The oid alone is not enough, because a
+/// restore can give it to another partition.
 fn has_same_oid(row: &PartitionRow, relation: &Relation) -> bool {
     row.table_oid == relation.oid && Some(row.range) == relation.range()
 }
 
-fn in_table(relation: &Relation, range: Range, row: Option<&PartitionRow>) -> Partition {
+/// Builds a partition that is attached to the inbox, or whose detach is pending.
+fn of_member(relation: &Relation, range: Range, row: Option<&PartitionRow>) -> Partition {
     let stage = if relation.is_detach_pending {
         Stage::Detaching(row.map_or(DetachedBy::Person, PartitionRow::detached_by))
     } else {
         Stage::Attached
     };
-    describe(relation, range, stage, row)
+    of_relation(relation, range, stage, row)
 }
 
-fn describe(
+fn of_relation(
     relation: &Relation,
     range: Range,
     stage: Stage,

@@ -38,12 +38,14 @@ pub(crate) fn adjustments(table: &Parent) -> Vec<Adjustment> {
     adjustments
 }
 
-/// Partitions get row-level security without policies, so only the owner reads them directly.
+/// Returns the row-level security that a partition needs, or `None` if it has it. It gets no
+/// policies, so that only the owner reads it directly.
 fn row_security_to_set(table: &Parent, descendant: &Descendant) -> Option<bool> {
     let needed = table.has_row_security || descendant.has_policies;
     (needed != descendant.has_row_security).then_some(needed)
 }
 
+/// Returns the replica identity that a partition needs, or `None` if it needs no change.
 fn identity_to_set(table: &Parent, descendant: &Descendant) -> Option<ReplicaIdentity> {
     if !descendant.has_messages {
         return None;

@@ -7,8 +7,9 @@ use crate::service::inbox::Inbox;
 
 /// Plans the count that an exposure has made due, once no further message can be doubled.
 ///
-/// The count waits for the new filter. Inserts are slow without one, so it is more urgent. And its
-/// build has waited for the transactions that wrote during the exposure, so the count sees them.
+/// The count waits for the new filter, for two reasons. The filter is more urgent, because inserts
+/// are slow without it. And its build waits for the transactions that wrote during the exposure,
+/// so the count then sees their rows.
 pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     if !inbox.doubled.is_count_due || inbox.can_store_twice(now) {
         return None;

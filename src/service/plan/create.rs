@@ -64,7 +64,7 @@ fn needed(inbox: &Inbox, now: DateTime<Utc>) -> Range {
     }
 }
 
-/// Whether no new partition may be created in the range of this one.
+/// Whether this partition occupies its range, so that no new one may be created there.
 fn keeps_its_range(partition: &Partition, inbox: &Inbox, conditions: Conditions) -> bool {
     match partition.stage {
         Stage::Attached | Stage::Detaching(_) => true,

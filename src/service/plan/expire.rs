@@ -83,7 +83,8 @@ pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>)
     let lasted = match partition.expiry {
         Some(before) => {
             let gap = (now - before.last_seen).to_std().unwrap_or_default();
-            let counted = gap.min(policy.removal_delay / 2);
+            let longest_gap = policy.removal_delay / 2;
+            let counted = gap.min(longest_gap);
             before.lasted.saturating_add(counted)
         }
         None => Duration::ZERO,

@@ -7,6 +7,9 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::{Action, Conditions, Step, Target, expiry, plan};
 use crate::service::inbox::{Bound, Day, DetachedBy, Filter, Inbox, Partition, Stage};
 
+/// A simulated run this soon after midnight stands for the run that the service starts at midnight.
+const ON_TIME: TimeDelta = TimeDelta::hours(2);
+
 pub(crate) const MAX_FORECAST_DAYS: u16 = 366;
 
 /// Simulates a run now and one every hour for `days` days. Returns each step with its time.
@@ -16,7 +19,8 @@ pub(crate) fn forecast(
     days: u16,
 ) -> Vec<(DateTime<Utc>, Step)> {
     let mut steps = Vec::new();
-    for _ in 0..=u32::from(days) * 24 {
+    let hours = TimeDelta::days(days.into()).num_hours();
+    for _ in 0..=hours {
         for step in simulate_run(&mut inbox, conditions) {
             steps.push((conditions.now, step));
         }
@@ -94,7 +98,7 @@ fn set_stage(inbox: &mut Inbox, target: &Target, stage: Stage) {
 fn simulate_closing(inbox: &mut Inbox, until: Day, now: DateTime<Utc>) {
     // The service closes a day just after midnight, but simulated runs are hourly. So date the
     // closing back to midnight.
-    let is_on_time = now - until.start() < TimeDelta::hours(2);
+    let is_on_time = now - until.start() < ON_TIME;
     let closed_at = if is_on_time { until.start() } else { now };
 
     if let Some(guard) = &mut inbox.guard {

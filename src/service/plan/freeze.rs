@@ -2,7 +2,7 @@
 //! vacuum the day against wraparound before the day is removed.
 
 use super::{Action, Conditions, Phase, Step, Target};
-use crate::service::inbox::{Day, Inbox};
+use crate::service::inbox::{DAYS_FROZEN_EARLY, Day, Inbox};
 
 /// Plans a freeze at the two moments at which it is cheap:
 ///
@@ -22,9 +22,12 @@ pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 
     let mut steps = Vec::new();
     let is_yesterday_closed = inbox.filter().is_some_and(|filter| filter.until == today);
-    if is_yesterday_closed && server.excess_age(policy, 1).is_some() {
+    let ages_despite_early_freeze = server.excess_age(policy, DAYS_FROZEN_EARLY).is_some();
+    if is_yesterday_closed && ages_despite_early_freeze {
         steps.extend(freeze_once_today(inbox, today.plus(-1), today));
     }
+
+    // Without a freeze, a day ages from its creation, which is `ahead` days before it begins.
     if server.excess_age(policy, policy.ahead).is_some() {
         steps.extend(freeze_once_today(inbox, today.plus(1), today));
     }

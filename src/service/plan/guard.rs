@@ -51,30 +51,35 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let objects = inbox.parent.objects.as_ref()?;
     let today = Day::containing(now);
     let tomorrow = today.plus(1);
-    let step =
-        |reopen, reason| Step::new(inbox, Phase::Close, Action::ResetGuard { reopen }, reason);
+    let reset = |reason| {
+        let action = Action::ResetGuard { reopen: None };
+        Step::new(inbox, Phase::Close, action, reason)
+    };
 
     // A clock that has gone back by one day does no harm. Reopen days only after a larger jump.
     let has_today = inbox.attached().any(|day| day.range == today.into());
     if guard.open.first_open > tomorrow && has_today {
         let reason = "the clock has stepped back into closed days";
-        return Some(step(Some(today), reason));
+        let action = Action::ResetGuard {
+            reopen: Some(today),
+        };
+        return Some(Step::new(inbox, Phase::Close, action, reason));
     }
 
     if objects.latest_day == Some(BYPASSED.into()) {
-        return Some(step(None, "rows have bypassed the guard"));
+        return Some(reset("rows have bypassed the guard"));
     }
 
     let filter = guard.filter.as_ref()?;
     if filter.is_restored(&inbox.parent.partitions) {
-        return Some(step(None, "the inbox was restored"));
+        return Some(reset("the inbox was restored"));
     }
 
     let latest_day = objects.latest_day?;
     let latest_expected = tomorrow.max(guard.open.first_open).number();
     if latest_day > latest_expected && latest_day > filter.latest_day {
         let reason = "a row was inserted into a future day, which slows down other inserts";
-        return Some(step(None, reason));
+        return Some(reset(reason));
     }
     None
 }
@@ -88,12 +93,29 @@ pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     }
 
     let reason = "with the filter, inserts of new messages need not search past days";
-    Some(Step::new(
-        inbox,
-        Phase::Close,
-        Action::Close { until },
-        reason,
-    ))
+    let action = Action::Close { until };
+    Some(Step::new(inbox, Phase::Close, action, reason))
+}
+
+/// Plans to drop the filter tables that the guard no longer uses.
+pub(super) fn remove_old_filters(inbox: &Inbox) -> Vec<Step> {
+    let Some(guard) = &inbox.guard else {
+        return Vec::new();
+    };
+    inbox
+        .parent
+        .old_filters(guard)
+        .map(|filter| {
+            let table = filter.name.clone();
+            let reason = "the guard no longer uses it";
+            Step::new(
+                inbox,
+                Phase::RemoveFilter,
+                Action::RemoveFilter { table },
+                reason,
+            )
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -176,25 +198,4 @@ mod tests {
             facts.change_guard(|state| state.filter = None) => until(22);
         }
     }
-}
-
-/// Plans to drop the filter tables that the guard no longer uses.
-pub(super) fn remove_old_filters(inbox: &Inbox) -> Vec<Step> {
-    let Some(guard) = &inbox.guard else {
-        return Vec::new();
-    };
-    inbox
-        .parent
-        .old_filters(guard)
-        .map(|filter| {
-            let table = filter.name.clone();
-            let reason = "the guard no longer uses it";
-            Step::new(
-                inbox,
-                Phase::RemoveFilter,
-                Action::RemoveFilter { table },
-                reason,
-            )
-        })
-        .collect()
 }

@@ -34,6 +34,7 @@ pub(super) fn triggers_and_keys(inbox: &Inbox) -> Vec<Step> {
                     }
                 }
             }
+            // The other functions of this file, or an operator, repair the remaining defects.
             _ => {}
         }
     }

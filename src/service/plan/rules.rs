@@ -59,8 +59,8 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps
 }
 
-/// A pause may protect a replication that any DDL would break, even a new comment. So this plans
-/// only what an operator has asked for, the undoing of unfinished removals, and a count.
+/// Plans only what an operator has asked for, the undoing of unfinished removals, and a count. A
+/// pause may protect a replication that any DDL would break, even a new comment.
 fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
 

@@ -20,6 +20,8 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
+    /// Returns the usual conditions: the clocks agree, there is no pause, and no day needs a
+    /// freeze.
     pub(crate) fn at(now: DateTime<Utc>) -> Self {
         Self {
             now,

@@ -19,6 +19,9 @@ use crate::service::{
 /// If a run did not fix what it was started for, the service starts the next one after this delay.
 pub(crate) const NEXT_RUN: Duration = Duration::from_secs(60);
 
+/// More doublings would only exceed the longest pause, and could overflow.
+const MAX_DOUBLINGS: u32 = 10;
+
 const FIRST_PAUSE: TimeDelta = TimeDelta::minutes(2);
 const LONGEST_PAUSE: TimeDelta = TimeDelta::hours(2);
 
@@ -40,6 +43,7 @@ pub(crate) fn after_failure(
     let was_costly = match error.kind {
         ErrorKind::Busy => took >= LONG_ATTEMPT,
         ErrorKind::InvalidData => true,
+        // Any other error, such as a full disk, can come at the end of a scan.
         _ => kind.reads_whole_days,
     };
     if !was_costly {
@@ -51,8 +55,8 @@ pub(crate) fn after_failure(
     } else {
         LONGEST_URGENT_PAUSE
     };
-    let earlier_failures = find(step, last_run).map_or(0, |(_, retry)| retry.failures);
-    let pause = FIRST_PAUSE * 2_i32.pow(earlier_failures.min(10));
+    let earlier_failures = find_retry(step, last_run).map_or(0, |(_, retry)| retry.failures);
+    let pause = FIRST_PAUSE * 2_i32.pow(earlier_failures.min(MAX_DOUBLINGS));
     Some(Retry {
         failures: earlier_failures.saturating_add(1),
         at: now + pause.min(longest),
@@ -65,12 +69,12 @@ pub(crate) fn postponed<'a>(
     last_run: &'a [StepRecord],
     now: DateTime<Utc>,
 ) -> Option<&'a StepRecord> {
-    let (record, retry) = find(step, last_run)?;
+    let (record, retry) = find_retry(step, last_run)?;
     // Ignore a retry time beyond the longest backoff: it was set by a clock that was ahead.
     (now < retry.at && retry.at <= now + LONGEST_PAUSE).then_some(record)
 }
 
-fn find<'a>(step: &Step, records: &'a [StepRecord]) -> Option<(&'a StepRecord, Retry)> {
+fn find_retry<'a>(step: &Step, records: &'a [StepRecord]) -> Option<(&'a StepRecord, Retry)> {
     records
         .iter()
         .filter(|record| record.step.inbox == step.inbox && record.step.action == step.action)

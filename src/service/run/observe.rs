@@ -47,10 +47,13 @@ pub(crate) struct Metadata {
 impl Metadata {
     pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
+        let inboxes = store.inboxes().await?;
+        let partitions = store.partitions().await?;
+        let doubled = store.doubled().await?;
         let mut remembered = Remembered {
-            inboxes: store.inboxes().await?,
-            partitions: store.partitions().await?,
-            doubled: store.doubled().await?,
+            inboxes,
+            partitions,
+            doubled,
         };
         let postponed_since = store.postponements().await?;
         let wraparound = store.wraparound().await?;
@@ -88,12 +91,13 @@ impl Metadata {
         inboxes.retain(|inbox| scope.includes(inbox.name()));
         unusable_tables.retain(|table| scope.includes(&table.name));
 
+        let pause = Store::open(session).await?.pause().await?;
         let mut observation = Observation {
             now,
             server,
             wraparound: self.wraparound,
             postponed_since: self.postponed_since,
-            pause: Store::open(session).await?.pause().await?,
+            pause,
             inboxes,
             unusable_tables,
         };
@@ -133,12 +137,18 @@ impl Observation {
         }
     }
 
-    /// Ignores a pause, so that health checks and `inboxd plan` still show the steps that are due.
+    /// Returns the conditions as if maintenance were not paused, so that health checks and `inboxd
+    /// plan` still show the steps that are due.
     pub(crate) fn conditions_without_pause(&self) -> Conditions {
+        // Without the server's statistics, a run could not know which days it has frozen.
+        let wraparound = if self.server.counts_rows {
+            self.wraparound
+        } else {
+            None
+        };
         Conditions {
             clocks_agree: self.clock_difference().is_none(),
-            // Without the server's statistics, a run could not tell which days it has frozen.
-            wraparound: self.wraparound.filter(|_| self.server.counts_rows),
+            wraparound,
             ..Conditions::at(self.now)
         }
     }
@@ -171,7 +181,7 @@ impl Observation {
         Err(Error::not_found(message))
     }
 
-    /// Fails unless exactly one inbox was observed within the scope.
+    /// Returns the only inbox in the scope. Fails if there is none, or more than one.
     pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox> {
         self.require_inbox(scope)?;
         if self.inboxes.len() > 1 {

@@ -28,6 +28,7 @@ use crate::service::{
 /// A run plans again after its steps, because one step can make another necessary. For example, a
 /// repaired guard needs a new filter.
 const MAX_PASSES: u32 = 6;
+const FIRST_PASS: u32 = 1;
 
 /// A run that has waited this long for a long turn takes a short one, in case a repair is due.
 const LONG_TURN_WAIT: Duration = Duration::from_secs(60);
@@ -96,16 +97,19 @@ impl Run {
 
     /// Applies the due steps and records the run. A failed step is recorded, not returned as `Err`.
     pub(crate) async fn finish(mut self) -> Result<RunRecord> {
-        let Err(error) = self.work().await else {
-            return self.record_end(None).await;
-        };
-        if let Err(other) = self.record_failure(&error).await {
-            tracing::debug!(error = %other, "could not record the failed run");
+        match self.work().await {
+            Ok(()) => self.record_end(None).await,
+            Err(error) => {
+                if let Err(other) = self.record_failure(&error).await {
+                    tracing::debug!(error = %other, "could not record the failed run");
+                }
+                Err(error)
+            }
         }
-        Err(error)
     }
 
-    /// Uses a new session, because the error may have broken the old one.
+    /// Records the error that ended the run. It connects again, because the error may have broken
+    /// the session.
     async fn record_failure(&mut self, error: &Error) -> Result<RunRecord> {
         self.session.close();
         self.session = self.context.database.connect().await?;
@@ -144,8 +148,9 @@ impl Run {
         Ok(())
     }
 
-    /// Returns whether the run may scan or wait for long. One refusal holds for the rest of the
-    /// turn. Otherwise the run could put off a detach, and then try the drop that follows it.
+    /// Tries to take a long turn, which a scan or a long wait needs, and returns whether the run
+    /// has one. After one refusal it stops trying until the next turn. Otherwise the run could put
+    /// off a detach, and then try the drop that follows it.
     fn try_long_turn(&mut self) -> bool {
         if !self.needs_long_turn && !self.session.try_long_turn() {
             self.needs_long_turn = true;
@@ -154,7 +159,7 @@ impl Run {
     }
 
     /// Takes the run lock, and returns whether it did. Waiting for another run needs a long turn.
-    async fn lock(&mut self) -> Result<bool> {
+    async fn acquire_run_lock(&mut self) -> Result<bool> {
         if advisory_locks::try_run_lock(&mut self.session).await? {
             return Ok(true);
         }
@@ -165,7 +170,7 @@ impl Run {
     }
 
     async fn work_in_turn(&mut self) -> Result<()> {
-        if !self.lock().await? {
+        if !self.acquire_run_lock().await? {
             return Ok(());
         }
         let mut store = Store::open(&mut self.session).await?;
@@ -182,7 +187,7 @@ impl Run {
 
     /// Makes passes until one has nothing to do, and returns the last observation.
     async fn passes(&mut self) -> Result<Observation> {
-        let mut number = 1;
+        let mut number = FIRST_PASS;
         loop {
             let observation = self.context.observe(&mut self.session).await?;
             record::observation(&mut self.session, &self.context, &observation).await?;
@@ -239,7 +244,7 @@ impl Run {
             if can_take_long(&step, inbox) && !self.try_long_turn() {
                 continue;
             }
-            let record = self.take(step, inbox, observation.now).await?;
+            let record = self.apply_step(step, inbox, observation.now).await?;
             self.steps.push(record);
         }
         Ok(())
@@ -271,7 +276,7 @@ impl Run {
             if postponed.contains(&inbox.stored.id) {
                 self.record_postponed(step);
             } else if find_failure(&self.steps, &step).is_none() {
-                let record = self.take(step, inbox, observation.now).await?;
+                let record = self.apply_step(step, inbox, observation.now).await?;
                 self.steps.push(record);
             }
         }
@@ -320,13 +325,20 @@ impl Run {
         }
     }
 
-    /// Only the first pass removes partitions, so a run never detaches one that it just attached.
+    /// Whether this pass may remove the inbox's partitions. Only the first does, so that a run
+    /// never detaches one that it has just attached.
     fn may_remove(&self, inbox: &Inbox, pass: u32) -> bool {
-        pass == 1 && !apply_settings::is_pending(&self.context, inbox)
+        pass == FIRST_PASS && !apply_settings::is_pending(&self.context, inbox)
     }
 
-    /// Applies a step. A step in backoff returns its last failure, so health checks report it.
-    async fn take(&mut self, step: Step, inbox: &Inbox, now: DateTime<Utc>) -> Result<StepRecord> {
+    /// Applies a step. For a step in backoff, it returns the last failure instead, so that health
+    /// checks keep reporting it.
+    async fn apply_step(
+        &mut self,
+        step: Step,
+        inbox: &Inbox,
+        now: DateTime<Utc>,
+    ) -> Result<StepRecord> {
         let is_manual = matches!(self.started_by, StartedBy::Operator | StartedBy::Repair);
         if !is_manual && let Some(record) = backoff::postponed(&step, &self.steps_of_last_run, now)
         {
@@ -368,9 +380,8 @@ impl Run {
     ) -> Result<Option<Retry>> {
         let now = catalog::server_state(&mut self.session).await?.now;
         let last_run = &self.steps_of_last_run;
-        Ok(backoff::after_failure(
-            step, kind, error, took, last_run, now,
-        ))
+        let retry = backoff::after_failure(step, kind, error, took, last_run, now);
+        Ok(retry)
     }
 
     async fn record_success(&mut self, step: &Step, history: History) -> Result<()> {

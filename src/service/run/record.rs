@@ -1,6 +1,9 @@
 //! Writes a run's observations, and the history events of its steps, to the schema `inboxd`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+
+use chrono::{DateTime, Utc};
+use uuid::Uuid;
 
 use super::{Context, Observation};
 use crate::service::{
@@ -75,17 +78,14 @@ pub(crate) async fn observation(
     store.write(statements(observation)).await?;
     store.share_with(&tables).await?;
 
-    let mut exact_at = context.memory().exact_at.clone();
-    for (id, stored) in store.exact_times().await? {
-        let latest = exact_at.entry(id).or_insert(stored);
-        *latest = stored.max(*latest);
-    }
+    let exact_at = latest_exact_times(context, store.exact_times().await?);
     let now = observation.now;
     exposures::find(&observation.inboxes, &exact_at, now)
         .record(session)
         .await
 }
 
+/// Returns the statements that store an observation, and that delete old events.
 fn statements(observation: &Observation) -> Vec<Sql> {
     let now = observation.now;
     let conditions = observation.conditions();
@@ -113,4 +113,17 @@ fn statements(observation: &Observation) -> Vec<Sql> {
         statements.push(events::prune());
     }
     statements
+}
+
+/// Returns when each inbox was last seen to refuse all duplicates, by this process or by any run.
+fn latest_exact_times(
+    context: &Context,
+    stored_times: impl IntoIterator<Item = (Uuid, DateTime<Utc>)>,
+) -> HashMap<Uuid, DateTime<Utc>> {
+    let mut times = context.memory().exact_at.clone();
+    for (id, stored) in stored_times {
+        let latest = times.entry(id).or_insert(stored);
+        *latest = stored.max(*latest);
+    }
+    times
 }

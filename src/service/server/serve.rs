@@ -23,7 +23,7 @@ pub(crate) async fn serve(
     with_init: bool,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let tokens = config.http.read_tokens(&config.variables)?;
+    let tokens = config.http.load_tokens(&config.variables)?;
     let receiver = config.webhook.url.clone().map(Receiver::new).transpose()?;
     let listener = bind(config.http.listen).await?;
     tracing::info!(http = %listener.local_addr()?, schedule = %config.schedule.cron, "started");
