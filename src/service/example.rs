@@ -502,7 +502,7 @@ fn guard_state(partitions: &[Relation]) -> GuardState {
         ..Filter::default()
     };
     GuardState {
-        signature: "public.inbox (message_id) of (pg_catalog.uuid) in days".into(),
+        signature: "public.inbox (message_id) of (pg_catalog.uuid) in days, format 1".into(),
         checksum: "the guard's checksum".into(),
         open: OpenDays {
             first_open: day(22),

@@ -206,12 +206,19 @@ pub(crate) fn has_other_day_function(table: &Parent) -> bool {
         .is_some_and(|function| function.checksum != day_checksum(state.open))
 }
 
+/// Raise this whenever the guard hashes keys or chooses their buckets differently. A filter in
+/// another format would miss duplicates.
+const FILTER_FORMAT: u32 = 1;
+
 /// The names and types that are written into the guard's code. If one of them changes, the guard
 /// must be installed again.
 pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String {
     let types: Vec<_> = key.columns.iter().map(|column| &column.base_type).collect();
     let types = format::tuple(&types);
-    format!("{} {key} of {types} in {schema}", table.name)
+    format!(
+        "{} {key} of {types} in {schema}, format {FILTER_FORMAT}",
+        table.name
+    )
 }
 
 /// The SHA-256 of the last function body in an SQL script. The script must end with its `$tag$`.

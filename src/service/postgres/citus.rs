@@ -14,7 +14,7 @@ use std::time::Duration;
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::de::DeserializeOwned;
 
-use super::{Role, Script, Session, Sql, ddl::lock_limits, sql, sql_file};
+use super::{Role, Script, Session, Sql, sql, sql_file};
 use crate::name::quote;
 use crate::service::{
     error::{Error, Result},
@@ -56,16 +56,6 @@ pub(super) fn before_change_of_days(table: &Parent) -> Option<Sql> {
     Some(sql!(
         "set local citus.multi_shard_modify_mode = 'sequential'"
     ))
-}
-
-/// Locks a distributed inbox on all nodes before a detach, within one short timeout. The detach
-/// itself would wait for each shard in turn, while inserts queue on the coordinator.
-pub(super) fn lock_before_detach(table: &Parent) -> Vec<Sql> {
-    if table.is_distributed() {
-        lock_limits::lock_briefly(&table.name, "access exclusive")
-    } else {
-        Vec::new()
-    }
 }
 
 /// The columns that an insert must name for Citus to find a shard. Each unique key contains them.

@@ -39,6 +39,16 @@ pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql
     ]
 }
 
+/// Locks a distributed inbox on all nodes before a detach, within one short timeout. The detach
+/// itself would wait for each shard in turn, while inserts queue on the coordinator.
+pub(crate) fn lock_before_detach(table: &Parent) -> Vec<Sql> {
+    if table.is_distributed() {
+        lock_briefly(&table.name, "access exclusive")
+    } else {
+        Vec::new()
+    }
+}
+
 /// Locks a table exclusively, or fails if it is in use. A weaker lock first cancels any autovacuum.
 pub(crate) fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
     vec![

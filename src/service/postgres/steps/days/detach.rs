@@ -10,7 +10,6 @@ use crate::service::{
     postgres::{
         History, Kind, Part, Session, Sql, WaitsFor,
         advisory_locks::PAUSE_LOCK,
-        citus,
         ddl::{
             keep_while,
             lock_limits::{self, SHORT_LOCK_TIMEOUT},
@@ -53,7 +52,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
 
     let detach = detach(inbox, day);
     let part = if lock_limits::needs_plain_detach(parent) {
-        let mut statements = citus::lock_before_detach(parent);
+        let mut statements = lock_limits::lock_before_detach(parent);
         statements.push(detach);
         Part::Transaction(statements)
     } else {
