@@ -83,14 +83,15 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
-/// Formats a duration as the value of a flag, rounded up to whole hours: `7d` or `36h`.
+/// Formats a duration as the value of a flag, in the largest unit that divides it: `7d` or `36h`.
 pub(crate) fn duration_argument(duration: Duration) -> String {
-    let hours = duration.as_secs().div_ceil(SECONDS_PER_HOUR);
-    if hours.is_multiple_of(HOURS_PER_DAY) {
-        format!("{}d", hours / HOURS_PER_DAY)
-    } else {
-        format!("{hours}h")
+    let seconds = duration.as_secs();
+    for (unit, length) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
+        if seconds >= length && seconds.is_multiple_of(length) {
+            return format!("{}{unit}", seconds / length);
+        }
     }
+    format!("{seconds}s")
 }
 
 /// Lists the first three items and counts the rest: `a, b, c and 2 more`.

@@ -29,10 +29,15 @@ impl Command {
     pub(crate) fn with_inbox(&self, inbox: &QualifiedName) -> Self {
         self.with(format::inbox_flag(inbox))
     }
+
+    /// The command without backticks, for a script.
+    pub(crate) fn line(&self) -> String {
+        format!("inboxd {}", self.arguments.join(" "))
+    }
 }
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`inboxd {}`", self.arguments.join(" "))
+        write!(f, "`{}`", self.line())
     }
 }

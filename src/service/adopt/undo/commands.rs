@@ -1,48 +1,51 @@
 //! The commands that an undo prints. Each names its database and its inbox, so it can be pasted.
 
-use std::time::Duration;
-
 use super::Undo;
 use crate::service::{
     format,
     inbox::{Identifier, OnExpiry, Policy},
     inspect::Inbox,
     postgres::ddl::lock_limits::SHORT_LOCK_TIMEOUT,
+    run::command::Command,
 };
 
 /// The undo as the operator has started it.
-pub(super) fn resume(undo: &Undo) -> String {
-    let mut command = start(undo, "adopt --undo");
+pub(super) fn resume(undo: &Undo) -> Command {
+    let mut command = for_inbox(undo, "adopt --undo");
     if undo.lock_timeout != SHORT_LOCK_TIMEOUT {
-        command += &format!(" --lock-timeout {}ms", undo.lock_timeout.as_millis());
+        let milliseconds = undo.lock_timeout.as_millis();
+        command = command.with(format!("--lock-timeout {milliseconds}ms"));
     }
     if undo.accepts_moves {
-        command += " --accept-moves";
+        command = command.with("--accept-moves");
     }
     if undo.accepts_differences {
-        command += " --accept-differences";
+        command = command.with("--accept-differences");
     }
     command
 }
 
-pub(super) fn cancel(undo: &Undo) -> String {
-    start(undo, "adopt --undo --cancel")
+pub(super) fn cancel(undo: &Undo) -> Command {
+    for_inbox(undo, "adopt --undo --cancel")
 }
 
 /// The adoption with the key and the policy of this inbox, which end with it.
-pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> String {
+pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> Command {
     let policy = inbox.policy();
     let default = Policy::default();
 
     let mut flags = vec![("key", list(&inbox.key.names()))];
     if let Some(retention) = policy.retention {
-        flags.push(("retention", duration(retention)));
+        flags.push(("retention", format::duration_argument(retention)));
     }
     if policy.ahead != default.ahead {
         flags.push(("ahead", policy.ahead.to_string()));
     }
     if policy.removal_delay != default.removal_delay {
-        flags.push(("removal-delay", duration(policy.removal_delay)));
+        flags.push((
+            "removal-delay",
+            format::duration_argument(policy.removal_delay),
+        ));
     }
     match policy.on_expiry {
         OnExpiry::Drop => {}
@@ -58,33 +61,20 @@ pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> String {
         flags.push(("keep-while", condition.clone()));
     }
 
-    let mut command = start(undo, "adopt");
+    let mut command = for_inbox(undo, "adopt");
     for (flag, value) in flags {
-        command += &format!(" --{flag} {}", format::shell_word(&value));
+        command = command.with(format!("--{flag} {}", format::shell_word(&value)));
     }
     command
 }
 
-fn start(undo: &Undo, subcommand: &str) -> String {
-    let inbox = format::inbox_flag(&undo.name);
-    match &undo.context.database.name {
-        Some(database) => format!("inboxd --database {database} {subcommand} {inbox}"),
-        None => format!("inboxd {subcommand} {inbox}"),
-    }
+fn for_inbox(undo: &Undo, subcommand: &str) -> Command {
+    Command::for_database(&undo.context.database)
+        .with(subcommand)
+        .with_inbox(&undo.name)
 }
 
 fn list(names: &[Identifier]) -> String {
     let names: Vec<&str> = names.iter().map(|name| name.0.as_str()).collect();
     names.join(",")
-}
-
-/// A duration in the largest unit that divides it, such as `90d` or `36h`.
-fn duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    for (unit, length) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
-        if seconds >= length && seconds.is_multiple_of(length) {
-            return format!("{}{unit}", seconds / length);
-        }
-    }
-    format!("{seconds}s")
 }

@@ -66,7 +66,7 @@ impl<'a> GiveBack<'a> {
             inboxes::delete(&parent.name),
             sql!("drop function if exists {condition}", condition),
             self.undo.event(format!(
-                "undo the adoption of {}. To adopt it again, run `{again}`",
+                "undo the adoption of {}. To adopt it again, run {again}",
                 parent.name
             )),
         ];

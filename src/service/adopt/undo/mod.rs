@@ -105,7 +105,7 @@ impl Undo {
         report.notes.extend(standby_note);
         report.notes.extend(target.expected.notes());
         report.notes.push(format!(
-            "The policy ends with the inbox. To adopt the table again, run `{}`.",
+            "The policy ends with the inbox. To adopt the table again, run {}.",
             commands::adopt_again(self, &inbox)
         ));
         Ok(report)
@@ -136,7 +136,7 @@ impl Undo {
         }
         report.notes.extend(moves.notes());
         report.notes.push(format!(
-            "You can interrupt the undo. Then run it again, or end it with `{}`.",
+            "You can interrupt the undo. Then run it again, or end it with {}.",
             commands::cancel(self)
         ));
         Ok(())
@@ -186,7 +186,7 @@ impl Undo {
         Ok(Undone {
             has_changed: true,
             differences: differences.iter().map(ToString::to_string).collect(),
-            adopt_again: Some(commands::adopt_again(self, &inbox)),
+            adopt_again: Some(commands::adopt_again(self, &inbox).line()),
         })
     }
 
@@ -194,8 +194,10 @@ impl Undo {
     fn add_ways_on(&self, mut error: Error) -> Error {
         let resume = commands::resume(self);
         let forward = match error.kind {
-            ErrorKind::TableDiffers => format!("Accept them with `{resume} --accept-differences`"),
-            _ => format!("Remove the cause and run `{resume}`"),
+            ErrorKind::TableDiffers => {
+                format!("Accept them with {}", resume.with("--accept-differences"))
+            }
+            _ => format!("Remove the cause and run {resume}"),
         };
         if error.kind == ErrorKind::Database {
             // The server's hint for a table that others depend on is `drop … cascade`.
@@ -203,7 +205,7 @@ impl Undo {
         }
 
         let text = format!(
-            "{error}\nThe table still works. {forward}, or go back to daily partitions with `{}`.",
+            "{error}\nThe table still works. {forward}, or go back to daily partitions with {}.",
             commands::cancel(self)
         );
         Error::new(error.kind, text)
