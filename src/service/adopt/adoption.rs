@@ -327,12 +327,13 @@ impl Adoption {
 
         let server = catalog::server_state(session).await?;
         let mut steps = prepare(session, &inbox).await?;
+        let original = Original::describe(session, table, &source, &inbox.key).await?;
         let switch = Switch {
             table,
             inbox: &inbox,
             source: &source,
             definitions: Definitions::read(session, table).await?,
-            original: Original::describe(session, table, &source, &inbox.key).await?,
+            record_original: original.record(&table.name),
             today: Day::containing(server.now),
             lock_timeout: self.lock_timeout,
         };

@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::{
     facts::{Definitions, Leaf, Source, statements},
     step::AdoptionStep,
-    undo::Original,
 };
 use crate::service::{
     inbox::{Bound, Day, Identifier, PartitionBy, QualifiedName, Range},
@@ -33,8 +32,8 @@ pub(super) struct Switch<'a> {
     pub(super) inbox: &'a Inbox,
     pub(super) source: &'a Source,
     pub(super) definitions: Definitions,
-    /// What the inbox keeps for an undo.
-    pub(super) original: Original,
+    /// The statement that records what an undo needs to know about the table.
+    pub(super) record_original: Sql,
     pub(super) today: Day,
     pub(super) lock_timeout: Duration,
 }
@@ -205,7 +204,7 @@ impl Switch<'_> {
         if self.source.is_partitioned {
             locked.extend(partitions::create_day(inbox, self.first_open_day()));
         } else if self.is_guarded() {
-            locked.push(self.original.record(inbox.name()));
+            locked.push(self.record_original.clone());
         }
         locked
     }

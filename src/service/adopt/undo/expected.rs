@@ -3,8 +3,7 @@
 //! so that a part which they forget becomes a difference.
 
 use super::{
-    description::{Description, Difference, Kind, Part, Treatment},
-    keys::{self, KeyChanges},
+    description::{Description, Kind, Part},
     original::Original,
 };
 use crate::service::{
@@ -78,20 +77,6 @@ impl Expected {
             implied_keys,
             is_recorded,
         })
-    }
-
-    /// The differences that the last step will find, as far as the day shows them already.
-    pub(super) fn known_differences(&self, key_changes: &KeyChanges) -> Vec<Difference> {
-        let day = key_changes.preview(self);
-        let day = day.with_index_names(&keys::names(&self.table, &day));
-
-        let mut differences = self.table.differences(&day);
-        differences.retain(|difference| match difference.kind.treatment() {
-            Treatment::Replaced => false,
-            Treatment::Added => difference.is_addition(),
-            Treatment::Kept => true,
-        });
-        differences
     }
 
     /// The decisions that had no evidence, for the operator to check.

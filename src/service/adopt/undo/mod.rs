@@ -348,7 +348,7 @@ async fn detach_and_drop(session: &mut Session, inbox: &Inbox, name: &QualifiedN
     }
 
     // A load that bypasses the guard can add rows to any day. They move in the next round.
-    let last = if move_rows::has_rows(session, &inbox.parent, name).await? {
+    let last = if pin::has_rows(session, &inbox.parent, name).await? {
         Action::Attach(day.into())
     } else {
         Action::Drop(day.into())

@@ -10,13 +10,12 @@ use std::{
 
 use serde::Deserialize;
 
-use super::clashes;
+use super::{clashes, pin::has_rows};
 use crate::service::{
-    adopt::step::ONLINE_TIMEOUT,
     error::{Error, ErrorKind, Result},
     format,
     inbox::{GuardState, Partition, QualifiedName},
-    inspect::{Inbox, Parent},
+    inspect::Inbox,
     postgres::{Role, Session, Sql, ddl::partitions, key_sql, sql, sql_file},
 };
 
@@ -103,17 +102,6 @@ pub(super) async fn empty_day(
         }
         tokio::time::sleep(PAUSE_BETWEEN_PASSES).await;
     }
-}
-
-pub(super) async fn has_rows(
-    session: &mut Session,
-    inbox: &Parent,
-    day: &QualifiedName,
-) -> Result<bool> {
-    let query = sql!("select to_json(exists (select from {day}))", day);
-    session
-        .fetch_json(&Role::owner(&inbox.owner), query, ONLINE_TIMEOUT)
-        .await
 }
 
 async fn leaves(session: &mut Session, day: &Partition) -> Result<Vec<Leaf>> {

@@ -3,13 +3,17 @@
 
 use std::time::Duration;
 
-use super::{expected::Expected, keys::KeyChanges, move_rows};
+use super::{
+    description::{Difference, Treatment},
+    expected::Expected,
+    keys::{self, KeyChanges},
+};
 use crate::service::{
-    adopt::step::AdoptionStep,
+    adopt::step::{AdoptionStep, ONLINE_TIMEOUT},
     error::Result,
     inbox::{Day, GuardState, Partition, QualifiedName, Stage},
-    inspect::{Inbox, Relation},
-    postgres::{Session, Sql, catalog, guard::Guard, sql},
+    inspect::{Inbox, Parent, Relation},
+    postgres::{Role, Session, Sql, catalog, guard::Guard, sql},
 };
 
 /// A partition that could become the ordinary table.
@@ -45,6 +49,21 @@ impl<'a> Target<'a> {
         let mut target = Self::as_it_is(session, inbox, partition).await?;
         target.key_changes = KeyChanges::plan(&target.expected, partition, &inbox.key);
         Ok(target)
+    }
+
+    /// The differences that the last step will find, as far as the day shows them already.
+    pub(super) fn known_differences(&self) -> Vec<Difference> {
+        let table = &self.expected.table;
+        let day = self.key_changes.preview(&self.expected);
+        let day = day.with_index_names(&keys::names(table, &day));
+
+        let mut differences = table.differences(&day);
+        differences.retain(|difference| match difference.kind.treatment() {
+            Treatment::Replaced => false,
+            Treatment::Added => difference.is_addition(),
+            Treatment::Kept => true,
+        });
+        differences
     }
 
     /// Whether this day stays. The rows of all others move, and those days are dropped.
@@ -107,7 +126,7 @@ impl<'a> Pin<'a> {
             let fits = if day == current {
                 target.key_changes.is_empty()
             } else {
-                !move_rows::has_rows(session, &inbox.parent, &partition.name).await?
+                !has_rows(session, &inbox.parent, &partition.name).await?
             };
             if fits {
                 return Ok(Some(Self { day, target, state }));
@@ -169,6 +188,17 @@ fn partition_of(inbox: &Inbox, day: Day) -> Option<&Relation> {
         let range = partition.range();
         !partition.is_partitioned && range.is_some_and(|range| range.contains(day.start()))
     })
+}
+
+pub(super) async fn has_rows(
+    session: &mut Session,
+    inbox: &Parent,
+    day: &QualifiedName,
+) -> Result<bool> {
+    let query = sql!("select to_json(exists (select from {day}))", day);
+    session
+        .fetch_json(&Role::owner(&inbox.owner), query, ONLINE_TIMEOUT)
+        .await
 }
 
 /// The days of a pinned inbox that must still be emptied or dropped, the oldest first. One whose

@@ -104,7 +104,7 @@ pub(super) async fn of_differences(
     target: &Target<'_>,
 ) -> Result<Vec<Finding>> {
     let mut causes = Vec::new();
-    for difference in target.expected.known_differences(&target.key_changes) {
+    for difference in target.known_differences() {
         causes.push(format!("after the undo, {difference}"));
     }
     for name in taken_names(session, inbox, target).await? {
