@@ -28,7 +28,8 @@ use crate::service::{
     },
     inspect::{Inbox, Key, Parent, Relation, ReplicaIdentity, fit},
     postgres::{
-        Part, Session, Store, advisory_locks, catalog,
+        Part, Session, Store, advisory_locks,
+        catalog::{self, ServerState},
         ddl::{comments, keep_while, schemas},
         store::{self, inboxes},
     },
@@ -57,9 +58,9 @@ pub(crate) struct AdoptionPlan {
     pub(crate) report: Report,
     pub(crate) key: Vec<Identifier>,
     pub(crate) bytes: i64,
-    /// What the operator is told before the adoption. The report's notes are for the dry run.
+    /// The effects that every adoption prints first. Only the dry run prints the report's notes.
     pub(crate) consequences: Vec<String>,
-    /// What only the watch can tell. `None` if consumers go on with the table that they have.
+    /// The explanation of the watch. `None` if the table is not replaced, and so needs no watch.
     pub(crate) watch: Option<String>,
     /// `None` if the table is refused, or has partitions already.
     pub(crate) worth: Option<Worth>,
@@ -104,11 +105,11 @@ impl Adoption {
             && let Some(finding) = stored_rows::require_retention(session, &table).await?
         {
             plan.report.add([finding]);
-            // They describe the default retention, which will not apply.
+            // The consequences describe the default retention, which will not apply.
             plan.consequences.clear();
         }
 
-        if self.replaces(&table) {
+        if self.must_replace(&table) {
             let source = Source::read(session, &table).await?;
             let visibility = Visibility::read(session, &source).await?;
             let search = self.search();
@@ -151,7 +152,7 @@ impl Adoption {
         table: &Parent,
         progress: &impl Fn(&str),
     ) -> Result<Option<Traffic>> {
-        if !self.replaces(table) {
+        if !self.must_replace(table) {
             return Ok(None);
         }
         let source = Source::read(session, table).await?;
@@ -161,7 +162,7 @@ impl Adoption {
 
         let watch = self.watch(table);
         let traffic = watch
-            .look(session, &source, &self.search(), length, progress)
+            .observe(session, &source, &self.search(), length, progress)
             .await?;
         Ok(Some(traffic))
     }
@@ -203,10 +204,14 @@ impl Adoption {
         ));
 
         let inbox = catalog::table(session, &self.name).await?;
-        let reason = match self.watch(&inbox).sees_insert(session, max_silence).await {
+        let reason = match self
+            .watch(&inbox)
+            .wait_for_insert(session, max_silence)
+            .await
+        {
             Ok(true) => return Ok(()),
             Ok(false) if traffic.is_silence_a_failure() => {
-                return Err(self.inserts_have_stopped(&inbox, max_silence));
+                return Err(self.stopped_inserts_error(&inbox, max_silence));
             }
             Ok(false) => "no insert has arrived, but the watch saw too few to expect one".into(),
             Err(error) => error.to_string(),
@@ -217,7 +222,7 @@ impl Adoption {
         Ok(())
     }
 
-    fn inserts_have_stopped(&self, inbox: &Parent, silence: Duration) -> Error {
+    fn stopped_inserts_error(&self, inbox: &Parent, silence: Duration) -> Error {
         let message = format!(
             "{} is an inbox now, but its inserts have stopped: they were flowing before, and none \
              has succeeded for {} s",
@@ -237,7 +242,7 @@ impl Adoption {
     }
 
     /// Whether a new table must take the name of this one, which can break the consumers.
-    fn replaces(&self, table: &Parent) -> bool {
+    fn must_replace(&self, table: &Parent) -> bool {
         fit(table, self.settings.partition_by).is_err()
     }
 
@@ -251,6 +256,7 @@ impl Adoption {
         }
     }
 
+    /// Explains for the dry run what the watch will check, and what the dry run cannot see.
     fn explain_watch(&self, source: &Source, visibility: &Visibility<'_>) -> String {
         if source.is_unused {
             return "The table has never had a row, so the adoption needs no watch.".into();
@@ -291,6 +297,7 @@ impl Adoption {
         }
     }
 
+    /// Plans again, and returns the first step that is left. Fails if the table no longer fits.
     async fn next_step(&self, session: &mut Session) -> Result<Option<AdoptionStep>> {
         let table = catalog::table(session, &self.name).await?;
         let AdoptionPlan { report, steps, .. } = self.plan(session, &table).await?;
@@ -309,11 +316,12 @@ impl Adoption {
         }
     }
 
-    /// For a table that does not have the shape of an inbox, so that a new one must take its name.
+    /// Plans the adoption of a table that does not have the shape of an inbox. A new partitioned
+    /// table takes its name.
     async fn plan_to_replace(&self, session: &mut Session, table: &Parent) -> Result<AdoptionPlan> {
         let source = Source::read(session, table).await?;
         let mut report = Report::default();
-        let Some(key) = self.decide(table, &source, &mut report) else {
+        let Some(key) = self.check_and_choose_key(table, &source, &mut report) else {
             return Ok(AdoptionPlan::without_steps(report, &source));
         };
 
@@ -326,25 +334,16 @@ impl Adoption {
         schemas::choose(session, &mut inbox, &settings, &[]).await?;
 
         let server = catalog::server_state(session).await?;
-        let mut steps = prepare(session, &inbox).await?;
-        let original = Original::describe(session, table, &source, &inbox.key).await?;
-        let switch = Switch {
-            table,
-            inbox: &inbox,
-            source: &source,
-            definitions: Definitions::read(session, table).await?,
-            record_original: original.record(&table.name),
-            today: Day::containing(server.now),
-            lock_timeout: self.lock_timeout,
-        };
-        steps.extend(switch.steps());
+        let mut steps = plan_preparation(session, &inbox).await?;
+        let today = Day::containing(server.now);
+        let switch = self
+            .plan_switch(session, table, &source, &inbox, today)
+            .await?;
+        steps.extend(switch);
 
-        report.add(warnings::of_usage(&inbox, &source));
-        report.add(warnings::of_structure(&inbox, &source));
-        report.add(warnings::of_lock_table(&inbox, &source, &server));
-        report.notes = warnings::notes(&inbox, &source, &server, &self.undo_command());
-        report.notes.extend(standby::note(&server));
+        self.add_warnings_and_notes(&mut report, &inbox, &source, &server);
         report.notes.extend(wraparound_notes(session, &inbox).await);
+        let worth = worth::assess(session, table, &source, &self.settings).await?;
 
         Ok(AdoptionPlan {
             report,
@@ -352,13 +351,55 @@ impl Adoption {
             bytes: source.bytes,
             consequences: warnings::consequences(&inbox),
             watch: None,
-            worth: worth::assess(session, table, &source, &self.settings).await?,
+            worth,
             steps,
         })
     }
 
-    /// The key of a table that is partitioned as an inbox is. `--key` can choose another one only
-    /// for a UUIDv7 table that is not an inbox yet, and never a narrower one than the table has.
+    /// Plans the steps that put `inbox` in the place of `table`.
+    async fn plan_switch(
+        &self,
+        session: &mut Session,
+        table: &Parent,
+        source: &Source,
+        inbox: &Inbox,
+        today: Day,
+    ) -> Result<Vec<AdoptionStep>> {
+        let definitions = Definitions::read(session, table).await?;
+        let original = Original::of_table(session, table, source, &inbox.key).await?;
+        let switch = Switch {
+            table,
+            inbox,
+            source,
+            definitions,
+            record_original: original.record(&table.name),
+            today,
+            lock_timeout: self.lock_timeout,
+        };
+        Ok(switch.steps())
+    }
+
+    fn add_warnings_and_notes(
+        &self,
+        report: &mut Report,
+        inbox: &Inbox,
+        source: &Source,
+        server: &ServerState,
+    ) {
+        report.add(warnings::of_usage(inbox, source));
+        report.add(warnings::of_structure(inbox, source));
+        report.add(warnings::of_lock_table(inbox, source, server));
+
+        let undo = self.undo_command();
+        report
+            .notes
+            .extend(warnings::notes(inbox, source, server, &undo));
+        report.notes.extend(standby::note(server));
+    }
+
+    /// Returns the key of a table that already has the shape of an inbox. `--key` may choose
+    /// another of its unique keys, but only if it is a UUIDv7 table that inboxd does not manage
+    /// yet.
     fn key_of_partitioned(&self, table: &Parent, found: Key) -> Result<Key> {
         if self.key.is_empty() {
             return Ok(found);
@@ -383,7 +424,12 @@ impl Adoption {
     }
 
     /// Adds all refusals to the report. Returns the key, unless the table is refused.
-    fn decide(&self, table: &Parent, source: &Source, report: &mut Report) -> Option<Key> {
+    fn check_and_choose_key(
+        &self,
+        table: &Parent,
+        source: &Source,
+        report: &mut Report,
+    ) -> Option<Key> {
         let partition_by = self.settings.partition_by.unwrap_or_default();
         report.add(refusals::of_table(table, source));
         report.add(refusals::of_future_defects(table, partition_by));
@@ -410,7 +456,8 @@ impl Adoption {
         Some(key)
     }
 
-    /// An interrupted adoption goes on in the schema in which it has begun.
+    /// Returns the settings of the new inbox. An interrupted adoption keeps the partition schema
+    /// with which it has begun.
     fn settings_for(&self, table: &Parent, source: &Source) -> Settings {
         let mut settings = self.settings.clone();
         if let Some(function) = source.day_function(table) {
@@ -452,8 +499,8 @@ impl Adoption {
         inbox
     }
 
-    /// For a table that has the shape of an inbox: one that was unmanaged, or that the user has
-    /// partitioned by UUIDv7 ids.
+    /// Plans the adoption of a table that already has the shape of an inbox, and stays in place. It
+    /// is either a former inbox, or a table that the user has partitioned by UUIDv7 ids.
     async fn plan_to_manage(
         &self,
         session: &mut Session,
@@ -484,8 +531,8 @@ impl Adoption {
         if inbox.parent.objects.is_none() {
             schemas::choose(session, &mut inbox, &self.settings, &[]).await?;
         }
-        let mut steps = prepare(session, &inbox).await?;
-        steps.push(manage(&inbox));
+        let mut steps = plan_preparation(session, &inbox).await?;
+        steps.push(management_step(&inbox));
 
         Ok(AdoptionPlan {
             report,
@@ -500,9 +547,9 @@ impl Adoption {
         })
     }
 
-    /// The inbox that a table with the shape of one will be, with the partitions that it has.
+    /// Describes the inbox that an already partitioned table becomes. It keeps its partitions.
     fn describe_partitioned(&self, table: Parent, key: Key, today: Day) -> Inbox {
-        // Its days may have been kept for longer than the default.
+        // The default retention could drop existing days that were meant to be kept for longer.
         let policy = if table.partitions.is_empty() {
             Policy::default()
         } else {
@@ -535,7 +582,7 @@ async fn check_ids(session: &mut Session, inbox: &Inbox) -> Result<Option<Findin
 }
 
 /// The step that stores the policy of an inbox, and marks its partitions as ours.
-fn manage(inbox: &Inbox) -> AdoptionStep {
+fn management_step(inbox: &Inbox) -> AdoptionStep {
     let mut statements = comments::store_policy(inbox);
     statements.extend(keep_while::compile(
         inbox,
@@ -556,7 +603,7 @@ fn manage(inbox: &Inbox) -> AdoptionStep {
     )
 }
 
-/// The start of the last partition that does not follow another directly.
+/// Returns the end of the newest period that no partition covers.
 fn end_of_last_gap(table: &Parent) -> Bound {
     let ranges: Vec<Range> = table.attached().filter_map(Relation::range).collect();
     ranges
@@ -568,7 +615,7 @@ fn end_of_last_gap(table: &Parent) -> Bound {
 }
 
 /// Checks the settings and the rights that later steps need, and plans the partitions' schema.
-async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>> {
+async fn plan_preparation(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>> {
     let policy = inbox.policy();
     if let Some(condition) = &policy.keep_while {
         let validate = keep_while::validate(inbox.name(), condition);
@@ -589,7 +636,7 @@ async fn prepare(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionSte
     }])
 }
 
-/// The advice for a server that is busy enough to vacuum the inbox's days against wraparound.
+/// Returns advice if the server is so busy that it would vacuum the days against wraparound.
 async fn wraparound_notes(session: &mut Session, inbox: &Inbox) -> Vec<String> {
     let Some(server) = catalog::recent_wraparound(session).await else {
         return Vec::new();

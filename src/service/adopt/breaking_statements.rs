@@ -111,7 +111,7 @@ pub(super) enum Text {
     Function,
 }
 
-/// `sql/adopt/breaking_kinds.sql` for one table.
+/// Returns the query that recognises the breaking statements on one table in a text.
 pub(super) fn kinds_query(table: &QualifiedName, text: Text) -> Sql {
     sql!(
         sql_file!("adopt/breaking_kinds"),
@@ -122,7 +122,8 @@ pub(super) fn kinds_query(table: &QualifiedName, text: Text) -> Sql {
 }
 
 impl Search<'_> {
-    /// A UUIDv7 inbox has a real key, so it takes conflict targets and upserts.
+    /// Whether this kind of statement would fail on the inbox. A UUIDv7 inbox has a real key, so it
+    /// accepts conflict targets and upserts.
     pub(super) fn breaks(&self, kind: BreakingKind) -> bool {
         self.partition_by == PartitionBy::InboxDay || !kind.is_insert()
     }
@@ -225,15 +226,13 @@ impl<'a> Visibility<'a> {
             return Ok(Self::NotInstalled);
         };
 
-        let has_hidden_statements = sql!(
+        let query = sql!(
             "select exists (select from {schema}.pg_stat_statements where queryid is null
                and dbid = (select oid from pg_database where datname = current_database()))",
             schema
         );
-        match session
-            .fetch_value(&Role::Login, has_hidden_statements)
-            .await
-        {
+        let has_hidden_statements = session.fetch_value(&Role::Login, query).await;
+        match has_hidden_statements {
             Ok(false) => Ok(Self::All { schema }),
             Ok(true) => Ok(Self::OwnOnly {
                 schema,

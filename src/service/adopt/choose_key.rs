@@ -52,7 +52,8 @@ pub(super) fn choose_key(
     Ok(key)
 }
 
-/// The unique indexes without the partitions' time, and without those that follow from another.
+/// Returns the unique indexes that could be the key. It removes the time columns of a partitioned
+/// table from them, and omits an index that another one implies.
 pub(super) fn candidates(source: &Source) -> Vec<Index> {
     let mut indexes = source.unique_indexes.clone();
     for index in &mut indexes {
@@ -94,7 +95,8 @@ pub(super) fn is_filled_by_database(index: &Index, table: &Parent) -> bool {
     !index.has_expressions && columns.iter().all(|column| default_call(column).is_some())
 }
 
-/// The candidates that `--key` names. Without it, those that the consumer fills, if there are any.
+/// Returns the candidates that match `--key`. Without that flag, it prefers the candidates whose
+/// values come from the consumer.
 fn best_candidates(table: &Parent, source: &Source, wanted: &[Identifier]) -> Vec<Index> {
     let mut candidates = candidates(source);
     let is_natural = |index: &Index| !is_filled_by_database(index, table);

@@ -108,11 +108,13 @@ impl Source {
             .await
     }
 
-    /// The default of the column that an interrupted adoption has added.
+    /// Returns the function that is the default of `inbox_day`. `None` unless an interrupted
+    /// adoption has added that column.
     pub(super) fn day_function(&self, table: &Parent) -> Option<QualifiedName> {
-        match self.progress {
-            Some(_) => table.default_function(),
-            None => None,
+        if self.progress.is_some() {
+            table.default_function()
+        } else {
+            None
         }
     }
 

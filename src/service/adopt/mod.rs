@@ -25,5 +25,5 @@ pub(crate) use self::{
     report::{Readiness, Report},
     step::step_progress,
     undo::{Undo, Undone},
-    watch::remove_abandoned_watch,
+    watch::{MAX_WATCH_LENGTH, remove_abandoned_watch},
 };

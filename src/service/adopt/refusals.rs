@@ -12,7 +12,7 @@ use crate::service::{
     postgres::{remedy_sql, sql},
 };
 
-/// The attach reads a table of UUIDv7 ids while inserts wait.
+/// The largest table that can be partitioned by its ids. The attach reads it while inserts wait.
 const MAX_BYTES_BY_ID: i64 = 1_000_000;
 
 const IN_CONSUMER: &str = "Do that work in the consumer";
@@ -28,17 +28,7 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
             found.push(of_dependent(dependent));
         }
     }
-    for index in &table.unique_indexes {
-        if index.is_deferrable_or_exclusion {
-            found.push(Finding::refusal(
-                format!(
-                    "its constraint {} is deferrable, or an exclusion",
-                    index.origin.name
-                ),
-                "Neither can hold across days. Use an immediate unique key",
-            ));
-        }
-    }
+    found.extend(of_constraints(table));
 
     if !source.is_standalone {
         found.push(Finding::refusal(
@@ -55,13 +45,7 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
     }
 
     found.extend(of_owner(table));
-    if table.owner.is_available && !table.owner_may_create {
-        let grant = remedy_sql::grant_create(&table.name.schema, &table.owner.name);
-        found.push(Finding::refusal(
-            "its owner may not create a table in its place",
-            format!("Run `{grant}`"),
-        ));
-    }
+    found.extend(of_create_privilege(table));
 
     if table.forces_row_security {
         let cause = Defect::ForcedRowSecurity.to_string();
@@ -79,6 +63,33 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
         found.extend(of_membership(table, membership));
     }
     found
+}
+
+/// Refuses the deferrable constraints and the exclusion constraints.
+fn of_constraints(table: &Parent) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for index in &table.unique_indexes {
+        if index.is_deferrable_or_exclusion {
+            let name = &index.origin.name;
+            found.push(Finding::refusal(
+                format!("its constraint {name} is deferrable, or an exclusion"),
+                "Neither can hold across days. Use an immediate unique key",
+            ));
+        }
+    }
+    found
+}
+
+/// Refuses a table whose owner may not create the inbox in its schema.
+fn of_create_privilege(table: &Parent) -> Option<Finding> {
+    if !table.owner.is_available || table.owner_may_create {
+        return None;
+    }
+    let grant = remedy_sql::grant_create(&table.name.schema, &table.owner.name);
+    Some(Finding::refusal(
+        "its owner may not create a table in its place",
+        format!("Run `{grant}`"),
+    ))
 }
 
 /// The table's triggers and rules that the verdict would report once it is an inbox.
@@ -102,21 +113,25 @@ fn of_defect(defect: &Defect) -> Finding {
     let cause = match defect {
         Defect::BeforeTriggers(triggers) => format!(
             "its row trigger {} could drop or change messages, and would fire for duplicates",
-            names(triggers)
+            list_names(triggers)
         ),
         Defect::AfterTriggers(triggers) => format!(
             "its trigger {} would fire when a duplicate's row moves to today",
-            names(triggers)
+            list_names(triggers)
         ),
         Defect::Rules(rules) => {
-            format!("its rule {} would rewrite inserts or updates", names(rules))
+            format!(
+                "its rule {} would rewrite inserts or updates",
+                list_names(rules)
+            )
         }
+        // The other defects need no wording of their own before an adoption.
         other => other.to_string(),
     };
     Finding::refusal(cause, IN_CONSUMER)
 }
 
-fn names(objects: &[TableObject]) -> String {
+pub(super) fn list_names(objects: &[TableObject]) -> String {
     let names: Vec<&Identifier> = objects.iter().map(|object| &object.name).collect();
     format::list(&names)
 }
@@ -131,7 +146,8 @@ pub(super) fn of_owner(table: &Parent) -> Option<Finding> {
     ))
 }
 
-/// By default, a publication sends each row under the name of its partition.
+/// Asks for `publish_via_partition_root`. Without it, a publication sends each row under the name
+/// of its partition.
 fn of_partition_names(membership: &Membership) -> Option<Finding> {
     if membership.is_via_root {
         return None;
@@ -147,7 +163,8 @@ fn of_partition_names(membership: &Membership) -> Option<Finding> {
     ))
 }
 
-/// A publication refers to a table and not to its name, so the new table must be added to it.
+/// Asks for the right to alter a publication. It refers to the table and not to its name, so the
+/// new table must be added to it.
 pub(super) fn of_membership(table: &Parent, membership: &Membership) -> Option<Finding> {
     if membership.may_alter {
         return None;
@@ -207,7 +224,8 @@ fn of_dependent(dependent: &Dependent) -> Finding {
     }
 }
 
-/// The inbox takes the names of the old table's indexes, so the two need different schemas.
+/// Refuses the table's own schema for the partitions if index names would clash there. The inbox
+/// takes the names of the old table's indexes.
 pub(super) fn of_schema(table: &Parent, source: &Source, settings: &Settings) -> Option<Finding> {
     let schema = settings.partition_schema.as_ref()?;
     let has_own_key = settings.partition_by == Some(PartitionBy::MessageId);
@@ -220,8 +238,9 @@ pub(super) fn of_schema(table: &Parent, source: &Source, settings: &Settings) ->
     ))
 }
 
-/// Without a key as its replica identity, a partition is published with all its columns.
-/// PostgreSQL 18 then refuses to move a duplicate's row if one of them is generated.
+/// Refuses a published table that has a generated column and no key as its replica identity. Its
+/// partitions would be published with all columns, and PostgreSQL 18 then refuses to move a
+/// duplicate's row.
 pub(super) fn of_publication(table: &Parent, key: &Key, source: &Source) -> Option<Finding> {
     let publication = source.publications.first()?;
     let has_identity =
@@ -236,7 +255,8 @@ pub(super) fn of_publication(table: &Parent, key: &Key, source: &Source) -> Opti
     ))
 }
 
-/// A subscriber would stop at the new column, or at a message that returns after the retention.
+/// Asks the operator to prepare the subscribers. They would stop at the new column, or at a message
+/// that returns after the retention.
 pub(super) fn of_subscribers(source: &Source) -> Option<Finding> {
     if source.publications.is_empty() {
         return None;

@@ -16,6 +16,9 @@ pub(super) const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Inserts queue behind a wait for an exclusive lock, so each wait is short and is repeated.
 pub(super) const LOCK_RETRIES: usize = 50;
 
+/// The hint for a step that did not get its lock in any attempt.
+pub(super) const BUSY_HINT: &str = "Try again later, or allow a longer --lock-timeout";
+
 #[derive(Serialize)]
 pub(crate) struct AdoptionStep {
     pub(crate) title: String,
@@ -67,8 +70,9 @@ end $body$",
                 table,
                 locked = Sql::join(locked, ";\n"),
             ),
-            // A timeout that fires just as a statement ends is raised in the next one. This one
-            // takes it, so that the step is repeated. Otherwise the query after the commit fails.
+            // PostgreSQL raises a timeout that fires at the very end of a statement in the next
+            // statement. This extra statement receives such a timeout before the commit, so the
+            // step is repeated. Without it, the first query after the commit would fail.
             sql!("set local statement_timeout = {lock_timeout}", lock_timeout),
         ]);
 
@@ -82,9 +86,9 @@ end $body$",
         let retries = if self.is_exclusive { LOCK_RETRIES } else { 0 };
         match retries::execute(session, &self.script, table, retries).await {
             Ok(()) => Ok(()),
-            Err(error) if error.kind == ErrorKind::Busy => Err(error
-                .context(&self.title)
-                .with_hint("Try again later, or allow a longer --lock-timeout")),
+            Err(error) if error.kind == ErrorKind::Busy => {
+                Err(error.context(&self.title).with_hint(BUSY_HINT))
+            }
             Err(error) => Err(error.context(&self.title)),
         }
     }

@@ -232,9 +232,11 @@ impl Switch<'_> {
     /// Sets `replica identity full` on the leaves that have no identity, or on all of them if the
     /// inbox needs that.
     fn set_identity_of_leaves(&self) -> Vec<Sql> {
+        // The inbox needs `full` everywhere if even a day with an index on the key would get it.
         let has_index = true;
         let all_need_full = self.replica_identity() == ReplicaIdentity::Full
             && self.inbox.parent.identity_of_day(has_index) == ReplicaIdentity::Full;
+
         self.source
             .leaves
             .iter()

@@ -48,12 +48,14 @@ impl Traffic {
     /// It does not after a single batch, or after a job that has ended during the watch.
     pub(super) fn is_silence_a_failure(&self) -> bool {
         let has_failing_inserts = self.breaking.iter().any(|(_, kind)| kind.is_insert());
+        // A rhythm needs at least two periods within the watch.
         let has_rhythm = self.longest_gap() * 2 <= self.elapsed;
+        // A job has ended if the final silence is much longer than its earlier pauses.
         let has_ended = self.last_gap() > USUAL_PAUSE.max(self.longest_pause * 2);
         has_failing_inserts || (has_rhythm && !has_ended)
     }
 
-    /// `15 s: 1200 inserts, 3 updates or deletes`
+    /// Returns a line such as `15 s: 1200 inserts, 3 updates or deletes`.
     pub(super) fn summary(&self) -> String {
         format!(
             "{} s: {}, {} updates or deletes",

@@ -26,6 +26,12 @@ const MIN_UPDATES: i64 = 100;
 
 /// The warnings about the table's keys and partitions.
 pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
+    let mut found = of_keys(inbox, source);
+    found.extend(of_own_partitions(inbox, source));
+    found
+}
+
+fn of_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     for index in candidates(source) {
         let is_the_key = inbox.key.is_within(&index.columns);
@@ -44,7 +50,11 @@ pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
             ));
         }
     }
+    found
+}
 
+fn of_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
+    let mut found = Vec::new();
     if source.is_partitioned {
         let remedy = if source.has_partman {
             "Delete its row in pg_partman's part_config first, or run_maintenance() will fail"
@@ -82,8 +92,9 @@ pub(super) fn of_lock_table(
     if inbox.partition_by != PartitionBy::InboxDay {
         return None;
     }
-    let indexes = source.leaves.iter().map(|leaf| leaf.indexes.len()).max()?;
-    let shortage = LockShortage::find(server, inbox.policy(), indexes as u64)?;
+
+    let most_indexes = source.leaves.iter().map(|leaf| leaf.indexes.len()).max()?;
+    let shortage = LockShortage::find(server, inbox.policy(), most_indexes as u64)?;
     Some(Finding::warning(
         LockShortage::SUMMARY,
         format!(
@@ -173,7 +184,7 @@ pub(super) fn notes(
     }
 
     if inbox.partition_by == PartitionBy::InboxDay {
-        notes.extend(of_guard(inbox, source, server, undo));
+        notes.extend(guard_notes(inbox, source, server, undo));
     }
 
     if !inbox.parent.related_tables.is_empty() {
@@ -190,7 +201,12 @@ pub(super) fn notes(
 }
 
 /// The notes for an inbox that is partitioned by `inbox_day`.
-fn of_guard(inbox: &Inbox, source: &Source, server: &ServerState, undo: &Command) -> Vec<String> {
+fn guard_notes(
+    inbox: &Inbox,
+    source: &Source,
+    server: &ServerState,
+    undo: &Command,
+) -> Vec<String> {
     let mut notes = Vec::new();
     let keys: Vec<&String> = source
         .unique_indexes

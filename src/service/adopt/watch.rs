@@ -38,7 +38,13 @@ pub(super) const DEFAULT_LENGTH: Duration = Duration::from_secs(60);
 const TIME_AFTER_FINDING: Duration = Duration::from_secs(3);
 
 /// The longest watch that `--watch` accepts.
-const MAX_MINUTES: u64 = 7 * 24 * 60;
+pub(crate) const MAX_WATCH_LENGTH: Duration = Duration::from_hours(7 * 24);
+
+/// A watch that saw no insert suggests one that is this many times longer.
+const LONGER_WATCH_FACTOR: u64 = 10;
+
+/// The shortest watch that is suggested.
+const MIN_LONGER_WATCH_MINUTES: u64 = 10;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
@@ -73,7 +79,7 @@ struct Reading {
 impl Watch<'_> {
     /// Watches for `length`. It fails if a statement would break, and if a table that has been used
     /// gets no insert.
-    pub(super) async fn look(
+    pub(super) async fn observe(
         &self,
         session: &mut Session,
         source: &Source,
@@ -111,8 +117,9 @@ impl Watch<'_> {
         Ok(traffic)
     }
 
-    /// Returns whether an insert succeeds within `max_silence`.
-    pub(super) async fn sees_insert(
+    /// Installs the watch until an insert succeeds. Returns `false` if none does within
+    /// `max_silence`.
+    pub(super) async fn wait_for_insert(
         &self,
         session: &mut Session,
         max_silence: Duration,
@@ -158,7 +165,7 @@ impl Watch<'_> {
             if !traffic.breaking.is_empty() && !search.is_overridden {
                 end = end.min(traffic.elapsed + TIME_AFTER_FINDING);
             }
-            if (next_note..end).contains(&traffic.elapsed) {
+            if traffic.elapsed >= next_note && traffic.elapsed < end {
                 progress(&format!("  {}", traffic.summary()));
                 next_note = traffic.elapsed + PROGRESS_INTERVAL;
             }
@@ -272,9 +279,13 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
     }
 }
 
-/// A quiet table proves nothing: its consumers may work in batches, or be stopped just now.
+/// The finding for a watch that saw no insert. A quiet table proves nothing, because its consumers
+/// may work in batches, or be stopped just now.
 fn no_insert(length: Duration) -> Finding {
-    let longer_minutes = (length.as_secs() * 10).div_ceil(60).clamp(10, MAX_MINUTES);
+    let max_minutes = MAX_WATCH_LENGTH.as_secs() / 60;
+    let longer_minutes = (length.as_secs() * LONGER_WATCH_FACTOR)
+        .div_ceil(60)
+        .clamp(MIN_LONGER_WATCH_MINUTES, max_minutes);
     Finding::change(
         format!(
             "it got no insert in {} s, so nothing is known about the consumers' statements",

@@ -13,7 +13,10 @@ use crate::service::{
 
 const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
+/// An adoption is recommended from this rate on.
 const MANY_ROWS_PER_DAY: i64 = 1_000_000;
+
+/// An adoption is recommended from this number of rows within the retention on.
 const MANY_ROWS: i64 = 10_000_000;
 
 /// A smaller table has fewer than [`MANY_ROWS_PER_DAY`] rows, whatever its statistics are.
@@ -47,7 +50,7 @@ pub(crate) struct Worth {
     pub(crate) reasons: Vec<String>,
 }
 
-/// `None` unless the table is an ordinary one.
+/// Assesses whether the table needs inboxd. Returns `None` unless it is an ordinary table.
 pub(super) async fn assess(
     session: &mut Session,
     table: &Parent,
@@ -60,6 +63,7 @@ pub(super) async fn assess(
 
     let usage = session.describe(sql_file!("catalog/usage"), table).await?;
     let retention = settings.apply_to(&Policy::default()).retention;
+    // Without a retention, the rows of one day decide.
     let days = retention.map_or(1, |time| time.as_secs().div_ceil(SECONDS_PER_DAY));
     Ok(Some(weigh(usage, days.cast_signed())))
 }

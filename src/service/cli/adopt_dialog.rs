@@ -49,28 +49,30 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
 /// Adopts the table. A run must follow, which creates its next days.
 pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Adoption> {
     let adoption = adoption_of(context, options).await?;
-    let plan = adoption
-        .look(&mut context.database.connect().await?)
-        .await?;
+    let plan = plan_adoption(&adoption).await?;
     let text = summarize(&adoption, &plan);
     ensure!(plan.report.is_ready(), "{}", text.trim_end());
 
     print_note(text);
     if !options.yes && !plan.is_done() {
-        confirm(format!(
-            "--dry-run shows the details. Adopt {}?",
-            adoption.name
-        ))
-        .await?;
+        let name = &adoption.name;
+        confirm(format!("--dry-run shows the details. Adopt {name}?")).await?;
     }
 
     let mut session = context.database.connect().await?;
-    let progress = tokio::spawn(show_progress(context.database.connect().await?));
+    let progress_session = context.database.connect().await?;
+    let progress = tokio::spawn(show_progress(progress_session));
     let result = adoption.apply(&mut session, note).await;
     progress.abort();
     result?;
 
     Ok(adoption)
+}
+
+/// Plans in a session of its own, so that none stays open while the operator decides.
+async fn plan_adoption(adoption: &Adoption) -> Result<AdoptionPlan> {
+    let mut session = adoption.context.database.connect().await?;
+    Ok(adoption.look(&mut session).await?)
 }
 
 /// The last lines of a successful adoption.
@@ -86,7 +88,7 @@ pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
     text
 }
 
-/// A script can go back without `--yes`. A person is asked first.
+/// Undoes the adoption. It asks for confirmation only on a terminal, so scripts need no `--yes`.
 pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     let undo = undo_of(context, options).await?;
     let name = &undo.name;
@@ -103,23 +105,24 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
         }
     }
 
-    let undone = undo
-        .apply(&mut context.database.connect().await?, note)
-        .await?;
+    let mut session = context.database.connect().await?;
+    let undone = undo.apply(&mut session, note).await?;
     let mut json = json!(undone);
     json["inbox"] = json!(name);
     Output::new(&json, explain_undone(name, &undone))
 }
 
-/// Returns the context for the run that must follow, which opens today again.
+/// Cancels an unfinished undo. Returns the context for the run that must follow, which opens today
+/// again.
 pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<Context> {
     let undo = undo_of(context, options).await?;
-    undo.cancel(&mut context.database.connect().await?).await?;
+    let mut session = context.database.connect().await?;
+    undo.cancel(&mut session).await?;
     Ok(undo.context)
 }
 
 /// The one table that the settings name, or else `public.inbox`.
-async fn table(context: &Context) -> Result<QualifiedName> {
+async fn choose_table(context: &Context) -> Result<QualifiedName> {
     match context.scope.named_tables().as_slice() {
         [name] => Ok(name.clone()),
         [] => {
@@ -137,7 +140,7 @@ async fn table(context: &Context) -> Result<QualifiedName> {
 }
 
 async fn adoption_of(context: &Context, options: &Adopt) -> Result<Adoption> {
-    let name = table(context).await?;
+    let name = choose_table(context).await?;
     Ok(Adoption {
         settings: context.scope.settings_for(&name),
         name,
@@ -151,8 +154,9 @@ async fn adoption_of(context: &Context, options: &Adopt) -> Result<Adoption> {
 }
 
 async fn undo_of(context: &Context, options: &Adopt) -> Result<Undo> {
-    let name = table(context).await?;
+    let name = choose_table(context).await?;
     let mut context = context.clone().limited_to(Some(name.clone()));
+    // An undo must not change the policy.
     context.scope.settings = Default::default();
     Ok(Undo {
         context,
@@ -290,7 +294,7 @@ async fn confirm(question: String) -> Result<()> {
     Ok(())
 }
 
-/// Shows the long steps of an adoption, each of which is one statement. The watch shows itself.
+/// Prints the progress of a long step every few seconds. The watch prints its own progress.
 async fn show_progress(mut session: Session) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;

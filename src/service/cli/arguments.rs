@@ -5,6 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand};
 
 use crate::service::{
+    adopt::MAX_WATCH_LENGTH,
     duration,
     inbox::{Day, Identifier, QualifiedName, Settings},
     plan::MAX_FORECAST_DAYS,
@@ -198,7 +199,7 @@ pub(super) enum Command {
 #[derive(Args)]
 pub(super) struct Adopt {
     /// The columns that identify a message, comma-separated. Needed if several unique keys qualify.
-    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', value_parser = column)]
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', value_parser = parse_column)]
     pub(super) key: Vec<Identifier>,
 
     /// Do not ask for confirmation.
@@ -214,7 +215,7 @@ pub(super) struct Adopt {
     /// The default is 1m, and 0s for a table that has never had a row. Any other table must get an
     /// insert in this time, or the adoption stops. With 0s, inboxd neither watches first nor
     /// confirms afterwards that inserts go on.
-    #[arg(long, env = "INBOXD_WATCH", value_name = "DURATION", value_parser = watch)]
+    #[arg(long, env = "INBOXD_WATCH", value_name = "DURATION", value_parser = parse_watch)]
     #[arg(overrides_with = "watch")]
     pub(super) watch: Option<Duration>,
 
@@ -248,7 +249,8 @@ pub(super) struct Adopt {
 
     /// How long each attempt to lock the table may block inserts. If every attempt times out, use a
     /// value longer than your longest transaction.
-    #[arg(long, default_value = "80ms", value_name = "DURATION", value_parser = lock_timeout)]
+    #[arg(long, default_value = "80ms", value_name = "DURATION")]
+    #[arg(value_parser = parse_lock_timeout)]
     pub(super) lock_timeout: Duration,
 
     #[command(flatten)]
@@ -333,7 +335,8 @@ pub(super) struct Acknowledge {
 }
 
 impl Command {
-    /// The flags that outrank the configuration. Those of `inboxd policy` are a change instead.
+    /// Returns the flags that override the configuration. The flags of `inboxd policy` are not
+    /// among them, because they change the stored policy.
     pub(super) fn settings(&self) -> Settings {
         match self {
             Self::Init {
@@ -352,6 +355,7 @@ impl Command {
                 table: table.inbox.clone(),
                 ..Settings::default()
             },
+            // The other commands use the stored policy, and have no flags for settings.
             _ => Settings::default(),
         }
     }
@@ -361,6 +365,7 @@ impl Command {
         match self {
             Self::Init { dry_run, .. } | Self::Adopt(Adopt { dry_run, .. }) => !dry_run,
             Self::Run(_) | Self::Repair(_) | Self::Unmanage(_) => true,
+            // The other commands do not change tables. `serve` does so only in its runs.
             _ => false,
         }
     }
@@ -384,13 +389,14 @@ impl Command {
             | Self::Message { choice, .. }
             | Self::Repair(choice)
             | Self::Unmanage(choice) => choice.inbox.clone(),
+            // For the other commands, `--inbox` is one of the settings, if they have that flag.
             _ => self.settings().table,
         }
     }
 }
 
 /// Parses a column name of `--key`. Double quotes are optional, and case is always preserved.
-fn column(text: &str) -> Result<Identifier, std::convert::Infallible> {
+fn parse_column(text: &str) -> Result<Identifier, std::convert::Infallible> {
     let text = text.trim();
     let quoted = text
         .strip_prefix('"')
@@ -402,17 +408,18 @@ fn column(text: &str) -> Result<Identifier, std::convert::Infallible> {
     Ok(Identifier(name))
 }
 
-fn lock_timeout(text: &str) -> Result<Duration, &'static str> {
+fn parse_lock_timeout(text: &str) -> Result<Duration, &'static str> {
     let timeout = duration::parse(text)?;
+    // PostgreSQL counts in milliseconds, and takes zero for no limit at all.
     if timeout < Duration::from_millis(1) || timeout > Duration::from_hours(1) {
         return Err("use 1ms to 1h");
     }
     Ok(timeout)
 }
 
-fn watch(text: &str) -> Result<Duration, &'static str> {
+fn parse_watch(text: &str) -> Result<Duration, &'static str> {
     let length = duration::parse(text)?;
-    if length > Duration::from_hours(7 * 24) {
+    if length > MAX_WATCH_LENGTH {
         return Err("use 0s to 7d");
     }
     Ok(length)

@@ -39,7 +39,9 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
         Command::Repair(_) => repair(context, arguments).await,
         Command::Pause { length } => pause(context, *length).await,
         Command::Resume => resume(context).await,
-        Command::Message { key, forget, .. } if *forget => forget_message(context, key).await,
+        Command::Message {
+            key, forget: true, ..
+        } => forget_message(context, key).await,
         Command::Message { key, .. } => find_message(context, key).await,
         Command::Adopt(options) => adopt(context, options, arguments).await,
         Command::Unmanage(_) => unmanage(context).await,
@@ -80,7 +82,7 @@ async fn run_and_check(context: &Context) -> Result<Output> {
     check_after(context, &record, exit_code::of_run).await
 }
 
-/// The output of a run, with the health after it.
+/// Checks the health after a run, and returns the output for both.
 async fn check_after(
     context: &Context,
     record: &RunRecord,
@@ -88,19 +90,27 @@ async fn check_after(
 ) -> Result<Output> {
     let snapshot = check_and_record(context).await?;
     let text = texts::run(record, &snapshot);
+    run_output(record, &snapshot, text, exit_code(record, &snapshot))
+}
+
+fn run_output(
+    record: &RunRecord,
+    snapshot: &Snapshot,
+    text: String,
+    exit_code: u8,
+) -> Result<Output> {
     let mut output = Output::new(&json!({ "run": record, "status": snapshot }), text)?;
-    output.exit_code = exit_code(record, &snapshot);
+    output.exit_code = exit_code;
     Ok(output)
 }
 
-/// Checks health, and records the problems found in the history.
+/// Checks health, and adds the problems that it finds to the history.
 async fn check_and_record(context: &Context) -> Result<Snapshot> {
     let snapshot = check::check_once(context).await;
     if !snapshot.stale {
         let problems = snapshot.seen_problems(context.scope.clone());
-        problems
-            .record(&mut context.database.connect().await?)
-            .await?;
+        let mut session = context.database.connect().await?;
+        problems.record(&mut session).await?;
     }
     Ok(snapshot)
 }
@@ -207,17 +217,19 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
     if options.undo {
         return adopt_dialog::undo(context, options).await;
     }
+    adopt_and_run(context, options).await
+}
 
+async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
     let adoption = adopt_dialog::ask_and_adopt(context, options).await?;
     let context = context.clone().limited_to(Some(adoption.name.clone()));
     let record = run::run(&context).await?;
     let snapshot = check_and_record(&context).await?;
 
-    let text =
-        texts::run_in_brief(&record, &snapshot) + &adopt_dialog::next_steps(&adoption, &snapshot);
-    let mut output = Output::new(&json!({ "run": record, "status": snapshot }), text)?;
-    output.exit_code = exit_code::of_run(&record, &snapshot);
-    Ok(output)
+    let mut text = texts::run_in_brief(&record, &snapshot);
+    text += &adopt_dialog::next_steps(&adoption, &snapshot);
+    let exit_code = exit_code::of_run(&record, &snapshot);
+    run_output(&record, &snapshot, text, exit_code)
 }
 
 async fn unmanage(context: &Context) -> Result<Output> {

@@ -1,6 +1,6 @@
 //! Formats the results of commands as human-readable text.
 
-use std::{fmt::Write, io::Write as _, net::SocketAddr};
+use std::{io::Write, net::SocketAddr};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use tabwriter::TabWriter;
@@ -157,7 +157,8 @@ pub(super) fn policies(policies: &[InboxPolicy]) -> String {
     sections.join("\n")
 }
 
-fn policy(shown: &InboxPolicy) -> String {
+/// The name and the value of each setting of a policy.
+fn policy_rows(shown: &InboxPolicy) -> [(&'static str, String); 8] {
     let policy = &shown.policy;
     let retention = policy.retention.map_or("unknown".into(), format::duration);
     let roles = if policy.consumer_roles.is_empty() {
@@ -170,25 +171,25 @@ fn policy(shown: &InboxPolicy) -> String {
             .collect();
         names.join(", ")
     };
-    let rows = [
+    let keep_while = policy.keep_while.as_deref().unwrap_or("-");
+    [
         ("retention", retention),
         ("ahead", format::count(policy.ahead, "day")),
         ("removal_delay", format::duration(policy.removal_delay)),
         ("on_expiry", policy.on_expiry.to_string()),
         ("consumer_roles", roles),
-        (
-            "keep_while",
-            policy.keep_while.clone().unwrap_or("-".into()),
-        ),
+        ("keep_while", keep_while.into()),
         ("partition_by", shown.partition_by.to_string()),
         ("partition_schema", policy.partition_schema.to_string()),
-    ];
+    ]
+}
 
+fn policy(shown: &InboxPolicy) -> String {
     let mut text = match &shown.change {
         Some(change) => format!("{}: {change}\n", shown.inbox),
         None => format!("{}\n", shown.inbox),
     };
-    for (name, value) in rows {
+    for (name, value) in policy_rows(shown) {
         text += &format!("  {name:18}{value}\n");
     }
     if let Some(change) = &shown.pending_change {
@@ -237,19 +238,16 @@ fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
     let mut text: String = snapshot.problems.iter().map(problem).collect();
     text += inboxes;
     for advice in &snapshot.advice {
-        let _ = writeln!(text, "Advice: {}", advice.text);
+        text += &format!("Advice: {}\n", advice.text);
     }
     if !snapshot.untested.is_empty() {
         let names = list(&snapshot.untested);
-        let _ = writeln!(
-            text,
-            "No test insert was sent to {names}. To send one, connect as the owner."
-        );
+        text +=
+            &format!("No test insert was sent to {names}. To send one, connect as the owner.\n");
     }
     if let Some(pause) = &snapshot.paused {
-        let _ = writeln!(
-            text,
-            "Maintenance is paused until {}. End it with `inboxd resume`.",
+        text += &format!(
+            "Maintenance is paused until {}. End it with `inboxd resume`.\n",
             time(pause.until)
         );
     }
@@ -272,6 +270,7 @@ fn inbox(inbox: &InboxView, now: DateTime<Utc>) -> String {
         Some(0) => "run out of days".into(),
         Some(seconds) => {
             let runway = TimeDelta::seconds(seconds);
+            // The runway ends at midnight, which belongs to the first day without a partition.
             let last_day = date(now + runway - TimeDelta::seconds(1));
             format!(
                 "partitions for the next {}, until {last_day}",
@@ -288,9 +287,9 @@ pub(super) fn plan(steps: &[PlannedStep]) -> String {
         return "Nothing to do.".into();
     }
     let mut text = String::new();
-    for day in steps.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
-        let _ = writeln!(text, "{}", date(day[0].at));
-        text.extend(day.iter().map(planned_step));
+    for steps_of_day in steps.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
+        text += &format!("{}\n", date(steps_of_day[0].at));
+        text.extend(steps_of_day.iter().map(planned_step));
     }
     text
 }
@@ -303,7 +302,7 @@ fn planned_step(planned: &PlannedStep) -> String {
     let mut text = format!("  {step}: {}\n", step.reason);
     if !planned.locks.is_empty() {
         let tables = list(&planned.locks);
-        let _ = writeln!(text, "    waits up to 100 ms for a lock on {tables}");
+        text += &format!("    waits up to 100 ms for a lock on {tables}\n");
     }
     text
 }
@@ -314,7 +313,7 @@ pub(super) fn message(message: &Message) -> String {
         message.inbox, message.partition
     );
     for (column, value) in &message.row {
-        let _ = writeln!(text, "  {column}: {value}");
+        text += &format!("  {column}: {value}\n");
     }
     text
 }

@@ -11,7 +11,7 @@ use crate::service::{
 };
 
 /// An adopted table has no first day, and nothing records the age of its rows. A day that is older
-/// than the longest retention is taken for a mistake.
+/// than the longest retention, 10 years, is taken for a mistake.
 const MAX_AGE_DAYS: i64 = 3660;
 
 pub(crate) struct Hold {
@@ -28,7 +28,8 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let mut statements = Vec::new();
     let mut adopted_table = None;
     for (partition, mut marker) in markers_of(&inbox, day) {
-        if partition.range.from == Bound::Min {
+        let is_adopted = partition.range.from == Bound::Min;
+        if is_adopted {
             check_age(partition, day)?;
             adopted_table = Some(partition.name.clone());
         }
@@ -69,19 +70,20 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
     Ok(name.clone())
 }
 
+/// Refuses a day that is too old to be in the adopted table.
 fn check_age(adopted: &Partition, day: Day) -> Result<()> {
-    match adopted.range.day() {
-        Some(last_day) if day < last_day.plus(-MAX_AGE_DAYS) => {
-            let message =
-                format!("{day} is more than 10 years ago, and no inbox keeps rows that long");
-            let hint = format!("To keep all of {}, hold {last_day}", adopted.name);
-            Err(Error::not_found(message).with_hint(hint))
-        }
-        _ => Ok(()),
+    if let Some(last_day) = adopted.range.day()
+        && day < last_day.plus(-MAX_AGE_DAYS)
+    {
+        let message = format!("{day} is more than 10 years ago, and no inbox keeps rows that long");
+        let hint = format!("To keep all of {}, hold {last_day}", adopted.name);
+        return Err(Error::not_found(message).with_hint(hint));
     }
+    Ok(())
 }
 
-/// The partitions that have inboxd's comment and can contain rows of the day, with that comment.
+/// Returns each partition that can contain rows of the day, with its marker. It omits the
+/// partitions without a marker, because inboxd never removes them.
 fn markers_of(inbox: &Inbox, day: Day) -> impl Iterator<Item = (&Partition, PartitionMarker)> {
     inbox
         .partitions

@@ -21,6 +21,7 @@ use crate::service::{
     run::{Context, control_schema},
 };
 
+/// How often a script is repeated if it does not get its lock.
 const LOCK_RETRIES: usize = 4;
 
 /// The SQL scripts that `inboxd init` runs for one inbox.
@@ -88,7 +89,7 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
     let mut setups = Vec::new();
     for inbox in &found.inboxes {
         if inbox.parent.owner.is_available && needs_update(inbox, scope) {
-            setups.push(update(session, inbox, scope, today).await?);
+            setups.push(plan_update(session, inbox, scope, today).await?);
         }
     }
     for table in &found.unusable_tables {
@@ -97,14 +98,14 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
             let settings = scope.settings_for(&table.name);
             let mut inbox = describe_new(session, &table.name, &settings, &found, today).await?;
             schemas::choose(session, &mut inbox, &settings, &prefixes(&setups)).await?;
-            setups.push(create(session, inbox, &settings, today).await?);
+            setups.push(plan_creation(session, inbox, &settings, today).await?);
         }
     }
     Ok(setups)
 }
 
-/// Whether `public.inbox` has outlived its maintenance, as after `inboxd unmanage` or an undo. That
-/// was an operator's decision, and must not fail the `init` of the next deployment.
+/// Whether `public.inbox` still exists after `inboxd unmanage` or an undo. An operator has decided
+/// that, so the `init` of the next deployment must not fail because of this table.
 async fn is_default_handed_back(session: &mut Session) -> Result<bool> {
     match Store::open(session).await {
         Ok(_) => {}
@@ -138,7 +139,8 @@ async fn find_inboxes(
     }
 }
 
-/// A renamed inbox is always updated, or its guard would search a new table with the old name.
+/// Whether `init` updates this inbox. A renamed inbox is updated even outside the scope, because
+/// its guard would otherwise search a new table with the old name.
 fn needs_update(inbox: &Inbox, scope: &Scope) -> bool {
     let is_renamed = inbox
         .guard_defects()
@@ -146,7 +148,12 @@ fn needs_update(inbox: &Inbox, scope: &Scope) -> bool {
     scope.includes(inbox.name()) || is_renamed
 }
 
-async fn update(session: &mut Session, inbox: &Inbox, scope: &Scope, today: Day) -> Result<Setup> {
+async fn plan_update(
+    session: &mut Session,
+    inbox: &Inbox,
+    scope: &Scope,
+    today: Day,
+) -> Result<Setup> {
     let mut policy_change = None;
     if scope.includes(inbox.name()) {
         let settings = scope.settings_for(inbox.name());
@@ -158,26 +165,33 @@ async fn update(session: &mut Session, inbox: &Inbox, scope: &Scope, today: Day)
 
     let mut scripts = Vec::new();
     scripts.extend(schemas::create_for(session, inbox).await?);
-    if inbox.guard_defects().eq([&GuardDefect::Renamed]) {
+    let is_only_renamed = inbox.guard_defects().eq([&GuardDefect::Renamed]);
+    if is_only_renamed {
         scripts.push(steps::guard_repair_script(inbox, today));
     }
-    // Only the roles that stay: one that the settings remove may no longer exist.
-    let policy = scope.settings_for(inbox.name()).apply_to(inbox.policy());
-    for role in &inbox.policy().consumer_roles {
-        if policy.consumer_roles.contains(role) {
-            let grant = grants::grant_to_consumer(inbox.name(), role);
-            scripts.push(Script::transaction(
-                Role::owner(&inbox.parent.owner),
-                vec![grant],
-            ));
-        }
-    }
+    scripts.extend(consumer_grants(inbox, scope));
+
     Ok(Setup {
         inbox: inbox.clone(),
         is_new: false,
         scripts,
         policy_change,
     })
+}
+
+/// Grants the consumer roles their privileges again. It skips the roles that the settings remove,
+/// because those may no longer exist.
+fn consumer_grants(inbox: &Inbox, scope: &Scope) -> Vec<Script> {
+    let new_policy = scope.settings_for(inbox.name()).apply_to(inbox.policy());
+    let mut scripts = Vec::new();
+    for role in &inbox.policy().consumer_roles {
+        if new_policy.consumer_roles.contains(role) {
+            let owner = Role::owner(&inbox.parent.owner);
+            let grant = grants::grant_to_consumer(inbox.name(), role);
+            scripts.push(Script::transaction(owner, vec![grant]));
+        }
+    }
+    scripts
 }
 
 /// `init` creates a table only if it does not exist. Any other table needs an adoption.
@@ -217,6 +231,7 @@ async fn describe_new(
 
     let mut inbox = Inbox::with_default_table(stored, settings, owner);
     inbox.parent.citus = citus::of_new_table(session, name).await?;
+    // The table does not exist yet, so only the publications of the whole database are read.
     inbox.parent.publications = catalog::tables(session, &[]).await?.publications;
     if was_dropped {
         let partition = inbox.object_names().partition(today);
@@ -227,7 +242,7 @@ async fn describe_new(
     Ok(inbox)
 }
 
-/// The copy of the policy of an inbox that had this name and was dropped. `None` if there is none.
+/// Returns the stored copy of the policy of a dropped inbox with this name, if there is one.
 async fn policy_of_dropped(
     session: &mut Session,
     name: &QualifiedName,
@@ -247,19 +262,23 @@ async fn policy_of_dropped(
     Ok(dropped)
 }
 
-/// Prefers the owner of the schema `inboxd`, so that the service can maintain what a DBA creates.
+/// Chooses the owner of a new inbox. It prefers the owner of the schema `inboxd` to the connected
+/// role, so that the service can maintain a table that a DBA creates.
 async fn choose_owner(session: &mut Session, table: &QualifiedName) -> Result<Identifier> {
-    let usual = match Store::open(session).await {
-        Ok(store) => store.owner(),
-        Err(_) => None,
-    };
-    match usual {
-        Some(owner) if catalog::may_create_in(session, &owner, &table.schema).await? => Ok(owner),
-        _ => Ok(session.backend.login.default_role.clone()),
+    // The first `init` finds no schema `inboxd`, and so uses the connected role.
+    let schema_owner = Store::open(session)
+        .await
+        .ok()
+        .and_then(|store| store.owner());
+    if let Some(owner) = schema_owner
+        && catalog::may_create_in(session, &owner, &table.schema).await?
+    {
+        return Ok(owner);
     }
+    Ok(session.backend.login.default_role.clone())
 }
 
-async fn create(
+async fn plan_creation(
     session: &mut Session,
     inbox: Inbox,
     settings: &Settings,

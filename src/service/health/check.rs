@@ -8,9 +8,7 @@ use std::{collections::HashMap, time::Duration};
 use serde_json::Value;
 
 use super::{
-    InboxView, Problem, ProblemKind, Snapshot, Status,
-    command::Command,
-    connections,
+    InboxView, Problem, ProblemKind, Snapshot, Status, connections,
     queues::Queues,
     stall,
     test_inserts::TestInserts,
@@ -29,7 +27,7 @@ use crate::service::{
         },
         test_insert::may_test,
     },
-    run::{Context, Metadata, Observation},
+    run::{Context, Metadata, Observation, command::Command},
 };
 
 /// Runs health checks on one database session, and caches results from one check to the next.

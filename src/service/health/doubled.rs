@@ -3,12 +3,13 @@
 //! A run often repairs the cause before anybody has seen it. So these warnings outlast the repair,
 //! and end only when an operator acknowledges them.
 
-use super::{Problem, ProblemKind, command::Command};
+use super::{Problem, ProblemKind};
 use crate::service::{
     error::Error,
     format,
     inbox::Inbox,
     postgres::{RunRecord, steps},
+    run::command::Command,
 };
 
 pub(super) fn problems(

@@ -3,7 +3,7 @@
 
 use chrono::TimeDelta;
 
-use super::{Problem, ProblemKind, command::Command, remedies};
+use super::{Problem, ProblemKind, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{date, rounded, time},
@@ -11,7 +11,7 @@ use crate::service::{
     inspect::Inbox,
     plan::{Action, Phase, Step, Target, plan},
     postgres::{RunRecord, StepRecord, remedy_sql, store::runs::Retry},
-    run::{Observation, standbys},
+    run::{Observation, command::Command, standbys},
 };
 
 /// A new partition is due each midnight. A run gets this long to create it before a warning.

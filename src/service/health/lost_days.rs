@@ -1,14 +1,14 @@
 //! Reports partitions of today or earlier that somebody has dropped, truncated or detached. The
 //! inbox is failing until the partition is back or an operator has acknowledged the loss.
 
-use super::{Problem, ProblemKind, command::Command, due_steps::DueSteps, remedies};
+use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::service::{
     format,
     inbox::{Day, Partition, PartitionBy, Stage},
     inspect::Inbox,
     plan::Phase,
     postgres::{Sql, ddl::comments, remedy_sql},
-    run::Observation,
+    run::{Observation, command::Command},
 };
 
 pub(super) fn problems(

@@ -19,8 +19,6 @@ mod test_inserts;
 mod tests;
 mod verdict;
 
-use crate::service::run::command;
-
 pub(crate) use self::{
     inbox_view::{InboxView, Measure, NO_COUNTS},
     partition_view::{PartitionState, PartitionView},

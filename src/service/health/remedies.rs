@@ -5,12 +5,13 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::{Problem, ProblemKind as Kind, Status, command::Command};
+use super::{Problem, ProblemKind as Kind, Status};
 use crate::service::{
     format,
     inbox::{Identifier, QualifiedName},
     inspect::{Defect, Inbox, MissingAccess, SubscriberRisk, TableObject},
     postgres::{Sql, remedy_sql},
+    run::command::Command,
 };
 
 const IN_CONSUMER: &str = "Move its logic into the consumer";

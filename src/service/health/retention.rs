@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 
-use super::{Problem, ProblemKind, command::Command};
+use super::{Problem, ProblemKind};
 use crate::service::{
     format,
     inbox::{Day, Policy},
     inspect::Inbox,
     plan::removal_at,
+    run::command::Command,
 };
 
 /// A day that is removed earlier than the former retention would have removed it.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use chrono::TimeDelta;
 
 use super::{
-    command::Command,
     verdict::{self, Evidence},
     *,
 };
@@ -15,6 +14,7 @@ use crate::service::{
     inspect::{Defect, Inbox},
     plan::plan,
     postgres::{RunRecord, StepRecord, store::runs::StepOutcome},
+    run::command::Command,
 };
 
 fn day(offset: i64) -> Day {

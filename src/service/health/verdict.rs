@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
-    Problem, ProblemKind, command::Command, doubled, due_steps::DueSteps, lock_table, lost_days,
-    remedies, retention, stall::Stalls,
+    Problem, ProblemKind, doubled, due_steps::DueSteps, lock_table, lost_days, remedies, retention,
+    stall::Stalls,
 };
 use crate::service::{
     error::{Error, ErrorKind},
@@ -13,7 +13,7 @@ use crate::service::{
     inspect::{Defect, Inbox, risky_publications},
     plan::Phase,
     postgres::{RunRecord, catalog::blockers::Blocker},
-    run::Observation,
+    run::{Observation, command::Command},
 };
 
 /// The facts that one health check has read.

@@ -58,6 +58,7 @@ pub(super) async fn read_statements(
         });
     }
 
+    // A property may be refused. All other statements must succeed.
     let mut properties = Vec::new();
     let mut all = vec![detach(parent, day), triggers::drop_from(&day.name)];
     // The indexes move to the table's schema with it, where the inbox still has their names.

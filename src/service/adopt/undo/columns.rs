@@ -12,7 +12,8 @@ pub(super) struct ColumnChanges {
 }
 
 impl ColumnChanges {
-    /// `present` has the columns of the inbox by their numbers, with `None` for a dropped one.
+    /// Compares the recorded columns with the present ones. `present` has the columns of the inbox
+    /// by their numbers, with `None` for a dropped one.
     pub(super) fn between(recorded: &[String], present: &[Option<String>]) -> Self {
         let recorded_count = recorded.iter().position(|name| name == DAY_COLUMN);
         let recorded_count = recorded_count.unwrap_or(recorded.len());
@@ -51,7 +52,7 @@ impl ColumnChanges {
             let (token, after) = rest.split_at(token_length(rest));
             match self.names.get(token) {
                 Some(name) if is_column_between(&result, after) => result += name.as_ref()?,
-                _ => result += token,
+                Some(_) | None => result += token,
             }
             rest = after;
         }

@@ -252,9 +252,14 @@ impl Description {
         Some(&part.definition)
     }
 
+    /// The definition of a part of which a table has only one, and which therefore has no name.
+    pub(super) fn sole_definition(&self, kind: Kind) -> Option<&str> {
+        self.definition(kind, "")
+    }
+
     /// The names and the values of the storage parameters, in their order.
     pub(super) fn storage_parameters(&self) -> Vec<(&str, &str)> {
-        let list = self.definition(Kind::StorageParameters, "");
+        let list = self.sole_definition(Kind::StorageParameters);
         let settings = list.unwrap_or_default().split(", ");
         settings.filter_map(|text| text.split_once('=')).collect()
     }

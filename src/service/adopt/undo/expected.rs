@@ -54,9 +54,13 @@ impl Expected {
             Some(original) => (original.parts, original.implied_keys),
             None => (keys_of_day(&day, &partition.name, &parent.name), Vec::new()),
         };
-        // A run sets the identity `full` for such a publication.
-        let is_published = parent.publications.iter().any(|one| one.is_via_root);
-        let mut table = merge(&inbox, &recorded, is_recorded && is_published);
+        // A run sets the identity `full` if the inbox is published under its own name.
+        let is_published = parent
+            .publications
+            .iter()
+            .any(|publication| publication.is_via_root);
+        let is_full_ours = is_recorded && is_published;
+        let mut table = merge(&inbox, &recorded, is_full_ours);
 
         table.remove(|part| part.kind == Kind::StorageParameters);
         if let Some(definition) = storage_parameters(&recorded, &day, partition.is_adopted()) {
@@ -67,7 +71,7 @@ impl Expected {
             });
         }
 
-        let is_full = |table: &Description| table.definition(Kind::ReplicaIdentity, "") == FULL;
+        let is_full = |table: &Description| table.sole_definition(Kind::ReplicaIdentity) == FULL;
         let uses_index = table.of_kind(Kind::IdentityIndex).next().is_some();
         Ok(Self {
             is_identity_uncertain: uses_index || (is_full(&inbox) && !is_full(&recorded)),
@@ -94,7 +98,7 @@ impl Expected {
             let identity = match self.table.of_kind(Kind::IdentityIndex).next() {
                 Some(index) => format!("using index {}", index.name),
                 None => {
-                    let identity = self.table.definition(Kind::ReplicaIdentity, "");
+                    let identity = self.table.sole_definition(Kind::ReplicaIdentity);
                     identity.unwrap_or("default").into()
                 }
             };
@@ -108,6 +112,7 @@ impl Expected {
 }
 
 /// Adds the recorded parts to those of the inbox. If both have a part, the inbox has the newer one.
+/// `is_full_ours` means that a run, and not a migration, has set a replica identity of `full`.
 fn merge(inbox: &Description, recorded: &Description, is_full_ours: bool) -> Description {
     let mut table = recorded.clone();
     for part in inbox.parts() {
@@ -115,7 +120,7 @@ fn merge(inbox: &Description, recorded: &Description, is_full_ours: bool) -> Des
     }
 
     // An inbox gets the identity of its table, except that it cannot use an index.
-    match inbox.definition(Kind::ReplicaIdentity, "") {
+    match inbox.sole_definition(Kind::ReplicaIdentity) {
         FULL if is_full_ours => {
             table.remove(|part| part.kind == Kind::ReplicaIdentity);
             for part in recorded.of_kind(Kind::ReplicaIdentity) {
@@ -151,7 +156,7 @@ fn storage_parameters(
 ) -> Option<String> {
     if is_adopted {
         return day
-            .definition(Kind::StorageParameters, "")
+            .sole_definition(Kind::StorageParameters)
             .map(String::from);
     }
 
@@ -171,7 +176,10 @@ fn storage_parameters(
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
-    (!settings.is_empty()).then(|| settings.join(", "))
+    if settings.is_empty() {
+        return None;
+    }
+    Some(settings.join(", "))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::{
 use crate::service::{
     adopt::{
         facts::Source,
-        step::{AdoptionStep, LOCK_RETRIES},
+        step::{AdoptionStep, BUSY_HINT, LOCK_RETRIES},
     },
     error::{Error, ErrorKind, Result},
     inbox::{Identifier, QualifiedName},
@@ -28,22 +28,22 @@ pub(super) struct GiveBack<'a> {
 impl<'a> GiveBack<'a> {
     /// Fails unless the pinned day is the only one.
     pub(super) fn new(undo: &'a Undo, inbox: &'a Inbox) -> Result<Self> {
-        match &inbox.parent.partitions[..] {
-            [day] if inbox.is_pinned() => Ok(Self { undo, inbox, day }),
-            _ => {
-                let message = format!("{} has changed during the undo", inbox.name());
-                Err(Error::new(ErrorKind::Refused, message))
-            }
+        if let [day] = inbox.parent.partitions.as_slice()
+            && inbox.is_pinned()
+        {
+            return Ok(Self { undo, inbox, day });
         }
+        let message = format!("{} has changed during the undo", inbox.name());
+        Err(Error::new(ErrorKind::Refused, message))
     }
 
     /// Returns the differences that the operator has accepted.
     pub(super) async fn apply(&self, session: &mut Session) -> Result<Vec<Difference>> {
         let parent = &self.inbox.parent;
         match retries::while_busy(session, self, parent, WaitsFor::Users, LOCK_RETRIES).await {
-            Err(error) if error.kind == ErrorKind::Busy => Err(error
-                .context(self.title())
-                .with_hint("Try again later, or allow a longer --lock-timeout")),
+            Err(error) if error.kind == ErrorKind::Busy => {
+                Err(error.context(self.title()).with_hint(BUSY_HINT))
+            }
             result => result,
         }
     }
@@ -140,12 +140,14 @@ impl Comparison {
         })
     }
 
-    /// Fails with an error that is retried. It also plans the query, before any insert waits.
+    /// Returns a statement that fails if the inbox has changed, so that the step is retried. It
+    /// also makes the server plan the query before any insert waits.
     fn require_unchanged(&self, inbox: &Parent, expected: &Description) -> Sql {
         self.statement(inbox.oid, expected, sql!("serialization_failure"))
     }
 
-    /// Fails with [`ErrorKind::TableDiffers`].
+    /// Returns a statement that fails with [`ErrorKind::TableDiffers`] unless the day has become
+    /// the expected table.
     fn require_result(&self, day: &Relation, expected: &Description) -> Sql {
         self.statement(day.oid, expected, sql!("sqlstate 'IX010'"))
     }

@@ -11,6 +11,9 @@ use crate::service::{
     postgres::{Sql, sql, sql_file},
 };
 
+/// A name has at most 63 bytes. This leaves room for a suffix such as `_key_1234`.
+const MAX_STEM_BYTES: usize = 54;
+
 /// The keys that an empty day loses and gets.
 #[derive(Debug, Default)]
 pub(super) struct KeyChanges {
@@ -171,9 +174,9 @@ fn create_key(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql
 
 /// The name of a key until the day becomes the ordinary table.
 fn temporary_name(day: &QualifiedName, number: u32) -> String {
-    // A name has at most 63 bytes, and the date is at its end.
+    // The date is at the end of the day's name, so a long name loses its start.
     let start = day
         .name
-        .ceil_char_boundary(day.name.len().saturating_sub(54));
+        .ceil_char_boundary(day.name.len().saturating_sub(MAX_STEM_BYTES));
     format!("{}_key_{number}", &day.name[start..])
 }

@@ -163,7 +163,8 @@ impl<'a> Mover<'a> {
         Ok(())
     }
 
-    /// Moves some rows between two addresses. Returns that of the last one if more may follow it.
+    /// Moves some rows between two addresses. Returns the address of the last moved row if more
+    /// rows may follow it.
     async fn move_batch(
         &mut self,
         session: &mut Session,
@@ -214,14 +215,20 @@ impl<'a> Mover<'a> {
     }
 }
 
-/// Shrinks the batches after a slow one, to a quarter at most, and grows them after a full one.
+/// Returns the size of the next batch. After a slow batch it shrinks, but not below a quarter.
+/// After a full batch it grows by a quarter.
 fn next_batch_rows(rows: u32, last_batch: &Batch) -> u32 {
-    match last_batch.seconds {
-        Some(seconds) if seconds > BATCH_SECONDS => {
-            let share = (BATCH_SECONDS / seconds).max(0.25);
-            (f64::from(rows) * share).ceil() as u32
-        }
-        _ if last_batch.last.is_some() => (rows + rows.div_ceil(4)).min(MAX_BATCH_ROWS),
-        _ => rows,
+    if let Some(seconds) = last_batch.seconds
+        && seconds > BATCH_SECONDS
+    {
+        let share = (BATCH_SECONDS / seconds).max(0.25);
+        return (f64::from(rows) * share).ceil() as u32;
+    }
+
+    let was_full = last_batch.last.is_some();
+    if was_full {
+        (rows + rows.div_ceil(4)).min(MAX_BATCH_ROWS)
+    } else {
+        rows
     }
 }

@@ -33,7 +33,7 @@ struct Stored {
 
 impl Original {
     /// Describes an ordinary table that is about to be adopted.
-    pub(in crate::service::adopt) async fn describe(
+    pub(in crate::service::adopt) async fn of_table(
         session: &mut Session,
         table: &Parent,
         source: &Source,
@@ -43,7 +43,7 @@ impl Original {
             .describe(sql_file!("catalog/original"), table)
             .await?;
         let mut parts = Description::read(session, table.oid).await?;
-        // The other indexes are needed to find one again that a migration has renamed.
+        // Plain indexes are recorded too, so that the undo recognises one that was renamed.
         parts.remove(|part| part.kind.follows_to_inbox() && part.kind != Kind::Index);
 
         let implied_keys = source
@@ -109,8 +109,8 @@ impl Original {
         }
     }
 
-    /// An index of the inbox is the recorded one if it has the same name, or else if it has a new
-    /// name and the same definition.
+    /// Applies the renames and drops of indexes to the record. An index counts as renamed if the
+    /// inbox has one with a new name and the same definition.
     fn follow_indexes(&mut self, present: &Description) {
         let recorded: Vec<Part> = self.parts.of_kind(Kind::Index).cloned().collect();
         let mut renames = Vec::new();

@@ -27,14 +27,15 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     /// A partition that keeps its keys, because it may have rows.
-    async fn as_it_is(
+    async fn with_own_keys(
         session: &mut Session,
         inbox: &Inbox,
         partition: &'a Relation,
     ) -> Result<Self> {
+        let expected = Expected::read(session, &inbox.parent, partition).await?;
         Ok(Self {
             partition,
-            expected: Expected::read(session, &inbox.parent, partition).await?,
+            expected,
             key_changes: KeyChanges::default(),
             is_stand_in: false,
         })
@@ -46,7 +47,7 @@ impl<'a> Target<'a> {
         inbox: &Inbox,
         partition: &'a Relation,
     ) -> Result<Self> {
-        let mut target = Self::as_it_is(session, inbox, partition).await?;
+        let mut target = Self::with_own_keys(session, inbox, partition).await?;
         target.key_changes = KeyChanges::plan(&target.expected, partition, &inbox.key);
         Ok(target)
     }
@@ -80,7 +81,7 @@ pub(super) struct Pin<'a> {
 }
 
 impl<'a> Pin<'a> {
-    /// `None` if a run must repair the guard or create a day first.
+    /// Chooses the day to pin. Returns `None` if a run must repair the guard or create a day first.
     pub(super) async fn choose(session: &mut Session, inbox: &'a Inbox) -> Result<Option<Self>> {
         if inbox.guard_defects().next().is_some() {
             return Ok(None);
@@ -110,7 +111,7 @@ impl<'a> Pin<'a> {
             let Some(partition) = partition_of(inbox, day) else {
                 return Ok(None);
             };
-            let target = Target::as_it_is(session, inbox, partition).await?;
+            let target = Target::with_own_keys(session, inbox, partition).await?;
             return Ok(Some(Self { day, target, state }));
         }
 
@@ -145,6 +146,7 @@ impl<'a> Pin<'a> {
         let target = &self.target;
         let day = &target.partition.name;
         let locked = if target.key_changes.is_empty() {
+            // The lock alone is needed, and `null` is the empty statement of PL/pgSQL.
             sql!("null")
         } else {
             target
@@ -175,14 +177,15 @@ pub(super) async fn likely_target<'a>(
     Ok(Some(target))
 }
 
-/// `None` if the adopted table has expired, or has partitions of its own.
+/// Returns the last day of the adopted table. `None` if that table has expired, or has partitions
+/// of its own.
 fn day_of_adopted_table(inbox: &Inbox) -> Option<Day> {
     let mut days = inbox.parent.attached();
     let adopted = days.find(|day| day.is_adopted() && !day.is_partitioned)?;
     adopted.range()?.day()
 }
 
-/// `None` if the day has no partition, or one that has partitions of its own.
+/// Returns the partition of a day. `None` if it is missing, or has partitions of its own.
 fn partition_of(inbox: &Inbox, day: Day) -> Option<&Relation> {
     inbox.parent.attached().find(|partition| {
         let range = partition.range();

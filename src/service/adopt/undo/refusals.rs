@@ -11,7 +11,7 @@ use crate::service::{
     },
     error::Result,
     format,
-    inbox::{Identifier, Partition, PartitionBy, QualifiedName, Stage},
+    inbox::{Partition, PartitionBy, QualifiedName, Stage},
     inspect::{Defect, Inbox, Parent, TableObject},
     postgres::{Pause, Role, Session, catalog, remedy_sql, sql, sql_file},
 };
@@ -36,7 +36,7 @@ pub(super) fn of_shape(table: &Parent) -> Option<Finding> {
             "inboxd does not manage it",
             "Run `inboxd adopt` for it first",
         )),
-        _ => refusals::of_owner(table),
+        Some(PartitionBy::InboxDay) | None => refusals::of_owner(table),
     }
 }
 
@@ -190,7 +190,12 @@ fn of_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
         DependentKind::IncomingForeignKey => format!("the foreign key {name} references it"),
         DependentKind::View => format!("the view {name} depends on it"),
         DependentKind::Rule | DependentKind::User => format!("{name} depends on it"),
-        _ => return None,
+        // These stand in the way of an adoption only.
+        DependentKind::PartialConstraint
+        | DependentKind::PartitionTrigger
+        | DependentKind::UnqualifiedFunction
+        | DependentKind::PartialPublication
+        | DependentKind::ForbiddenReference => return None,
     };
     Some(Finding::change(cause, CREATE_AGAIN))
 }
@@ -201,6 +206,7 @@ fn of_day(day: &Partition) -> Option<Finding> {
     };
     match day.stage {
         Stage::Gone => None,
+        // A hold, and a removal by inboxd, decide in all other stages.
         _ if day.is_held() => Some(finding("is on hold", "End the hold with `inboxd release`")),
         _ if day.is_removing() => None,
         Stage::Detaching(_) | Stage::Detached(_) => Some(finding(
@@ -216,8 +222,7 @@ fn of_day(day: &Partition) -> Option<Finding> {
 }
 
 fn of_after_triggers(triggers: &[TableObject]) -> Finding {
-    let names: Vec<&Identifier> = triggers.iter().map(|trigger| &trigger.name).collect();
-    let names = format::list(&names);
+    let names = refusals::list_names(triggers);
     Finding::change(
         format!("the trigger {names} would fire for each moved row"),
         "Remove it for the time of the undo, or confirm with --accept-moves",
