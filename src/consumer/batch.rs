@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::kind::{Blame, ErrorKind};
+use super::{kind::ErrorKind, retry_rules::Blame};
 
 /// Returns the parts in which a failed batch is tried again. The message whose handler has failed
 /// gets a part of its own. If that message is not known, the batch is halved.
@@ -17,7 +17,7 @@ pub(super) fn split(len: usize, culprit: Option<usize>) -> Vec<Range<usize>> {
 
 /// Whether the error may be caused by only some messages, so that a smaller batch could succeed.
 pub(super) fn is_worth_splitting(kind: ErrorKind) -> bool {
-    match kind.blame() {
+    match Blame::of(kind) {
         Blame::Message | Blame::Unclear => true,
         Blame::Nobody => kind == ErrorKind::Conflict,
         Blame::Outage => false,

@@ -4,9 +4,10 @@ use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
 use super::{
     causes,
+    classify::{self, Stage},
     failure::Request,
-    judge::{self, Stage},
-    kind::{Blame, Disposition, ErrorKind},
+    kind::ErrorKind,
+    retry_rules::Disposition,
 };
 
 /// A boxed error of any type. A handler's error must convert into it.
@@ -35,13 +36,7 @@ impl Error {
     /// Returns what to do with the failed delivery. Never acknowledge it as processed.
     #[must_use]
     pub fn disposition(&self) -> Disposition {
-        if self.kind == ErrorKind::Rejected {
-            return Disposition::Reject;
-        }
-        match self.kind.blame() {
-            Blame::Message | Blame::Nobody => Disposition::Retry,
-            Blame::Unclear | Blame::Outage => Disposition::Pause,
-        }
+        Disposition::of(self.kind)
     }
 
     /// The pause that the handler asked for, if the kind is [`ErrorKind::Postponed`].
@@ -68,9 +63,9 @@ impl Error {
     }
 
     /// Creates an error whose kind follows from its cause, and from the stage that has failed.
-    pub(super) fn judged(stage: Stage, cause: impl Into<BoxError>) -> Self {
+    pub(super) fn from_stage(stage: Stage, cause: impl Into<BoxError>) -> Self {
         let cause = cause.into();
-        Self::new(judge::judge(stage, &*cause), cause)
+        Self::new(classify::kind_of(stage, &*cause), cause)
     }
 
     pub(super) fn misconfigured(reason: impl Into<BoxError>) -> Self {
@@ -80,13 +75,13 @@ impl Error {
     /// Whether a new connection may help. It may reach a new primary, and it has no stale prepared
     /// statements.
     pub(super) fn needs_new_connection(&self) -> bool {
-        self.kind == ErrorKind::Unavailable || judge::is_stale_statement(&*self.cause)
+        self.kind == ErrorKind::Unavailable || classify::is_stale_statement(&*self.cause)
     }
 }
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
-        Self::judged(Stage::Claim, error)
+        Self::from_stage(Stage::Claim, error)
     }
 }
 

@@ -33,6 +33,10 @@ use crate::{
 /// How often a transaction is tried if it keeps hitting deadlocks or serialization failures.
 const MAX_ATTEMPTS: u32 = 5;
 
+const DEFAULT_ID_COLUMN: &str = "message_id";
+const DEFAULT_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause before a transaction runs again after a deadlock or a serialization failure.
 const AFTER_CONFLICT: Backoff = Backoff {
     first: Duration::from_millis(10),
     longest: Duration::from_millis(50),
@@ -103,10 +107,10 @@ impl Inbox {
             metrics: Metrics::new(&name.to_string()),
             target: Target {
                 name,
-                id_column: "message_id".to_owned(),
+                id_column: DEFAULT_ID_COLUMN.to_owned(),
                 uses_prepared_statements: true,
             },
-            lock_timeout: Duration::from_secs(5),
+            lock_timeout: DEFAULT_LOCK_TIMEOUT,
             isolation: None,
             retention: None,
             cached_table: Arc::default(),
@@ -203,7 +207,7 @@ impl Inbox {
         match self.process_with_retries(pool, messages, handle).await {
             Ok(committed) => Ok(committed.value),
             Err(error) => {
-                self.metrics.failed(error.kind);
+                self.metrics.record_failure(error.kind);
                 Err(error)
             }
         }
@@ -266,7 +270,7 @@ impl Inbox {
                 }
                 Err(error) => {
                     for _ in part {
-                        self.metrics.failed(error.kind);
+                        self.metrics.record_failure(error.kind);
                         results.push(Err(error.clone()));
                     }
                 }
@@ -358,8 +362,8 @@ impl Inbox {
         Lease::begin(pool, settings).await
     }
 
-    /// The one transaction of this library: inserts the messages into the inbox, calls `handle`
-    /// with the indexes of the new ones, and commits.
+    /// Inserts the messages into the inbox, calls `handle` with the indexes of the new ones, and
+    /// commits. Every message that the library processes goes through this function.
     pub(super) async fn transact<T, F>(
         &self,
         mut lease: Lease,
@@ -382,7 +386,7 @@ impl Inbox {
 
         match work.await {
             Ok((claims, value)) => {
-                self.metrics.committed(&claims, start.elapsed());
+                self.metrics.record_commit(&claims, start.elapsed());
                 Ok(Committed {
                     lease,
                     claims,
@@ -434,13 +438,13 @@ impl Inbox {
 
             let inbox = self.target.name.to_string();
             tracing::debug!(inbox, attempt, %error, "the transaction runs again");
-            self.metrics.retried(error.kind);
+            self.metrics.record_retry(error.kind);
             tokio::time::sleep(AFTER_CONFLICT.after(attempt)).await;
             attempt += 1;
         }
     }
 
-    /// Corrects the kind of a failed insert with what the server cannot know.
+    /// Corrects the kind of a failed insert, using the retention and the size of the batch.
     fn refine_claim_error(&self, mut error: Error, messages: &[Message]) -> Error {
         if error.kind == ErrorKind::NoPartition && self.is_any_outside_retention(messages) {
             let reason = "its id is not a UUIDv7 of a day that the inbox keeps, so it may have \

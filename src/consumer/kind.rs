@@ -1,5 +1,4 @@
-//! The kinds of errors. [`ErrorKind::blame`] says who is to blame for each, and so what becomes of
-//! the message.
+//! The kinds of errors, with their names in metrics and their texts.
 
 /// The cause of an [`Error`](super::Error).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -42,43 +41,7 @@ pub enum ErrorKind {
     Broker,
 }
 
-/// What to do with a delivery that was not processed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Disposition {
-    /// Let the broker redeliver the message after a pause.
-    Retry,
-    /// Dead-letter the message, because no later delivery can succeed.
-    Reject,
-    /// Keep the message and stop consuming for a while. The message is probably not at fault.
-    Pause,
-}
-
-/// Who has caused a failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Blame {
-    /// The message or its handler. The failure uses up an attempt.
-    Message,
-    /// An outage, unless other messages are committed while this one keeps failing.
-    Unclear,
-    /// Nobody. The message only has to wait for its turn.
-    Nobody,
-    /// The database, the broker or the settings. No message can be processed.
-    Outage,
-}
-
 impl ErrorKind {
-    pub(super) fn blame(self) -> Blame {
-        match self {
-            Self::Rejected | Self::Handler | Self::Database | Self::RolledBack | Self::TimedOut => {
-                Blame::Message
-            }
-            Self::Blocked | Self::NoPartition => Blame::Unclear,
-            Self::Locked | Self::Conflict | Self::Postponed | Self::CommitUnknown => Blame::Nobody,
-            Self::Unavailable | Self::Refused | Self::Misconfigured | Self::Broker => Blame::Outage,
-        }
-    }
-
     /// The name of the kind in metrics and spans.
     pub(super) fn label(self) -> &'static str {
         match self {

@@ -65,7 +65,7 @@ impl MessageId {
                 reason: "a UUIDv7 begins in 1970",
             });
         };
-        Ok(Self::with_time(name.hashed(), millis))
+        Ok(Self::from_hash_and_time(name.hashed(), millis))
     }
 
     /// The creation time that a UUIDv7 contains. `None` for other UUIDs.
@@ -95,10 +95,11 @@ impl MessageId {
         Uuid::new_v5(&Self::NAMESPACE, self.0.as_bytes())
     }
 
-    /// Builds a UUIDv7 with the timestamp `millis`, and takes the remaining bits from `id`.
-    fn with_time(id: Uuid, millis: u64) -> Self {
+    /// Builds a UUIDv7 with the timestamp `millis`, and takes the remaining bits from `hash`.
+    fn from_hash_and_time(hash: Uuid, millis: u64) -> Self {
+        // The timestamp takes the first 6 of the 16 bytes.
         let mut rest = [0; 10];
-        rest.copy_from_slice(&id.as_bytes()[6..]);
+        rest.copy_from_slice(&hash.as_bytes()[6..]);
         let id = uuid::Builder::from_unix_timestamp_millis(millis, &rest).into_uuid();
         Self(id.to_string())
     }

@@ -49,27 +49,27 @@ impl Metrics {
         }
     }
 
-    pub(super) fn committed(&self, claims: &[Claim], duration: Duration) {
+    pub(super) fn record_commit(&self, claims: &[Claim], duration: Duration) {
         let new = claims.iter().filter(|claim| **claim == Claim::New).count();
         self.count_messages("processed", new);
         self.count_messages("duplicate", claims.len() - new);
         histogram!(DURATION, "inbox" => self.inbox.clone()).record(duration);
     }
 
-    pub(super) fn failed(&self, kind: ErrorKind) {
+    pub(super) fn record_failure(&self, kind: ErrorKind) {
         self.count_messages(kind.label(), 1);
     }
 
-    pub(super) fn retried(&self, kind: ErrorKind) {
+    pub(super) fn record_retry(&self, kind: ErrorKind) {
         counter!(RETRIES, "inbox" => self.inbox.clone(), "reason" => kind.label()).increment(1);
     }
 
-    pub(super) fn dead_lettered(&self, kind: ErrorKind) {
+    pub(super) fn record_dead_letter(&self, kind: ErrorKind) {
         let reason = kind.label();
         counter!(DEAD_LETTERS, "inbox" => self.inbox.clone(), "reason" => reason).increment(1);
     }
 
-    pub(super) fn waiting(&self, consumer: &str, messages: usize, oldest: Duration) {
+    pub(super) fn record_waiting(&self, consumer: &str, messages: usize, oldest: Duration) {
         let labels = [("inbox", self.inbox.clone()), ("consumer", consumer.into())];
         gauge!(WAITING, &labels).set(messages as f64);
         gauge!(OLDEST, &labels).set(oldest);

@@ -18,13 +18,16 @@ use tokio::{
 };
 
 use super::{
+    classify::Stage,
     error::{BoxError, Error},
-    judge::Stage,
-    kind::{Blame, ErrorKind},
+    kind::ErrorKind,
+    retry_rules::Blame,
 };
 
-/// `select` fails in an aborted transaction and `commit and chain` outside of one, so neither looks
-/// like a success. sqlx does not see this COMMIT, and later rolls back the empty chained one.
+/// A commit that fails unless it really commits. `select` fails in an aborted transaction, and
+/// `commit and chain` fails outside a transaction.
+///
+/// sqlx does not see this COMMIT. It later rolls back the empty transaction that the chain began.
 const COMMIT: &str = "select; commit and chain";
 
 /// A connection that does not answer ROLLBACK in this time is closed.
@@ -49,7 +52,8 @@ impl HandlerTransaction {
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let mut lease = Lease::begin(pool, String::new()).await?;
+        let no_settings = String::new();
+        let mut lease = Lease::begin(pool, no_settings).await?;
         let value = lease.share().run_handler(handler).await?;
         lease.commit().await?;
         Ok(value)
@@ -75,7 +79,7 @@ impl DerefMut for HandlerTransaction {
 pub(super) struct SharedConnection(Arc<Mutex<PoolConnection<Postgres>>>);
 
 impl SharedConnection {
-    /// Fails if an earlier handler has kept its transaction.
+    /// Lends the connection. Fails if an earlier handler has kept its transaction.
     fn lend(self) -> Result<HandlerTransaction, Error> {
         match self.0.try_lock_owned() {
             Ok(connection) => Ok(HandlerTransaction(connection)),
@@ -86,7 +90,7 @@ impl SharedConnection {
         }
     }
 
-    /// Lends the connection to a handler, and judges the handler's error.
+    /// Lends the connection to a handler, and classifies the handler's error.
     pub(super) async fn run_handler<T, E, F>(
         self,
         handler: impl FnOnce(HandlerTransaction) -> F,
@@ -97,7 +101,7 @@ impl SharedConnection {
     {
         handler(self.lend()?)
             .await
-            .map_err(|error| Error::judged(Stage::Handler, error))
+            .map_err(|error| Error::from_stage(Stage::Handler, error))
     }
 }
 
@@ -113,11 +117,13 @@ pub(super) struct Lease {
 }
 
 impl Lease {
+    /// Takes a connection from the pool and begins a transaction. The statements in `settings` run
+    /// at the start of this transaction and of each later one.
     pub(super) async fn begin(pool: &PgPool, settings: String) -> Result<Self, Error> {
         let connection = pool
             .acquire()
             .await
-            .map_err(|error| Error::judged(Stage::Begin, error))?;
+            .map_err(|error| Error::from_stage(Stage::Begin, error))?;
         let statement = AssertSqlSafe(format!("begin; {settings}")).into_sql_str();
 
         // The lease exists before BEGIN is sent, so that it rolls back if this future is dropped.
@@ -130,7 +136,7 @@ impl Lease {
         let mut transaction = lease.transaction()?;
         PgTransactionManager::begin(&mut transaction, Some(statement))
             .await
-            .map_err(|error| Error::judged(Stage::Begin, error))?;
+            .map_err(|error| Error::from_stage(Stage::Begin, error))?;
         Ok(lease)
     }
 
@@ -197,12 +203,14 @@ impl Drop for Lease {
     }
 }
 
+/// Corrects an error after which the rollback has failed.
+///
 /// A failure on a lost connection is an outage, and does not count against the message. The
 /// exception is a session that the server has ended because the handler was too slow.
 fn with_lost_connection(mut error: Error, rollback_error: sqlx::Error) -> Error {
-    if error.kind.blame() == Blame::Message && error.kind != ErrorKind::TimedOut {
+    if Blame::of(error.kind) == Blame::Message && error.kind != ErrorKind::TimedOut {
         // If the handler has sent nothing since, the server's reason is the answer to the rollback.
-        let reason = Error::judged(Stage::Handler, rollback_error);
+        let reason = Error::from_stage(Stage::Handler, rollback_error);
         if reason.kind == ErrorKind::TimedOut {
             error = reason;
         } else {
@@ -220,7 +228,7 @@ fn queue_rollback(connection: &mut PgConnection) {
     }
 }
 
-/// Fails if the server does not confirm the rollback. The connection is then closed on drop.
+/// Rolls back. If the server does not confirm that, it fails and the connection is closed on drop.
 async fn roll_back_or_close(connection: &mut PoolConnection<Postgres>) -> sqlx::Result<()> {
     let result = match timeout(ROLLBACK_TIMEOUT, roll_back(connection)).await {
         Ok(result) => result,
@@ -263,6 +271,6 @@ pub async fn commit(mut transaction: Transaction<'static, Postgres>) -> Result<(
 async fn send_commit(connection: &mut PgConnection, statement: String) -> Result<(), Error> {
     match connection.execute(AssertSqlSafe(statement)).await {
         Ok(_) => Ok(()),
-        Err(error) => Err(Error::judged(Stage::Commit, error)),
+        Err(error) => Err(Error::from_stage(Stage::Commit, error)),
     }
 }

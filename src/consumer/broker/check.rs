@@ -12,7 +12,7 @@ use super::{
     settings::Settings,
     timeouts::{self, ANSWER_TIMEOUT},
 };
-use crate::consumer::{Error, ErrorKind, backoff::Backoff, kind::Blame};
+use crate::consumer::{Error, ErrorKind, backoff::Backoff, retry_rules::Blame};
 
 const STATEMENT_TIMEOUT: &str =
     "select setting::int from pg_catalog.pg_settings where name = 'statement_timeout'";
@@ -28,8 +28,9 @@ const DEFAULT_NAME_COLUMN: &str = "consumer";
 pub(super) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> Result<(), Error> {
     let mut failures = 0;
     while let Err(error) = check_at_start(settings).await {
-        let can_pass = error.kind == ErrorKind::Unavailable || error.kind.blame() == Blame::Nobody;
-        if !can_pass {
+        let is_temporary =
+            error.kind == ErrorKind::Unavailable || Blame::of(error.kind) == Blame::Nobody;
+        if !is_temporary {
             return Err(error);
         }
         health.report(Problem::Database, error);
@@ -120,20 +121,22 @@ async fn check_columns(
     }
     let insert = table.plan(&settings.inbox.target, columns)?;
 
-    let is_name_in_key = match &name_column {
-        Some(column) => {
-            insert
-                .takes_in_key(connection, column, &settings.name)
-                .await?
-        }
-        None => false,
-    };
+    let mut is_name_in_key = false;
+    if let Some(name) = &name_column
+        && let Some(column) = insert.key_column(name)
+    {
+        // Otherwise every message would be rejected for a name that does not fit.
+        column.check_fits(connection, &settings.name).await?;
+        is_name_in_key = true;
+    }
+
     settings.is_name_in_key = is_name_in_key;
     settings.name_column = name_column;
     Ok(())
 }
 
-/// Makes lock waits time out first, or they would look like the fault of a slow message.
+/// Lowers the lock timeout to half of the other time limits. Otherwise one of those could end a
+/// lock wait first, which would look like the fault of a slow message.
 async fn limit_lock_timeout(
     settings: &mut Settings,
     connection: &mut PgConnection,
@@ -144,6 +147,7 @@ async fn limit_lock_timeout(
         .await?;
 
     let mut limit = settings.timeout;
+    // A statement timeout of 0 means that there is none.
     if milliseconds > 0 {
         let statement_timeout = Duration::from_millis(milliseconds.unsigned_abs().into());
         limit = limit.min(statement_timeout);

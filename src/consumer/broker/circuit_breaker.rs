@@ -51,7 +51,7 @@ impl CircuitBreaker {
     }
 
     /// The end of the current pause between two rounds. `None` if messages may be tried.
-    pub(super) fn wait_until(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
         self.next_round.filter(|next_round| *next_round > now)
     }
 
@@ -67,7 +67,7 @@ impl CircuitBreaker {
         }
 
         // A failure during a pause belongs to the round before it.
-        if self.wait_until(now).is_none() {
+        if self.paused_until(now).is_none() {
             self.failures_in_round += 1;
             if self.failures_in_round == FAILURES_IN_A_ROW {
                 self.begin_pause(now);
@@ -112,14 +112,14 @@ mod tests {
         breaker.record_success();
         fail(&mut breaker, 9..18, now);
         assert_eq!(breaker.circuit(), Circuit::Closed);
-        assert_eq!(breaker.wait_until(now), None);
+        assert_eq!(breaker.paused_until(now), None);
 
         fail(&mut breaker, [18], now);
         assert_eq!(breaker.circuit(), Circuit::Open);
 
         breaker.record_success();
         assert_eq!(breaker.circuit(), Circuit::Closed);
-        assert_eq!(breaker.wait_until(now), None);
+        assert_eq!(breaker.paused_until(now), None);
     }
 
     #[test]
@@ -128,11 +128,11 @@ mod tests {
         let mut breaker = CircuitBreaker::new(Backoff::DEFAULT);
         for limit in [200, 400, 800, 1_600, 3_200, 6_400, 10_000, 10_000] {
             fail(&mut breaker, 0..9, now);
-            assert_eq!(breaker.wait_until(now), None);
+            assert_eq!(breaker.paused_until(now), None);
 
             // The tenth ends the round. The others were in progress by then.
             fail(&mut breaker, 9..30, now);
-            let next_round = breaker.wait_until(now).unwrap();
+            let next_round = breaker.paused_until(now).unwrap();
             let limit = Duration::from_millis(limit);
             assert!((limit / 2..=limit).contains(&(next_round - now)));
             now = next_round;

@@ -26,13 +26,13 @@ pub(super) fn headers(
     let mut reason = reason.to_string().replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(MAX_HEADER_BYTES));
 
-    let mut headers = origin(id, delivery);
+    let mut headers = identity_headers(id, delivery);
     headers.push((REASON_HEADER, reason));
     headers
 }
 
 /// The headers with which a copy of the message keeps its identity.
-pub(super) fn origin(
+pub(super) fn identity_headers(
     id: Option<&MessageId>,
     delivery: &RawDelivery,
 ) -> Vec<(&'static str, String)> {

@@ -156,7 +156,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         }
     }
 
-    /// When a batch can start without any further event. `None` if it takes one.
+    /// When the next batch is due. `None` if it must wait for a delivery or for a free slot.
     fn next_batch_at(&self) -> Option<Instant> {
         if !self.has_free_slot() {
             return None;
@@ -187,6 +187,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         self.queue.len() >= self.window || self.queue.bytes() >= self.settings.demand.prefetch_bytes
     }
 
+    /// Whether no attempt is in progress, and no further one will begin.
     fn is_done(&self) -> bool {
         let is_drained = self.has_source_ended && self.queue.is_empty();
         self.running == 0 && (self.is_stopping || is_drained)
@@ -196,12 +197,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     fn sweep(&mut self) {
         let was_full = self.is_full();
         self.queue.drop_revoked();
-
-        let messages = self.queue.len();
-        let oldest = self.queue.age_of_oldest();
-        let metrics = &self.settings.inbox.metrics;
-        metrics.waiting(&self.settings.name, messages, oldest);
-        self.health.set_waiting(Waiting { messages, oldest });
+        self.report_waiting();
 
         if !was_full {
             self.health.resolve(Problem::PrefetchFull);
@@ -213,6 +209,14 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             // The messages that hit the outage are dead letters, or have gone back to the broker.
             self.health.resolve(Problem::Processing);
         }
+    }
+
+    fn report_waiting(&self) {
+        let messages = self.queue.len();
+        let oldest = self.queue.age_of_oldest();
+        let metrics = &self.settings.inbox.metrics;
+        metrics.record_waiting(&self.settings.name, messages, oldest);
+        self.health.set_waiting(Waiting { messages, oldest });
     }
 }
 

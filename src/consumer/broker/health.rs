@@ -71,7 +71,8 @@ pub struct Waiting {
     pub oldest: Duration,
 }
 
-/// What keeps a consumer from working. The status names the first.
+/// What keeps a consumer from working. If there are several, the status names the first in this
+/// list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Problem {
     Broker,
@@ -155,7 +156,7 @@ impl Health {
             Status::Working if before != Status::Working => {
                 tracing::info!("the consumer is working");
             }
-            _ => {}
+            Status::Starting | Status::Working | Status::Paused(_) | Status::Stopped => {}
         }
     }
 }

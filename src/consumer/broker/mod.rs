@@ -109,7 +109,7 @@ mod queue;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
 mod receiver;
-mod retry;
+mod retry_limits;
 mod settings;
 mod source;
 mod span;

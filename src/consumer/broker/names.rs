@@ -27,11 +27,11 @@ pub(super) async fn register(
         return Ok(Protection::NameInKey);
     }
 
-    let is_allowed: Option<bool> = sqlx::query_scalar(CAN_REGISTER)
+    let may_register: Option<bool> = sqlx::query_scalar(CAN_REGISTER)
         .persistent(false)
         .fetch_optional(&mut *connection)
         .await?;
-    match is_allowed {
+    match may_register {
         None => return Ok(Protection::Unchecked),
         Some(false) => return Err(missing_privilege()),
         Some(true) => {}

@@ -28,6 +28,7 @@ fn into_error(panic: Box<dyn Any + Send>) -> BoxError {
     } else if let Some(text) = panic.downcast_ref::<String>() {
         text.as_str()
     } else {
+        // `panic_any` can pass a value of any type, which has no text.
         ""
     };
     format!("panic: {text}").into()

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{
     delivery::RawDelivery,
     delivery_limit::DeliveryLimit,
-    retry::History,
+    retry_limits::History,
     source::{Receipt, Received},
 };
 use crate::consumer::{Error, Message, MessageId};
@@ -84,7 +84,8 @@ pub(super) struct Queue<R> {
     /// The size of all payloads, including those that are being processed.
     bytes: usize,
     last_arrival: Instant,
-    received: u64,
+    /// The number of the message that arrived last.
+    last_number: u64,
 }
 
 impl<R: Receipt> Queue<R> {
@@ -98,7 +99,7 @@ impl<R: Receipt> Queue<R> {
             arrivals: BTreeMap::new(),
             bytes: 0,
             last_arrival: Instant::now(),
-            received: 0,
+            last_number: 0,
         }
     }
 
@@ -128,15 +129,15 @@ impl<R: Receipt> Queue<R> {
 
     pub(super) fn push(&mut self, arrival: Arrival<R>) {
         let now = Instant::now();
-        self.received += 1;
+        self.last_number += 1;
         self.waiting += 1;
         self.bytes += arrival.received.delivery.payload.len();
         self.last_arrival = now;
-        self.arrivals.insert(self.received, now);
+        self.arrivals.insert(self.last_number, now);
 
         let lane = match arrival.ordering_key {
             Some(key) => Lane::Key(key.into()),
-            None => Lane::Own(self.received),
+            None => Lane::Own(self.last_number),
         };
         // A message that must be dead-lettered joins no batch.
         let max_batch = match arrival.message {
@@ -153,7 +154,7 @@ impl<R: Receipt> Queue<R> {
             history: History::default(),
             due: now,
             lane: lane.clone(),
-            number: self.received,
+            number: self.last_number,
         };
 
         if let Some(messages) = self.lanes.get_mut(&lane) {
@@ -189,7 +190,10 @@ impl<R: Receipt> Queue<R> {
     pub(super) fn take_untried_first(&mut self) -> Option<Vec<Held<R>>> {
         self.wake_due_lanes(Instant::now());
         let untried = self.ready.iter().position(|lane| self.is_untried(lane));
-        let lane = self.ready.remove(untried.unwrap_or(0))?;
+        let lane = match untried {
+            Some(index) => self.ready.remove(index)?,
+            None => self.ready.pop_front()?,
+        };
         let held = self.lanes.get_mut(&lane)?.pop_front()?;
         self.waiting -= 1;
         Some(vec![held])

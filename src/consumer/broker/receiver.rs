@@ -41,7 +41,8 @@ impl<'a, S: Source> Receiver<'a, S> {
         }
     }
 
-    /// A stream keeps the call in progress, so that `select!` cannot cancel it and lose a message.
+    /// Returns the deliveries as a stream. A stream keeps its call to the source in progress, so
+    /// `select!` cannot cancel that call and lose a message.
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<Received<S::Receipt>, Error>> {
         stream::try_unfold(self, |mut receiver| async move {
             let next = receiver.receive().await?;

@@ -5,14 +5,19 @@ use std::time::Duration;
 use sqlx::PgPool;
 use tracing::Span;
 
-use super::{delivery::Delivery, id_source::IdSource, retry::RetryPolicy, source::Demand};
+use super::{delivery::Delivery, id_source::IdSource, retry_limits::RetryPolicy, source::Demand};
 use crate::consumer::{BoxError, Inbox};
+
+// The methods of `Consumer` document these defaults.
+const MAX_DEFAULT_CONCURRENCY: usize = 10;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
 type FindValue = dyn Fn(&Delivery) -> Result<Option<Vec<u8>>, BoxError> + Send + Sync;
 pub(super) type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
 
-/// The methods of `Consumer` describe each setting.
+/// The settings of a consumer. The method of `Consumer` that sets one describes it.
 pub(super) struct Settings {
     pub(super) name: String,
     /// The column that stores the name. The check at the start finds the default one.
@@ -47,13 +52,14 @@ impl Settings {
             find_key: None,
             columns: Vec::new(),
             span_hook: None,
-            concurrency: (connections / 2).clamp(1, 10),
+            // Half of the pool leaves a second connection for each handler.
+            concurrency: (connections / 2).clamp(1, MAX_DEFAULT_CONCURRENCY),
             demand: Demand::default(),
             batch_size: 1,
             batch_wait: Duration::ZERO,
             retry: RetryPolicy::default(),
-            timeout: Duration::from_secs(300),
-            shutdown_timeout: Duration::from_secs(20),
+            timeout: DEFAULT_TIMEOUT,
+            shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
         }
     }
 }

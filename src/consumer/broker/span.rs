@@ -6,7 +6,7 @@ use super::{delivery::Delivery, panics, settings::SpanHook};
 use crate::consumer::ErrorKind;
 
 /// Creates the span, and passes it to the user's hook. `system` is the name of the broker.
-pub(super) fn create(system: &str, delivery: &Delivery, hook: Option<&SpanHook>) -> Span {
+pub(super) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanHook>) -> Span {
     let span = tracing::info_span!(
         parent: None,
         "process",

@@ -17,7 +17,7 @@ use super::{
     panics,
     progress::Progress,
     queue::Held,
-    retry::{Decision, History},
+    retry_limits::{Decision, History},
     settings::Settings,
     source::Receipt,
     span,
@@ -26,9 +26,8 @@ use super::{
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
     backoff::Backoff,
-    batch,
-    kind::Blame,
-    lock,
+    batch, lock,
+    retry_rules::Blame,
     transaction::{Lease, SharedConnection},
 };
 
@@ -79,7 +78,7 @@ impl Worker<'_> {
 
     /// The time before which no attempt may begin, because every message fails.
     pub(super) fn paused_until(&self) -> Option<Instant> {
-        lock(&self.breaker).wait_until(Instant::now())
+        lock(&self.breaker).paused_until(Instant::now())
     }
 
     /// Processes a batch, or dead-letters its only message. Without a lease, it begins a new one.
@@ -135,7 +134,7 @@ impl Worker<'_> {
         let hook = self.settings.span_hook.as_deref();
         deliveries
             .iter()
-            .map(|delivery| span::create(self.system, delivery, hook))
+            .map(|delivery| span::for_attempt(self.system, delivery, hook))
             .collect()
     }
 
@@ -171,9 +170,10 @@ impl Worker<'_> {
             }
             Ok(Err(mut error)) => {
                 // A lost connection says something about the message only if the database is up.
-                error.is_connection_lost = error.is_connection_lost
-                    && handlers.has_claimed
-                    && self.database_answers().await;
+                if error.is_connection_lost {
+                    error.is_connection_lost =
+                        handlers.has_claimed && self.database_answers().await;
+                }
                 error
             }
             Err(_) => timeouts::silent_database(),
@@ -184,7 +184,8 @@ impl Worker<'_> {
         })
     }
 
-    /// `processed` is the number of messages in the transaction that were not duplicates.
+    /// Updates the progress, the health and the circuit breaker after a commit. `processed` is the
+    /// number of messages that were not duplicates.
     fn record_commit(&self, processed: usize) {
         self.progress.add(processed);
         self.health.resolve(Problem::Processing);
@@ -214,7 +215,9 @@ impl Worker<'_> {
             return Ending::Fatal(failed.error);
         }
 
-        spans[failed.culprit.unwrap_or(0)].in_scope(|| {
+        // Without a culprit, the failure is logged in the span of the first message.
+        let span = &spans[failed.culprit.unwrap_or(0)];
+        span.in_scope(|| {
             self.report_outage(&batch[0].history, &failed.error);
             match batch {
                 [held] => self.plan_retry(held, failed.error, circuit_at_start),
@@ -222,7 +225,7 @@ impl Worker<'_> {
             }
         });
 
-        if kind.blame() == Blame::Outage {
+        if Blame::of(kind) == Blame::Outage {
             sleep(RECONNECT_PAUSE).await;
         }
         match batch {
@@ -233,7 +236,7 @@ impl Worker<'_> {
 
     /// Updates the health with what this error shows about the database.
     fn report_outage(&self, history: &History, error: &Error) {
-        let blame = error.kind.blame();
+        let blame = Blame::of(error.kind);
         // A lock timeout may mean that a migration has locked a whole table.
         let may_be_outage = blame == Blame::Unclear || error.kind == ErrorKind::Locked;
         // A retry that is still blocked says nothing about other messages.
@@ -267,7 +270,7 @@ impl Worker<'_> {
     /// Delays a message that has failed, or marks it to be dead-lettered.
     fn plan_retry<R>(&self, held: &mut Held<R>, error: Error, circuit_at_start: Circuit) {
         let metrics = &self.settings.inbox.metrics;
-        metrics.failed(error.kind);
+        metrics.record_failure(error.kind);
         held.max_batch = 1;
         held.history.record(&error, self.progress.processed());
 
@@ -275,9 +278,8 @@ impl Worker<'_> {
         if is_suspect && let Ok(message) = &held.message {
             self.count_failure(message, &error);
         }
-        // An attempt that began in a pause may have met the cause just before it was gone.
-        let is_excused = circuit_at_start == Circuit::Open || self.circuit() == Circuit::Open;
-        let uses_attempt = is_suspect && !is_excused;
+
+        let uses_attempt = is_suspect && !self.has_overlapped_pause(circuit_at_start);
         if uses_attempt {
             held.history.used_attempts += 1;
         }
@@ -291,7 +293,7 @@ impl Worker<'_> {
             held.delivery.attempt += 1;
         }
 
-        metrics.retried(error.kind);
+        metrics.record_retry(error.kind);
         if uses_attempt {
             tracing::warn!(%error, "a message has failed and is tried again later");
         } else {
@@ -299,7 +301,13 @@ impl Worker<'_> {
         }
     }
 
-    /// Counts a failure towards a pause. During one, the health reports the latest error.
+    /// Whether the consumer was paused when an attempt began, or is paused now. An attempt that
+    /// began during a pause may have failed for the same cause, even if the pause has ended since.
+    fn has_overlapped_pause(&self, circuit_at_start: Circuit) -> bool {
+        circuit_at_start == Circuit::Open || self.circuit() == Circuit::Open
+    }
+
+    /// Counts a failure towards a pause. During a pause, the health reports the latest error.
     fn count_failure(&self, message: &Message, error: &Error) {
         lock(&self.breaker).record_failure(message, Instant::now());
         if self.circuit() == Circuit::Open {
@@ -318,7 +326,7 @@ impl Worker<'_> {
             return Ending::Again;
         }
 
-        let id = held.id.as_ref().map_or("", MessageId::as_str);
+        let id = held.id.as_ref().map(MessageId::as_str).unwrap_or_default();
         let topic = &held.delivery.topic;
         let headers = dead_letter::headers(held.id.as_ref(), &held.delivery, &reason);
         let publish = held.receipt.dead_letter(&held.delivery, &headers);
@@ -331,7 +339,7 @@ impl Worker<'_> {
         }
 
         tracing::error!(id, topic, %reason, "a message was dead-lettered");
-        self.settings.inbox.metrics.dead_lettered(reason.kind);
+        self.settings.inbox.metrics.record_dead_letter(reason.kind);
         Ending::Settled(None)
     }
 }
@@ -349,7 +357,8 @@ struct Handlers<'a> {
 }
 
 impl Handlers<'_> {
-    /// `new` has the indexes of the new messages, in ascending order. Returns their number.
+    /// Runs the handler for each new message, and returns their number. `new` has their indexes in
+    /// ascending order.
     async fn run<F>(
         &mut self,
         connection: SharedConnection,
@@ -373,10 +382,9 @@ impl Handlers<'_> {
             connection
                 .clone()
                 .run_handler(move |transaction| {
-                    contain(
-                        time_left,
-                        async move { handler(transaction, delivery).await },
-                    )
+                    // The call is inside the future, so that its panic is caught too.
+                    let handling = async move { handler(transaction, delivery).await };
+                    catch_panic_or_timeout(time_left, handling)
                 })
                 .instrument(self.spans[index].clone())
                 .await?;
@@ -388,7 +396,7 @@ impl Handlers<'_> {
 }
 
 /// Turns a handler's panic, or the end of its time, into an error.
-async fn contain(
+async fn catch_panic_or_timeout(
     limit: Duration,
     handling: impl Future<Output = Result<(), BoxError>>,
 ) -> Result<(), BoxError> {
@@ -420,10 +428,11 @@ async fn move_to_back<R>(held: &Held<R>) -> Ending {
         return Ending::Again;
     }
 
-    let headers = dead_letter::origin(held.id.as_ref(), &held.delivery);
+    let headers = dead_letter::identity_headers(held.id.as_ref(), &held.delivery);
     let copy = back_of_queue.publish(&held.delivery.payload, &headers);
     match timeouts::await_broker(copy).await {
         Ok(()) => Ending::Settled(None),
+        // The message stays here, and its next failure tries the move again.
         Err(_) => Ending::Again,
     }
 }

@@ -8,11 +8,11 @@ use uuid::Uuid;
 use crate::consumer::{error::Error, kind::ErrorKind, message_id::MessageId};
 
 #[derive(Debug)]
-pub(super) struct Column {
+pub(in crate::consumer) struct Column {
     pub(super) name: String,
     /// The SQL type without a length, because a cast to `varchar(n)` silently truncates a value.
     pub(super) type_name: String,
-    /// The unique keys that include this column. These texts only tell the keys apart.
+    /// The unique keys that include this column. Each is named by its columns, as in `{a,b}`.
     pub(super) keys: Vec<String>,
     /// Whether an insert that does not set the column must fail.
     pub(super) is_required: bool,
@@ -54,7 +54,7 @@ impl Column {
     }
 
     /// Fails if the column cannot store the value.
-    pub(super) async fn check_fits(
+    pub(in crate::consumer) async fn check_fits(
         &self,
         connection: &mut PgConnection,
         value: &str,
@@ -91,10 +91,12 @@ impl Column {
                 // PostgreSQL accepts further forms, so let it decide.
                 Err(_) => Ok(text.to_owned()),
             },
+            // PostgreSQL parses the text of every other type.
             _ => Ok(text.to_owned()),
         }
     }
 
+    /// Encodes a message id. For a `uuid` column, an id that is not a UUID is hashed to one.
     pub(super) fn encode_id(&self, id: &MessageId) -> Result<String, Error> {
         if self.type_name == "uuid" {
             return Ok(id.uuid().to_string());
@@ -102,7 +104,8 @@ impl Column {
         self.encode(id.as_str().as_bytes())
     }
 
-    /// Outside a key the topic is only a note, so it is made to fit and never rejects a message.
+    /// Encodes a topic. Outside a key it is only a note, so it is cut to fit the column and loses
+    /// its NUL characters, instead of rejecting the message.
     pub(super) fn encode_topic(&self, topic: &str) -> Result<String, Error> {
         if self.is_in_key() {
             return self.encode(topic.as_bytes());

@@ -32,21 +32,6 @@ pub(in crate::consumer) struct Insert<'a> {
 }
 
 impl Insert<'_> {
-    /// Returns whether the key has this column. Fails if `value` does not fit it, because every
-    /// message with that value would be rejected.
-    pub(in crate::consumer) async fn takes_in_key(
-        &self,
-        connection: &mut PgConnection,
-        name: &str,
-        value: &str,
-    ) -> Result<bool, Error> {
-        let Some(column) = self.key_column(name) else {
-            return Ok(false);
-        };
-        column.check_fits(connection, value).await?;
-        Ok(true)
-    }
-
     /// Inserts the messages, and returns for each whether it is new or a duplicate.
     pub(super) async fn execute(
         &self,
@@ -83,10 +68,11 @@ impl Insert<'_> {
                 query = query.bind(value);
             }
             let result = query.execute(&mut *connection).await?;
-            claims.push(match result.rows_affected() {
-                0 => Claim::Duplicate,
-                _ => Claim::New,
-            });
+            if result.rows_affected() == 0 {
+                claims.push(Claim::Duplicate);
+            } else {
+                claims.push(Claim::New);
+            }
         }
         Ok(claims)
     }
@@ -138,7 +124,7 @@ impl Insert<'_> {
             "select from {} where ({}) = ({}) limit 1",
             self.target.name.quoted(),
             names(self.key()),
-            casts("$", self.key()),
+            cast_parameters(self.key()),
         ));
         for column in self.key() {
             query = query.bind(self.value(column, message)?);
@@ -156,7 +142,7 @@ impl Insert<'_> {
             "insert into {} ({}) values ({}) on conflict do nothing",
             self.target.name.quoted(),
             names(&self.columns),
-            casts("$", &self.columns),
+            cast_parameters(&self.columns),
         )
     }
 
@@ -165,7 +151,9 @@ impl Insert<'_> {
     fn batch_statement(&self) -> String {
         let table = self.target.name.quoted();
         let columns = names(&self.columns);
-        let values = casts("c", &self.columns);
+        let values = list(&self.columns, |number, column| {
+            format!("c{number}::{}", column.type_name)
+        });
         let arrays = list(&self.columns, |number, _| format!("${number}::text[]"));
         let aliases = list(&self.columns, |number, _| format!("c{number}"));
         let key_positions = list(self.key(), |number, _| number.to_string());
@@ -190,7 +178,7 @@ impl Insert<'_> {
             .collect()
     }
 
-    /// The message's text for a column. A column that it does not set is the id or the topic.
+    /// Returns the message's text for a column. Only the id and the topic need not be set on it.
     fn value(&self, column: &Column, message: &Message) -> Result<Option<String>, Error> {
         let text = match message.columns.get(&column.name) {
             Some(Some(value)) => column.encode(value)?,
@@ -209,7 +197,8 @@ impl Insert<'_> {
         &self.columns[..self.key_length]
     }
 
-    fn key_column(&self, name: &str) -> Option<&Column> {
+    /// Returns the column of this name, if it is part of the unique key.
+    pub(in crate::consumer) fn key_column(&self, name: &str) -> Option<&Column> {
         self.key()
             .iter()
             .copied()
@@ -232,8 +221,8 @@ fn names(columns: &[&Column]) -> String {
 }
 
 /// Builds numbered placeholders cast to the columns' types, such as `$1::uuid, $2::text`.
-fn casts(prefix: &str, columns: &[&Column]) -> String {
+fn cast_parameters(columns: &[&Column]) -> String {
     list(columns, |number, column| {
-        format!("{prefix}{number}::{}", column.type_name)
+        format!("${number}::{}", column.type_name)
     })
 }

@@ -62,7 +62,7 @@ impl Table {
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
         let mut claims = Vec::with_capacity(messages.len());
-        for group in messages.chunk_by(set_same_columns) {
+        for group in messages.chunk_by(have_same_columns) {
             let names = group[0].columns.keys().map(String::as_str).collect();
             let insert = self.plan(target, names)?;
             claims.extend(insert.execute(connection, group).await?);
@@ -155,6 +155,6 @@ impl Table {
     }
 }
 
-fn set_same_columns(a: &Message, b: &Message) -> bool {
+fn have_same_columns(a: &Message, b: &Message) -> bool {
     a.columns.keys().eq(b.columns.keys())
 }

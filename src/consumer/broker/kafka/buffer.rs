@@ -10,7 +10,7 @@ use std::{
 use rdkafka::message::{Message, OwnedMessage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::offsets::Segment;
+use super::unacknowledged::Segment;
 
 /// The size of the buffer. librdkafka buffers up to 64 MiB more.
 const CAPACITY_BYTES: usize = 16 * 1024 * 1024;
@@ -44,7 +44,8 @@ pub(super) struct Writer {
 /// The consumer's end of the buffer.
 pub(super) struct Reader(mpsc::UnboundedReceiver<Buffered>);
 
-pub(super) fn new() -> (Writer, Reader) {
+/// Creates an empty buffer, and returns its two ends.
+pub(super) fn channel() -> (Writer, Reader) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let writer = Writer {
         sender,
@@ -60,19 +61,19 @@ impl Writer {
         self.overflow.push_back(record);
     }
 
-    /// Passes the records on to the reader. Returns `false` if some do not fit within `max_wait`.
-    pub(super) fn flush(&mut self, max_wait: Duration) -> bool {
+    /// Passes the records on to the reader, and waits at most `max_wait` for room.
+    pub(super) fn flush(&mut self, max_wait: Duration) {
         let start = Instant::now();
-        loop {
-            self.send_what_fits();
-            if self.overflow.is_empty() {
-                return true;
-            }
-            if start.elapsed() >= max_wait || self.is_closed() {
-                return false;
-            }
+        self.send_what_fits();
+        while self.has_overflow() && start.elapsed() < max_wait && !self.is_closed() {
             thread::sleep(RETRY_INTERVAL);
+            self.send_what_fits();
         }
+    }
+
+    /// Whether some records have not been passed on to the reader yet.
+    pub(super) fn has_overflow(&self) -> bool {
+        !self.overflow.is_empty()
     }
 
     pub(super) fn is_half_empty(&self) -> bool {

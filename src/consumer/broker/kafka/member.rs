@@ -8,8 +8,7 @@ use std::{
 };
 
 use rdkafka::{
-    Offset, TopicPartitionList,
-    consumer::{CommitMode, Consumer},
+    consumer::Consumer,
     error::{KafkaError, KafkaResult},
     message::{Message, OwnedMessage},
 };
@@ -17,8 +16,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     buffer::{self, Record},
+    commit_offsets,
     group::Client,
-    offsets::{Partition, Place},
+    unacknowledged::{Partition, Place},
 };
 use crate::consumer::{
     BoxError,
@@ -52,7 +52,7 @@ impl Member {
         client.subscribe(&topics)?;
 
         let client = Arc::new(client);
-        let (writer, reader) = buffer::new();
+        let (writer, reader) = buffer::channel();
         let (error_sender, errors) = mpsc::channel(MAX_UNREAD_ERRORS);
         let (end_sender, ended) = oneshot::channel();
         let member = Self {
@@ -77,7 +77,7 @@ impl Member {
         Ok(member)
     }
 
-    /// Waits for the next record. Errors come first.
+    /// Waits for the next record. An error that is waiting is returned before any record.
     pub(super) async fn next(&mut self) -> Result<Record, SourceError> {
         tokio::select! {
             biased;
@@ -128,9 +128,8 @@ impl Poller {
             let _ = self.errors.blocking_send(error);
         }
 
-        let group = self.client.context();
-        group.store_offsets(&self.client);
-        group.partitions.revoke(|_| true);
+        self.commit_in_background();
+        self.client.context().partitions.revoke_all();
         drop(self.records);
         leave_group(&self.client);
     }
@@ -150,12 +149,16 @@ impl Poller {
             }
 
             if stored_at.elapsed() >= POLL_TIMEOUT {
-                self.client.context().store_offsets(&self.client);
+                self.commit_in_background();
                 stored_at = Instant::now();
             }
             self.hand_over();
         }
         Ok(())
+    }
+
+    fn commit_in_background(&self) {
+        commit_offsets::in_background(&self.client, &self.client.context().partitions);
     }
 
     fn poll(&self) -> KafkaResult<Option<OwnedMessage>> {
@@ -168,6 +171,7 @@ impl Poller {
         match self.client.context().classify(error) {
             Some(error @ SourceError::Permanent(_)) => Err(error),
             Some(error @ SourceError::Transient(_)) => {
+                // If the channel is full, the consumer has enough errors to read.
                 let _ = self.errors.try_send(error);
                 Ok(())
             }
@@ -175,6 +179,7 @@ impl Poller {
         }
     }
 
+    /// Tracks a record and buffers it. If it begins a segment, the position is committed first.
     fn receive(&mut self, message: OwnedMessage) {
         let partition = Partition {
             topic: message.topic().to_owned(),
@@ -192,7 +197,7 @@ impl Poller {
         }
         if tracked.place != Place::Later {
             let position = lock(&tracked.segment).position();
-            if let Err(error) = self.commit(&partition, position) {
+            if let Err(error) = commit_offsets::at_once(&self.client, &partition, position) {
                 tracing::warn!(%error, "the offset was not committed");
             }
         }
@@ -203,25 +208,18 @@ impl Poller {
         });
     }
 
-    /// Commits a position before a record from there on is processed. The group's own may be
-    /// missing or outside the log, and the partition's next owner would then skip that record.
-    ///
-    /// The position is lower than the group's after a log was truncated, by an unclean election or
-    /// because the topic was created again. librdkafka by itself commits only forward.
-    fn commit(&self, partition: &Partition, offset: i64) -> KafkaResult<()> {
-        let mut list = TopicPartitionList::new();
-        list.add_partition_offset(&partition.topic, partition.number, Offset::Offset(offset))?;
-        self.client.commit(&list, CommitMode::Sync)
-    }
-
     /// Passes the received records to the consumer. If its buffer stays full, the partitions are
     /// paused until half of it is free. Pausing is costly: librdkafka discards what it has fetched.
     fn hand_over(&mut self) {
-        let must_pause = if self.is_paused {
-            !self.records.flush(Duration::ZERO) || !self.records.is_half_empty()
+        let max_wait = if self.is_paused {
+            Duration::ZERO
         } else {
-            !self.records.flush(PAUSE_AFTER)
+            PAUSE_AFTER
         };
+        self.records.flush(max_wait);
+
+        let is_still_crowded = self.is_paused && !self.records.is_half_empty();
+        let must_pause = self.records.has_overflow() || is_still_crowded;
 
         // Pause again each time, because a rebalance may have added a partition.
         if must_pause || self.is_paused {

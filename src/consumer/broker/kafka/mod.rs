@@ -2,10 +2,11 @@
 //! dead-lettered, so a partition's next owner receives every unfinished message again, in order.
 
 mod buffer;
+mod commit_offsets;
 mod group;
 mod member;
-mod offsets;
 mod record;
+mod unacknowledged;
 
 use std::{
     fmt,
@@ -36,6 +37,9 @@ use crate::consumer::{BoxError, lock};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The syslog level of errors, as the setting `log_level` takes it.
+const SYSLOG_ERROR: &str = "3";
+
 /// Topics of Kafka, consumed as a member of a group. Records of one key are processed in order.
 ///
 /// After a crash or a rebalance, Kafka redelivers a partition from its first unfinished message.
@@ -65,7 +69,7 @@ pub struct KafkaSource {
     topics: Vec<String>,
     dead_letter_topic: Arc<str>,
     clients: Option<Clients>,
-    /// Once the topics were found, "unknown topic" is retried: a restarting broker can report it.
+    /// Once the topics were found, "unknown topic" is retried. A restarting broker can report it.
     has_found_topics: bool,
 }
 
@@ -141,7 +145,7 @@ impl KafkaSource {
     fn producer_config(&self) -> ClientConfig {
         let mut config = self.config.clone();
         // Log only errors: the dead-letter producer would warn about every consumer-only setting.
-        config.set("log_level", "3");
+        config.set("log_level", SYSLOG_ERROR);
         config.set_log_level(RDKafkaLogLevel::Error);
         // Time out before our own 10-second retry, and leave the message size limit to the broker.
         config.set("message.timeout.ms", "9000");
@@ -169,17 +173,17 @@ impl Source for KafkaSource {
         // Keep a live group member: it reconnects by itself, and may keep its partitions.
         let clients = match self.clients.take() {
             Some(clients) if !clients.member.has_ended() => clients,
-            _ => self.create_clients().map_err(SourceError::Permanent)?,
+            Some(_) | None => self.create_clients().map_err(SourceError::Permanent)?,
         };
         let clients = self.clients.insert(clients);
 
         let client = clients.member.client.clone();
         let mut topics = self.topics.clone();
         topics.push(self.dead_letter_topic.to_string());
-        let found = spawn_blocking(move || find_topics(&client, &topics)).await?;
+        let lookup = spawn_blocking(move || find_topics(&client, &topics)).await?;
         clients.member.clear_transient_errors()?;
 
-        match found {
+        match lookup {
             Ok(()) => {
                 self.has_found_topics = true;
                 Ok(())

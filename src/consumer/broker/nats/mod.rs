@@ -122,7 +122,7 @@ impl NatsSource {
             None
         };
 
-        let window = pull::read_limit(info.config.max_ack_pending);
+        let window = pull::limit_or_max(info.config.max_ack_pending);
         let puller = Puller::start(self.context.clone(), consumer, demand).await?;
         let link = Arc::new(Link {
             context: self.context.clone(),
@@ -160,6 +160,7 @@ impl NatsSource {
         Err(error.into())
     }
 
+    /// Looks up the consumer, and refuses one whose settings could lose messages.
     async fn find_consumer(&self, stream: &Stream) -> Result<PullConsumer, SourceError> {
         let name = &self.consumer;
         let found = stream.consumer_info(name).await;
@@ -167,6 +168,7 @@ impl NatsSource {
             ConsumerInfoErrorKind::NotFound | ConsumerInfoErrorKind::InvalidName => {
                 SourceError::permanent(format!("the stream has no consumer {name:?}; create it"))
             }
+            // The request has failed, which may pass.
             _ => error.into(),
         })?;
 
@@ -181,6 +183,7 @@ impl NatsSource {
         Ok(stream.get_consumer(name).await?)
     }
 
+    /// Checks that a stream stores the dead letters, and that this consumer does not receive them.
     async fn check_dead_letters(&self, config: &Config) -> Result<(), SourceError> {
         let subject = &self.dead_letter_subject;
         if !subjects::is_literal(subject) {
@@ -192,6 +195,7 @@ impl NatsSource {
             GetStreamByNameErrorKind::NotFound | GetStreamByNameErrorKind::InvalidSubject => {
                 self.bad_subject("belongs to no stream; correct it, or create a stream for it")
             }
+            // The request has failed, which may pass.
             _ => error.into(),
         })?;
 
@@ -232,7 +236,9 @@ impl Source for NatsSource {
                  return; start again with a new client, which names such a message",
             ));
         }
-        self.subscription = Some(self.subscribe(demand).await?);
+
+        let subscription = self.subscribe(demand).await?;
+        self.subscription = Some(subscription);
         Ok(())
     }
 
@@ -319,6 +325,7 @@ impl Receipt for NatsReceipt {
     }
 }
 
+/// Returns the stream's name and creation time, which tell it from an earlier one of that name.
 fn stream_id(stream: &Stream) -> Result<String, BoxError> {
     let info = stream.cached_info();
     let created = SystemTime::from(info.created).duration_since(UNIX_EPOCH)?;

@@ -16,7 +16,7 @@ pub(super) struct Order {
     /// All messages up to this stream sequence number were passed to the consumer or acknowledged.
     passed: u64,
     /// The consumer sequence number of the latest delivery. A jump in it reveals missed deliveries.
-    number: u64,
+    latest_number: u64,
     /// Whether messages after `passed` may have gone to another process or a lost connection.
     has_gap: bool,
     /// A delivery that is held back while the missed messages before it are read from the stream.
@@ -38,7 +38,7 @@ impl Order {
             consumer,
             stored,
             passed,
-            number: 0,
+            latest_number: 0,
             has_gap: false,
             waiting: None,
         })
@@ -75,7 +75,7 @@ impl Order {
     /// Waits for the next delivery, and notes whether others were missed before it.
     async fn pull(&mut self, puller: &mut Puller) -> Result<Fetched, SourceError> {
         let fetched = puller.next().await?;
-        if fetched.number != Some(self.number + 1) {
+        if fetched.number != Some(self.latest_number + 1) {
             self.has_gap = true;
             if fetched.message.sequence > self.passed + 1 {
                 // Acknowledged messages need not be read from the stream.
@@ -84,7 +84,7 @@ impl Order {
             }
         }
         if let Some(number) = fetched.number {
-            self.number = number;
+            self.latest_number = number;
         }
         Ok(fetched)
     }

@@ -19,6 +19,9 @@ use crate::consumer::{BoxError, broker::source::Demand, lock};
 /// How long to wait for acks to free prefetch space, before pulling a smaller batch than usual.
 const ROOM_TIMEOUT: Duration = Duration::from_millis(20);
 
+/// A pull request asks for a part of the prefetch, so that fetching and processing overlap.
+const REQUESTS_PER_PREFETCH: usize = 4;
+
 pub(super) struct Outstanding {
     pub(super) client: Client,
     /// Cancelled once these messages belong to the server again.
@@ -58,7 +61,7 @@ impl Outstanding {
             return Err("it is acknowledged already".into());
         };
         self.bytes.fetch_sub(message.bytes, Ordering::Relaxed);
-        if self.room() >= self.usual_request() {
+        if self.room() >= self.usual_request_size() {
             self.has_room.notify_waiters();
         }
 
@@ -81,10 +84,10 @@ impl Outstanding {
 
     /// Returns how many messages to pull next, after a short wait if there is little room.
     pub(super) async fn wait_for_room(&self) -> usize {
-        if self.room() < self.usual_request() {
+        if self.room() < self.usual_request_size() {
             let _ = timeout(ROOM_TIMEOUT, self.has_room.notified()).await;
         }
-        self.room().min(self.usual_request())
+        self.room().min(self.usual_request_size())
     }
 
     /// How many more messages the prefetch allows.
@@ -96,7 +99,7 @@ impl Outstanding {
         self.demand.prefetch.saturating_sub(held)
     }
 
-    fn usual_request(&self) -> usize {
-        self.demand.prefetch.div_ceil(4)
+    fn usual_request_size(&self) -> usize {
+        self.demand.prefetch.div_ceil(REQUESTS_PER_PREFETCH)
     }
 }

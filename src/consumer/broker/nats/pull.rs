@@ -35,6 +35,9 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(3);
 /// server disconnects a client for which 64 MiB are pending.
 const PULL_BYTES: usize = 8 * 1024 * 1024;
 
+/// With three signs of progress in each `ack_wait`, one may be lost without a redelivery.
+const KEEP_ALIVES_PER_ACK_WAIT: u32 = 3;
+
 pub(super) struct Fetched {
     pub(super) message: StreamMessage,
     /// JetStream's consumer sequence number. `None` for a message read directly from the stream.
@@ -137,12 +140,13 @@ impl Task {
 
         let room = self.outstanding.wait_for_room().await;
         if room == 0 {
-            // Without a request, nothing else would show that no message can be acknowledged.
+            // A dead client cannot acknowledge, so there would never be room for a request again.
             if has_died(client) {
                 return Err("the client has died".into());
             }
             return Ok(());
         }
+
         let request = self.request_for(room);
         let requested = request.batch;
         self.consumer
@@ -155,14 +159,15 @@ impl Task {
     fn request_for(&self, messages: usize) -> BatchConfig {
         let config = &self.consumer.cached_info().config;
         let max_payload = self.outstanding.client.server_info().max_payload;
+        // The server counts the subject and the reply too, so leave room beyond the payload.
         let bytes = PULL_BYTES.max(2 * max_payload);
         let expires = match config.max_expires {
             Duration::ZERO => PULL_EXPIRES,
             limit => PULL_EXPIRES.min(limit),
         };
         BatchConfig {
-            batch: messages.min(read_limit(config.max_batch)),
-            max_bytes: bytes.min(read_limit(config.max_bytes)),
+            batch: messages.min(limit_or_max(config.max_batch)),
+            max_bytes: bytes.min(limit_or_max(config.max_bytes)),
             expires: Some(expires),
             ..BatchConfig::default()
         }
@@ -220,6 +225,7 @@ impl Task {
                 payload: message.message.payload,
             },
         };
+        // If the receiver is gone, the message is handed back with the other outstanding ones.
         let _ = self.messages.send(Ok(fetched));
         Ok(())
     }
@@ -232,7 +238,7 @@ pub(super) fn has_died(client: &Client) -> bool {
 }
 
 /// Reads a limit of a JetStream consumer, in which zero and negative numbers mean no limit.
-pub(super) fn read_limit(limit: i64) -> usize {
+pub(super) fn limit_or_max(limit: i64) -> usize {
     match usize::try_from(limit) {
         Ok(0) | Err(_) => usize::MAX,
         Ok(limit) => limit,
@@ -242,7 +248,7 @@ pub(super) fn read_limit(limit: i64) -> usize {
 /// Marks the messages as in progress, so that the server does not redeliver them. It never returns.
 async fn keep_alive(outstanding: &Outstanding, ack_wait: Duration) {
     loop {
-        sleep(ack_wait / 3).await;
+        sleep(ack_wait / KEEP_ALIVES_PER_ACK_WAIT).await;
         outstanding.reply_to_all(AckKind::Progress).await;
     }
 }

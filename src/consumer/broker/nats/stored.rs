@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::consumer::broker::source::SourceError;
 
-/// The search continues after the next lost connection if it takes longer than this.
+/// The time limit of a search for unparsable messages. The next connection continues the search.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The messages of a stream that match a consumer's filters.
@@ -57,6 +57,8 @@ impl StoredMessages {
 
     /// Fails if an unacknowledged message after `searched` cannot be parsed. Other errors are
     /// ignored, because the user may lack the permission to read the stream.
+    ///
+    /// Advances `searched` to the last message that was parsed or is acknowledged.
     pub(super) async fn search_unparsable(
         &self,
         consumer: &Info,
@@ -77,7 +79,7 @@ impl StoredMessages {
 
         match timeout(SEARCH_TIMEOUT, search).await {
             Ok(Err(error @ SourceError::Permanent(_))) => Err(error),
-            _ => Ok(()),
+            Ok(Ok(()) | Err(SourceError::Transient(_))) | Err(_) => Ok(()),
         }
     }
 

@@ -13,6 +13,7 @@ pub(super) fn filters(config: &Config) -> Vec<String> {
     }
 }
 
+/// Whether the consumer receives the messages of this subject.
 pub(super) fn is_received(config: &Config, subject: &str) -> bool {
     filters(config)
         .iter()
@@ -26,13 +27,14 @@ pub(super) fn is_literal(subject: &str) -> bool {
         .all(|token| !matches!(token, "*" | ">" | ""))
 }
 
+/// Whether a filter matches a subject. `*` matches one token, and `>` all remaining ones.
 fn matches(filter: &str, subject: &str) -> bool {
     let mut tokens = subject.split('.');
     for pattern in filter.split('.') {
         match tokens.next() {
             Some(_) if pattern == ">" => return true,
             Some(token) if pattern == "*" || pattern == token => {}
-            _ => return false,
+            Some(_) | None => return false,
         }
     }
     tokens.next().is_none()

@@ -19,6 +19,9 @@ use crate::consumer::BoxError;
 /// AMQP's reply code for an orderly close.
 const SUCCESS: u16 = 200;
 
+/// An orderly close needs no explanation.
+const NO_REPLY_TEXT: &str = "";
+
 /// The exchange that routes a message to the queue that its routing key names.
 const DEFAULT_EXCHANGE: &str = "";
 
@@ -101,7 +104,7 @@ impl Link {
             .await
     }
 
-    /// False once the broker has taken back the messages of this subscription.
+    /// Whether the channel is open. Once it is closed, the broker has taken back its messages.
     pub(super) fn is_connected(&self) -> bool {
         self.channel.status().connected()
     }
@@ -130,7 +133,7 @@ impl Link {
             .basic_publish(exchange, queue.into(), options, payload, properties)
             .await?;
         let confirmation = sent.await?;
-        channel.close(SUCCESS, "".into()).await?;
+        channel.close(SUCCESS, NO_REPLY_TEXT.into()).await?;
 
         match confirmation {
             Confirmation::Ack(None) => Ok(()),
@@ -144,15 +147,15 @@ impl Link {
     /// Returns the unacknowledged messages to the queue. A broken connection has done that already,
     /// so errors are ignored.
     pub(super) async fn close(&self) {
-        let _ = self.channel.close(SUCCESS, "".into()).await;
-        let _ = self.connection.close(SUCCESS, "".into()).await;
+        let _ = self.channel.close(SUCCESS, NO_REPLY_TEXT.into()).await;
+        let _ = self.connection.close(SUCCESS, NO_REPLY_TEXT.into()).await;
     }
 
     async fn open_publishing_channel(&self) -> lapin::Result<Channel> {
         let mut publisher = self.publisher.lock().await;
         let connection = match publisher.take() {
             Some(connection) if connection.status().connected() => connection,
-            _ => self.address.connect().await?,
+            Some(_) | None => self.address.connect().await?,
         };
         let channel = publisher.insert(connection).create_channel().await?;
         drop(publisher);

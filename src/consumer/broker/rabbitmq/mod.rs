@@ -26,6 +26,9 @@ use crate::consumer::BoxError;
 /// The delivery limit of a quorum queue of RabbitMQ 4, unless the queue has another.
 const DEFAULT_DELIVERY_LIMIT: u32 = 20;
 
+/// Returns are compared with quarters of the limit, so a quarter must be at least 1.
+const MIN_DELIVERY_LIMIT: u32 = 4;
+
 // Reply codes of AMQP.
 const ACCESS_REFUSED: u16 = 403;
 const NOT_FOUND: u16 = 404;
@@ -101,7 +104,7 @@ impl RabbitSource {
     /// States the queue's `delivery-limit` if it is not 20, because AMQP has no way to read it.
     #[must_use]
     pub fn with_delivery_limit(mut self, limit: u32) -> Self {
-        self.delivery_limit = Some(limit.max(4));
+        self.delivery_limit = Some(limit.max(MIN_DELIVERY_LIMIT));
         self
     }
 
@@ -137,7 +140,7 @@ impl RabbitSource {
             return DeliveryLimit::Far;
         };
         let quarter = limit / 4;
-        let returns = properties::returns(message);
+        let returns = properties::delivery_count(message);
         if returns < quarter {
             DeliveryLimit::Far
         } else if returns < 3 * quarter {
@@ -150,7 +153,7 @@ impl RabbitSource {
         }
     }
 
-    /// Connects again, because a quorum queue cannot change the prefetch of a subscription.
+    /// Subscribes on a new connection. A quorum queue cannot change a subscription's prefetch.
     async fn subscribe(&mut self) -> Result<(), SourceError> {
         self.disconnect().await;
         match self.open_subscription().await {
@@ -158,7 +161,7 @@ impl RabbitSource {
                 self.subscription = Some(subscription);
                 Ok(())
             }
-            Err(error) => Err(self.classify(error)),
+            Err(error) => Err(self.record_failure(error)),
         }
     }
 
@@ -189,16 +192,16 @@ impl RabbitSource {
                 }
                 // The error follows the messages that lapin had buffered.
                 Ok(_taken_back) => {}
-                Err(error) => return Err(self.classify(error)),
+                Err(error) => return Err(self.record_failure(error)),
             }
         }
     }
 
-    /// Decides whether an error ends the run.
+    /// Records a failure, and returns it as permanent if it must end the run.
     ///
     /// lapin drops the connection at a message that it cannot parse, so that message can be neither
     /// read nor rejected. The run ends once it is the first of the queue.
-    fn classify(&mut self, error: lapin::Error) -> SourceError {
+    fn record_failure(&mut self, error: lapin::Error) -> SourceError {
         if let ErrorKind::ParsingError(_) = error.kind() {
             self.prefetch.record_parse_failure();
             if self.prefetch.is_unparsable_message_first() {
@@ -246,9 +249,12 @@ impl Source for RabbitSource {
             let (mut message, link) = self.receive().await?;
             self.prefetch.record_parsed(&message);
 
-            // A new subscription returns this message, so one near the limit is taken as it is.
+            // Subscribing again returns this message, which one near the limit cannot afford.
             let limit = self.distance_to_limit(&message, &link);
-            if matches!(limit, DeliveryLimit::Far) && self.prefetch.adjust_window(&message) {
+            if matches!(limit, DeliveryLimit::Far)
+                && let Some(window) = self.prefetch.better_window(&message)
+            {
+                self.prefetch.set_window(window);
                 timeout(CONNECT_TIMEOUT, self.subscribe()).await??;
                 continue;
             }
@@ -273,6 +279,7 @@ impl Source for RabbitSource {
     }
 }
 
+/// Whether the error shows wrong settings. An unknown error counts as an outage, and is retried.
 fn is_permanent(error: &lapin::Error) -> bool {
     match error.kind() {
         // RabbitMQ uses these codes for wrong settings and for outages. Only the text differs.
@@ -320,8 +327,10 @@ impl Receipt for RabbitReceipt {
             .await
     }
 
-    /// A message that is processed alone is kept after a disconnect. The consumer connects again
-    /// only when it is done, so its count stands still in an outage. The redelivery is a duplicate.
+    /// A disconnect revokes a message, unless the window is 1.
+    ///
+    /// With that window, the consumer keeps the message and reconnects only after finishing it.
+    /// So an outage does not raise its delivery count. The inbox skips the redelivery.
     fn is_revoked(&self) -> bool {
         self.window > 1 && !self.link.is_connected()
     }

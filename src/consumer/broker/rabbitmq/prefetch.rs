@@ -1,4 +1,5 @@
-//! Chooses how many messages RabbitMQ may send at once, so that few share the returns of one.
+//! Chooses how many messages RabbitMQ may send at once. A crash returns all of them, and raises
+//! the delivery count of each.
 //!
 //! A quorum queue puts a returned message behind those that were returned before. So a consumer
 //! with an order must take all of them or none, and keeps a constant prefetch.
@@ -10,8 +11,14 @@ use crate::consumer::broker::source::Demand;
 /// An unparsable message is the first of the queue if this many connections in a row fail at once.
 const PARSE_FAILURES: u32 = 3;
 
-/// The size of a new message makes up one part in this many of the average size.
+/// The moving average of the payloads' sizes covers about this many messages.
 const AVERAGE_OVER: usize = 64;
+
+/// The window shrinks only if it is at least this many times too large.
+const SHRINK_FACTOR: usize = 2;
+
+/// The window grows only by at least this factor, or to the full prefetch.
+const GROWTH_FACTOR: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Prefetch {
@@ -34,7 +41,8 @@ impl Prefetch {
         self.window
     }
 
-    /// Starts with one message if it can, because that may be the one that crashed the last run.
+    /// Sets the window for a new connection. It is 1 unless an order needs a constant prefetch,
+    /// because the first message may be the one that crashed the last run.
     pub(super) fn start(&mut self, demand: Demand) {
         let is_constant = demand.is_ordered && self.to_search == 0;
         self.window = if is_constant { demand.prefetch } else { 1 };
@@ -42,16 +50,12 @@ impl Prefetch {
         self.has_shrunk = false;
     }
 
-    /// Returns whether the window has changed, so that the source must subscribe again.
-    pub(super) fn adjust_window(&mut self, message: &AmqpMessage) -> bool {
-        let Some(window) = self.better_window(message) else {
-            return false;
-        };
+    /// Changes the window. It takes effect when the source subscribes again.
+    pub(super) fn set_window(&mut self, window: usize) {
         if window < self.window {
             self.has_shrunk = true;
         }
         self.window = window;
-        true
     }
 
     /// Begins or continues the search for a message that cannot be parsed.
@@ -78,18 +82,18 @@ impl Prefetch {
 
     /// Returns a window that is worth a new subscription. Small differences are ignored, because
     /// each change returns the prefetched messages.
-    fn better_window(&self, message: &AmqpMessage) -> Option<usize> {
+    pub(super) fn better_window(&self, message: &AmqpMessage) -> Option<usize> {
         let fitting = self.fitting_window();
         if self.to_search > 0 || fitting == self.window {
             return None;
         }
 
         let is_worthwhile = if fitting < self.window {
-            fitting <= self.window / 2
+            fitting <= self.window / SHRINK_FACTOR
         } else if self.has_shrunk && message.redelivered {
             false
         } else {
-            fitting / 4 >= self.window || fitting == self.demand.prefetch
+            fitting / GROWTH_FACTOR >= self.window || fitting == self.demand.prefetch
         };
         is_worthwhile.then_some(fitting)
     }

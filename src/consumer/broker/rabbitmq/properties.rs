@@ -57,7 +57,7 @@ const TEXT_PROPERTIES: [TextProperty; 6] = [
 ];
 
 /// How often a quorum queue has taken this message back. Other queues do not count.
-pub(super) fn returns(message: &AmqpMessage) -> u32 {
+pub(super) fn delivery_count(message: &AmqpMessage) -> u32 {
     // On a first delivery, the header can only be left over from another queue.
     if message.redelivered
         && let Some(headers) = message.properties.headers()

@@ -1,4 +1,5 @@
-//! Tracks which Kafka offsets are safe to commit: all earlier messages must be acknowledged.
+//! Tracks the unacknowledged records of each Kafka partition. The first of them is the partition's
+//! position, beyond which `commit_offsets.rs` never commits.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -86,6 +87,7 @@ pub(super) struct Tracked {
 pub(super) enum Place {
     /// It is the first since the partition was assigned.
     First,
+    /// It is higher than all earlier ones.
     Later,
     /// It is lower than an earlier one, so the log was truncated there.
     Truncated,
@@ -122,6 +124,11 @@ impl Partitions {
             }
         }
         changed
+    }
+
+    /// Stops tracking every partition, and marks all messages as revoked.
+    pub(super) fn revoke_all(&self) {
+        self.revoke(|_| true);
     }
 
     /// Stops tracking the partitions that Kafka has revoked, and marks their messages as revoked.

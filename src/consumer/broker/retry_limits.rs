@@ -1,8 +1,13 @@
-//! Decides what becomes of a message whose attempt has failed. Outages never dead-letter it.
+//! Limits the retries of a message: how long it pauses, and when it is dead-lettered instead.
+//! Outages never dead-letter it.
 
 use std::time::{Duration, Instant};
 
-use crate::consumer::{Error, ErrorKind, backoff::Backoff, kind::Blame};
+use crate::consumer::{
+    Error, ErrorKind,
+    backoff::Backoff,
+    retry_rules::{Blame, Disposition},
+};
 
 /// A message may lose its database connection this many times in a row without using up attempts.
 /// More losses suggest that its handler crashes the session, which must not repeat for ever.
@@ -41,7 +46,7 @@ impl RetryPolicy {
     /// 4. A postponed message waits as long as the handler has requested.
     /// 5. In every other case the message is retried after the backoff.
     pub(super) fn decide(&self, history: &History, error: &Error) -> Decision {
-        if error.kind == ErrorKind::Rejected
+        if error.disposition() == Disposition::Reject
             || history.used_attempts >= self.attempts
             || history.blocked_alone > self.patience
         {
@@ -90,7 +95,7 @@ impl History {
 
         let now = Instant::now();
         if let Some(last) = self.last_failure
-            && error.kind.blame() == Blame::Unclear
+            && Blame::of(error.kind) == Blame::Unclear
             && error.kind == last.kind
             && processed != last.processed
         {
@@ -106,7 +111,7 @@ impl History {
     /// Whether this error, which has been recorded, points to the message or its handler.
     pub(super) fn is_to_blame_for(&self, error: &Error) -> bool {
         let crashes_its_session = error.is_connection_lost && self.disconnects > FREE_DISCONNECTS;
-        error.kind.blame() == Blame::Message || crashes_its_session
+        Blame::of(error.kind) == Blame::Message || crashes_its_session
     }
 
     pub(super) fn last_kind(&self) -> Option<ErrorKind> {

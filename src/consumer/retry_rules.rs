@@ -1,0 +1,71 @@
+//! Decides whether an error of the database or of a handler is retried. Its kind alone decides:
+//!
+//! 1. A rejected message is never retried.
+//! 2. After another fault of the message or its handler, it is retried and uses up an attempt.
+//! 3. After a lock wait, a conflict, a postponement or a commit with an unknown outcome, it is
+//!    retried and uses up no attempt.
+//! 4. After an outage, or an error that may be one, the caller pauses before it retries. That uses
+//!    up no attempt either.
+//!
+//! `Inbox::process` itself retries only conflicts, and leaves the rest to its caller. A broker's
+//! consumer retries up to the limits in `broker/retry_limits.rs`, and stops at wrong settings.
+
+use super::kind::ErrorKind;
+
+/// What to do with a delivery that was not processed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Disposition {
+    /// Let the broker redeliver the message after a pause.
+    Retry,
+    /// Dead-letter the message, because no later delivery can succeed.
+    Reject,
+    /// Keep the message and stop consuming for a while. The message is probably not at fault.
+    Pause,
+}
+
+impl Disposition {
+    pub(super) fn of(kind: ErrorKind) -> Self {
+        if kind == ErrorKind::Rejected {
+            return Self::Reject;
+        }
+        match Blame::of(kind) {
+            Blame::Message | Blame::Nobody => Self::Retry,
+            Blame::Unclear | Blame::Outage => Self::Pause,
+        }
+    }
+}
+
+/// Who has caused a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blame {
+    /// The message or its handler. The failure uses up an attempt.
+    Message,
+    /// An outage, unless other messages are committed while this one keeps failing.
+    Unclear,
+    /// Nobody. The message only has to wait for its turn.
+    Nobody,
+    /// The database, the broker or the settings. No message can be processed.
+    Outage,
+}
+
+impl Blame {
+    pub(super) fn of(kind: ErrorKind) -> Self {
+        match kind {
+            ErrorKind::Rejected
+            | ErrorKind::Handler
+            | ErrorKind::Database
+            | ErrorKind::RolledBack
+            | ErrorKind::TimedOut => Self::Message,
+            ErrorKind::Blocked | ErrorKind::NoPartition => Self::Unclear,
+            ErrorKind::Locked
+            | ErrorKind::Conflict
+            | ErrorKind::Postponed
+            | ErrorKind::CommitUnknown => Self::Nobody,
+            ErrorKind::Unavailable
+            | ErrorKind::Refused
+            | ErrorKind::Misconfigured
+            | ErrorKind::Broker => Self::Outage,
+        }
+    }
+}
