@@ -192,6 +192,10 @@ fn policy(shown: &InboxPolicy) -> String {
     for (name, value) in policy_rows(shown) {
         text += &format!("  {name:18}{value}\n");
     }
+    if shown.is_shortened {
+        text += "WARNING The retention is shorter now. Older days are removed after the removal \
+                 delay.\n  `inboxd status` names them, and the command that takes this back.\n";
+    }
     if let Some(change) = &shown.pending_change {
         text += &format!(
             "WARNING The configuration file or a variable will override this policy: {change}.\n  \

@@ -21,6 +21,9 @@ pub(crate) struct InboxPolicy {
     pub(crate) policy: Policy,
     /// What the command has changed. `None` if it has changed nothing.
     pub(crate) change: Option<String>,
+    /// Whether the command has shortened the retention.
+    #[serde(skip)]
+    pub(crate) is_shortened: bool,
     /// What the configuration file and the variables will change, once a run or a start of the
     /// service applies them. `None` if they agree with the policy.
     pub(crate) pending_change: Option<String>,
@@ -33,6 +36,7 @@ impl InboxPolicy {
             inbox: inbox.name().clone(),
             partition_by: inbox.partition_by,
             pending_change: configured.apply_to(&policy).differences_from(&policy),
+            is_shortened: policy.retention < inbox.policy().retention,
             policy,
             change,
         }

@@ -34,7 +34,8 @@ async fn with_several_inboxes_a_change_needs_a_name_or_all() {
     assert!(text.contains("retention changes from"), "{text}");
     assert_eq!(retentions(&scenario).await, ["7days", "30days"]);
 
-    scenario.ok(&["policy", "--all", "--retention=9d"]).await;
+    let all = scenario.ok(&["policy", "--all", "--retention=9d"]).await;
+    assert_eq!(all.stdout.matches("is shorter now").count(), 1, "{all:?}");
     assert_eq!(retentions(&scenario).await, ["9days", "9days"]);
 }
 
