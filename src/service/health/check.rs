@@ -150,7 +150,7 @@ impl Checker {
         let metadata = self.metadata(version, scope).await?;
 
         let observation = metadata.observe(&mut self.session, scope, server).await?;
-        context.note_exact_inboxes(&observation);
+        context.note_exposures(&observation);
         statistics::update(
             &mut self.session,
             &mut self.statistics,

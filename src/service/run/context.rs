@@ -35,6 +35,9 @@ pub(super) struct Memory {
     /// When each inbox was last seen to refuse all duplicates. The service checks every few
     /// seconds, so this is more recent than the time that the last run stored.
     pub(super) exact_at: HashMap<Uuid, DateTime<Utc>>,
+    /// The inboxes that were seen while they could store a message twice, until a run has requested
+    /// their count. The exposure may have ended by the time of that run.
+    pub(super) uncounted: HashSet<Uuid>,
 }
 
 impl Context {
@@ -59,7 +62,7 @@ impl Context {
         let server = catalog::server_state(session).await?;
         let metadata = Metadata::read(session, &self.scope).await?;
         let observation = metadata.observe(session, &self.scope, server).await?;
-        self.note_exact_inboxes(&observation);
+        self.note_exposures(&observation);
         Ok(observation)
     }
 
@@ -70,12 +73,16 @@ impl Context {
         Ok((session, inbox))
     }
 
-    /// Remembers which inboxes refuse all duplicates now. A later exposure is dated from that time.
-    pub(crate) fn note_exact_inboxes(&self, observation: &Observation) {
+    /// Remembers which inboxes refuse all duplicates now, and which could store a message twice. A
+    /// later exposure is dated from the last time that an inbox refused all.
+    pub(crate) fn note_exposures(&self, observation: &Observation) {
         let mut memory = self.memory();
         for inbox in &observation.inboxes {
             if inbox.exposure(observation.now).is_none() {
                 memory.exact_at.insert(inbox.stored.id, observation.now);
+            }
+            if inbox.can_store_twice(observation.now) {
+                memory.uncounted.insert(inbox.stored.id);
             }
         }
     }

@@ -177,6 +177,9 @@ impl Run {
         if let Some(last_run) = store.last_finished_run().await? {
             self.steps_of_last_run = last_run.steps;
         }
+        // A cheap failure of an earlier turn is tried again, as it would be by a new run.
+        self.steps
+            .retain(|record| record.error().is_none() || record.retry.is_some());
 
         if self.started_by != StartedBy::Repair {
             self.apply_settings().await?;
@@ -269,18 +272,22 @@ impl Run {
         let stop = self.context.stop.clone();
         let postponed = standbys::postpone(&mut self.session, observation, &due, &stop).await?;
 
+        let mut waiting = postponed.clone();
         for (inbox, step) in removals {
             if stop.is_cancelled() {
-                break;
+                return Ok(());
             }
             if postponed.contains(&inbox.stored.id) {
                 self.record_postponed(step);
             } else if find_failure(&self.steps, &step).is_none() {
                 let record = self.apply_step(step, inbox, observation.now).await?;
+                if standbys::stays_overdue(observation, inbox, &record) {
+                    waiting.insert(inbox.stored.id);
+                }
                 self.steps.push(record);
             }
         }
-        Ok(())
+        standbys::record(&mut self.session, observation, &waiting).await
     }
 
     /// The removals that wait for a standby, without those of a day that this run has attached.

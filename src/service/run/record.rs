@@ -13,7 +13,7 @@ use crate::service::{
     plan::Step,
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
-        store::{doubled, events, inboxes, partitions},
+        store::{self, doubled, events, inboxes, partitions},
     },
 };
 
@@ -77,12 +77,32 @@ pub(crate) async fn observation(
     let mut store = Store::open(session).await?;
     store.write(statements(observation)).await?;
     store.share_with(&tables).await?;
+    let stored_exact_times = store.exact_times().await?;
+    request_counts(session, context, observation).await?;
 
-    let exact_at = latest_exact_times(context, store.exact_times().await?);
+    let exact_at = latest_exact_times(context, stored_exact_times);
     let now = observation.now;
     exposures::find(&observation.inboxes, &exact_at, now)
         .record(session)
         .await
+}
+
+/// Requests a count of doubled messages for each inbox that this process has seen exposed. That is
+/// stored before the repair, so that not even a run that is killed can lose it.
+async fn request_counts(
+    session: &mut Session,
+    context: &Context,
+    observation: &Observation,
+) -> Result<()> {
+    for inbox in &observation.inboxes {
+        let id = inbox.stored.id;
+        let is_uncounted = context.memory().uncounted.contains(&id);
+        if is_uncounted {
+            store::write(session, vec![doubled::request_count(inbox)]).await?;
+            context.memory().uncounted.remove(&id);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the statements that store an observation, and that delete old events.
@@ -101,10 +121,6 @@ fn statements(observation: &Observation) -> Vec<Sql> {
         }
         if inbox.exposure(now).is_none() {
             exact_inboxes.push(inbox.stored.id);
-        }
-        // This is stored before the repair, so that not even a run that is killed can lose it.
-        if inbox.can_store_twice(now) {
-            statements.push(doubled::request_count(inbox));
         }
     }
 

@@ -11,10 +11,10 @@ use uuid::Uuid;
 
 use super::Observation;
 use crate::service::{
-    error::Result,
+    error::{ErrorKind, Result},
     inbox::Inbox,
     postgres::{
-        Session, standbys,
+        Session, StepRecord, standbys,
         store::{self, inboxes},
     },
 };
@@ -30,7 +30,8 @@ pub(crate) const GO_AHEAD_AFTER: TimeDelta = TimeDelta::days(2);
 ///
 /// 1. If the standbys become idle within the wait, nothing is postponed.
 /// 2. Otherwise an inbox is postponed, until that has lasted for [`GO_AHEAD_AFTER`].
-/// 3. That time starts again whenever a run postpones nothing for the inbox.
+/// 3. That time starts again whenever a run postpones nothing for the inbox, unless a removal that
+///    went ahead has met a lock.
 pub(super) async fn postpone(
     session: &mut Session,
     observation: &Observation,
@@ -49,13 +50,24 @@ pub(super) async fn postpone(
     if !postponed.is_empty() && standbys::wait_until_idle(session, stop).await? {
         postponed.clear();
     }
-
-    record(session, observation, &postponed).await?;
     Ok(postponed)
 }
 
+/// Whether a removal went ahead after the whole wait, and met a lock. The next run then tries it
+/// again at once, and not after another two days.
+pub(super) fn stays_overdue(
+    observation: &Observation,
+    inbox: &Inbox,
+    removal: &StepRecord,
+) -> bool {
+    observation.removals_postponed_for(inbox) >= GO_AHEAD_AFTER
+        && removal
+            .error()
+            .is_some_and(|error| error.kind == ErrorKind::Busy)
+}
+
 /// Stores since when each inbox is postponed.
-async fn record(
+pub(super) async fn record(
     session: &mut Session,
     observation: &Observation,
     postponed: &HashSet<Uuid>,

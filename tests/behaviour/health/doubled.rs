@@ -5,7 +5,10 @@ use std::ops::Range;
 use serde_json::{Value, json};
 
 use super::webhook::Receiver;
-use crate::support::scenario::{FIRST_PARTITION, Scenario, attempt, insert, message_id};
+use crate::support::{
+    eventually,
+    scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert, message_id},
+};
 
 const NOT_COUNTED: &str = "inbox: the doubled messages cannot be counted";
 
@@ -71,6 +74,29 @@ async fn a_quick_repair_does_not_hide_doubled_messages_from_webhook_and_metrics(
     assert_eq!(status["inboxes"][0]["doubled_messages"], 0);
     let rows: i64 = scenario.app.value("select count(*) from inbox").await;
     assert_eq!(rows, 200);
+}
+
+#[tokio::test]
+async fn an_exposure_that_only_the_health_check_has_seen_is_counted() {
+    let scenario = with_messages_of_yesterday().await;
+    let service = scenario.serve().await;
+    // The lock of src/service/postgres/advisory_locks.rs, which a long run would hold.
+    let run_lock = "select pg_advisory_xact_lock(x'696e626f7864'::bigint)";
+    let other_run = scenario.open_transaction(run_lock).await;
+
+    let disable = "alter table inbox disable trigger inboxd_guard";
+    scenario.app.execute(disable).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    service.wait_for_verdict("failing").await;
+    let enable = "alter table inbox enable always trigger inboxd_guard";
+    scenario.app.execute(enable).await;
+    commit(other_run).await;
+
+    let doubled = "inbox: 1 message was accepted twice".to_owned();
+    eventually("the count", async || {
+        scenario.problems().await.contains(&doubled).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -153,8 +153,16 @@ async fn a_standby_that_is_never_idle_ends_in_a_warning_and_then_in_the_removal(
     assert!(scenario.problems().await.contains(&warning));
     assert!(!standby.has_cancelled_a_query());
 
+    // A lock at the moment of the first attempt does not start the two days again.
     scenario.skip_days(1);
-    assert_eq!(scenario.run().await.done("drop")[0], FIRST_PARTITION);
+    let lock = format!("lock {FIRST_PARTITION} in share update exclusive mode");
+    let vacuum = scenario.open_transaction(&lock).await;
+    let blocked = scenario.inboxd(&["run", "--json"]).run().await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await, "{blocked:?}");
+    commit(vacuum).await;
+
+    let dropped = scenario.run().await.done("drop");
+    assert_eq!(dropped[0], FIRST_PARTITION);
     assert_eq!(scenario.problems().await, [""; 0]);
     standby.catch_up(&scenario).await;
     assert!(standby.has_cancelled_a_query());
