@@ -1,6 +1,6 @@
 -- tables: describes each table marked "Managed by inboxd", its partitions and inboxd's objects.
--- src/service/inbox/facts describes the fields. This query must never wait for a lock, and version.sql
--- must detect every change of its result. Two settings choose the tables:
+-- src/service/inbox/facts describes the fields. This query must never wait for a lock, and
+-- version.sql must detect every change of its result. Two settings choose the tables:
 --
 --   set inboxd.names = '[["public", "orders"]]';  -- read these tables too
 --   set inboxd.only_names = on;                   -- read only the named tables

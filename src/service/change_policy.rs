@@ -7,8 +7,7 @@ use chrono::{DateTime, Utc};
 
 use crate::service::{
     error::{Error, Result},
-    inbox::{QualifiedName, Settings},
-    inspect::Inbox,
+    inbox::{Inbox, QualifiedName, Settings},
     postgres::{
         Audit, Event, EventKind, Session, catalog,
         ddl::{comments, keep_while},

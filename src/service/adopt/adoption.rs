@@ -24,9 +24,10 @@ use super::{
 use crate::service::{
     error::{Error, Result},
     inbox::{
-        Bound, Day, Identifier, PartitionBy, Policy, QualifiedName, Range, Settings, StoredPolicy,
+        Bound, Day, Identifier, Inbox, Key, Parent, PartitionBy, Policy, QualifiedName, Range,
+        Relation, ReplicaIdentity, Settings, StoredPolicy,
     },
-    inspect::{Inbox, Key, Parent, Relation, ReplicaIdentity, fit},
+    inspect::fit,
     postgres::{
         Part, Session, Store, advisory_locks,
         catalog::{self, ServerState},

@@ -3,8 +3,7 @@
 use super::{facts::Source, report::Finding};
 use crate::service::{
     format,
-    inbox::Identifier,
-    inspect::{Column, Index, Key, Parent},
+    inbox::{Column, Identifier, Index, Key, Parent},
 };
 
 /// The defaults that give each row a new value.

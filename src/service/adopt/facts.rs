@@ -4,8 +4,7 @@ use serde::Deserialize;
 
 use crate::service::{
     error::Result,
-    inbox::{Day, Identifier, QualifiedName},
-    inspect::{Index, Parent, Relation},
+    inbox::{Day, Identifier, Index, Parent, QualifiedName, Relation},
     postgres::{Session, Sql, sql, sql_file},
 };
 

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::service::{
     format,
-    inbox::{DAY_COLUMN, Identifier, PartitionBy, Settings, TableObject},
-    inspect::{self, Defect, Key, Parent},
+    inbox::{DAY_COLUMN, Defect, Identifier, Key, Parent, PartitionBy, Settings, TableObject},
+    inspect,
     postgres::{remedy_sql, sql},
 };
 

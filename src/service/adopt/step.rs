@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::service::{
     error::{ErrorKind, Result},
-    inspect::Parent,
+    inbox::Parent,
     postgres::{Part, Role, Script, Session, Sql, advisory_locks, ddl::lock_limits, retries, sql},
 };
 

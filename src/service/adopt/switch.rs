@@ -11,8 +11,10 @@ use super::{
     step::AdoptionStep,
 };
 use crate::service::{
-    inbox::{Bound, Day, Identifier, PartitionBy, QualifiedName, Range},
-    inspect::{Inbox, Index, Key, Parent, ReplicaIdentity},
+    inbox::{
+        Bound, Day, Identifier, Inbox, Index, Key, Parent, PartitionBy, QualifiedName, Range,
+        ReplicaIdentity,
+    },
     plan::Target,
     postgres::{
         Part, Sql,

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::service::{
     format,
-    inbox::{OnExpiry, PartitionBy},
-    inspect::{Inbox, Index, risky_publications},
+    inbox::{Inbox, Index, OnExpiry, PartitionBy},
+    inspect::risky_publications,
     postgres::{catalog::ServerState, lock_table::LockShortage},
     run::command::Command,
 };

@@ -20,8 +20,7 @@ use super::{
 };
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::{Identifier, QualifiedName},
-    inspect::Parent,
+    inbox::{Identifier, Parent, QualifiedName},
     postgres::{
         Database, Role, Session, Sql, advisory_locks, catalog,
         ddl::{grants, lock_limits::SHORT_LOCK_TIMEOUT},

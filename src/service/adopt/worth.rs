@@ -6,8 +6,7 @@ use super::facts::Source;
 use crate::service::{
     error::Result,
     format::{self, round_number},
-    inbox::{Policy, Settings},
-    inspect::Parent,
+    inbox::{Parent, Policy, Settings},
     postgres::{Session, sql_file},
 };
 

@@ -68,7 +68,8 @@ pub(super) enum Command {
     /// Create missing partitions and remove expired ones, once.
     ///
     /// It first stores the settings of the configuration file and the variables. The exit code is 1
-    /// if the health status is failing, if a setting was not stored, or if a partition for today or tomorrow is missing.
+    /// if the health status is failing, if a setting was not stored, or if a partition for today or
+    /// tomorrow is missing.
     Run(Table),
     /// Show the policy of an inbox, or change it with flags.
     ///
@@ -291,7 +292,8 @@ pub(super) struct Policy {
     pub(super) change: Settings,
 }
 
-/// `--inbox` of the commands that apply the configured settings, and that expect the table to exist.
+/// `--inbox` of the commands that apply the configured settings, and that expect the table to
+/// exist.
 #[derive(Args)]
 pub(super) struct Table {
     /// The inbox. Without it, flags and variables such as INBOXD_RETENTION apply to all inboxes.

@@ -5,8 +5,7 @@ use crate::service::{
     change_policy,
     error::{Error, Result},
     format,
-    inbox::{Day, Identifier, Partition, QualifiedName, Stage},
-    inspect::Inbox,
+    inbox::{Day, Identifier, Inbox, Partition, QualifiedName, Stage},
     postgres::{
         Role, Script, Sql, Store, catalog,
         ddl::comments,

@@ -8,10 +8,11 @@ use crate::service::{
     change_policy,
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Day, Identifier, Partition, Policy, QualifiedName, Scope, Settings, StoredPolicy},
-    inspect::{
-        Defect, Discovered, GuardDefect, Inbox, Parent, Remembered, UnusableTable, discover,
+    inbox::{
+        Day, Defect, GuardDefect, Identifier, Inbox, Parent, Partition, Policy, QualifiedName,
+        Scope, Settings, StoredPolicy,
     },
+    inspect::{Discovered, Remembered, UnusableTable, discover},
     postgres::{
         Role, Script, Session, Store, advisory_locks, catalog, citus,
         ddl::{default_table, grants, schemas},

@@ -5,8 +5,7 @@
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::QualifiedName,
-    inspect::Inbox,
+    inbox::{Inbox, QualifiedName},
     postgres::{
         Session,
         messages::{self, Deletion, Message},

@@ -6,8 +6,7 @@ use crate::service::{
     change_policy,
     error::{Error, Result},
     format,
-    inbox::{PartitionBy, Policy, QualifiedName, Settings},
-    inspect::Inbox,
+    inbox::{Inbox, PartitionBy, Policy, QualifiedName, Settings},
     postgres::Session,
     run::Context,
 };

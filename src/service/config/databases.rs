@@ -1,4 +1,5 @@
-//! The databases to work on: the one of `DATABASE_URL`, or those of the sections `[databases.NAME]`.
+//! The databases to work on: the one of `DATABASE_URL`, or those of the sections
+//! `[databases.NAME]`.
 
 use std::{
     collections::BTreeMap,

@@ -17,8 +17,7 @@ use super::{
 use crate::clock;
 use crate::service::{
     error::{Error, Result},
-    inbox::{QualifiedName, Scope},
-    inspect::Parent,
+    inbox::{Parent, QualifiedName, Scope},
     postgres::{
         OpenProblem, RunRecord, Session, Store,
         catalog::{

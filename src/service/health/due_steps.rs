@@ -7,8 +7,7 @@ use super::{Problem, ProblemKind, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{date, rounded, time},
-    inbox::{Day, Partition, Stage},
-    inspect::Inbox,
+    inbox::{Day, Inbox, Partition, Stage},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{RunRecord, StepRecord, remedy_sql, store::runs::Retry},
     run::{Observation, command::Command, standbys},

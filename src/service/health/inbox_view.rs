@@ -9,8 +9,7 @@ use utoipa::ToSchema;
 use super::{PartitionView, Problem, Status};
 use crate::service::{
     format,
-    inbox::{Day, PartitionBy, Policy, QualifiedName, Stage},
-    inspect::Inbox,
+    inbox::{Day, Inbox, PartitionBy, Policy, QualifiedName, Stage},
     plan::{Action, plan},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,

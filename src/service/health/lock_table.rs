@@ -2,7 +2,7 @@
 
 use super::{Problem, ProblemKind};
 use crate::service::{
-    inspect::Inbox,
+    inbox::Inbox,
     postgres::{catalog::ServerState, lock_table::LockShortage},
 };
 

@@ -4,8 +4,7 @@
 use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::service::{
     format,
-    inbox::{Day, Partition, PartitionBy, Stage},
-    inspect::Inbox,
+    inbox::{Day, Inbox, Partition, PartitionBy, Stage},
     plan::Phase,
     postgres::{Sql, ddl::comments, remedy_sql},
     run::{Observation, command::Command},

@@ -7,8 +7,7 @@ use utoipa::ToSchema;
 
 use crate::service::{
     format::date,
-    inbox::{Day, Partition},
-    inspect::Inbox,
+    inbox::{Day, Inbox, Partition},
     plan::{Target, removal_at},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,

@@ -8,8 +8,8 @@
 use super::{Problem, ProblemKind as Kind, Status};
 use crate::service::{
     format,
-    inbox::{Identifier, QualifiedName},
-    inspect::{Defect, Inbox, MissingAccess, SubscriberRisk, TableObject},
+    inbox::{Defect, Identifier, Inbox, MissingAccess, QualifiedName, TableObject},
+    inspect::SubscriberRisk,
     postgres::{Sql, remedy_sql},
     run::command::Command,
 };

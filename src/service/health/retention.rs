@@ -7,8 +7,7 @@ use chrono::{DateTime, Utc};
 use super::{Problem, ProblemKind};
 use crate::service::{
     format,
-    inbox::{Day, Policy},
-    inspect::Inbox,
+    inbox::{Day, Inbox, Policy},
     plan::removal_at,
     run::command::Command,
 };

@@ -13,8 +13,7 @@ use chrono::{DateTime, Utc};
 use super::{Problem, Status};
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::QualifiedName,
-    inspect::Inbox,
+    inbox::{Inbox, QualifiedName},
     postgres::{
         Session, citus,
         test_insert::{TestOutcome, may_test, test_insert},

@@ -10,8 +10,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind},
-    inbox::{Day, Partition, Policy, Stage},
-    inspect::{Defect, Inbox},
+    inbox::{Day, Defect, Inbox, Partition, Policy, Stage},
     plan::plan,
     postgres::{RunRecord, StepRecord, store::runs::StepOutcome},
     run::command::Command,

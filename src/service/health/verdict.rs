@@ -9,8 +9,8 @@ use super::{
 use crate::service::{
     error::{Error, ErrorKind},
     format,
-    inbox::QualifiedName,
-    inspect::{Defect, Inbox, risky_publications},
+    inbox::{Defect, Inbox, QualifiedName},
+    inspect::risky_publications,
     plan::Phase,
     postgres::{RunRecord, catalog::blockers::Blocker},
     run::{Observation, command::Command},

@@ -11,8 +11,7 @@ use uuid::Uuid;
 use super::{Coverage, SeenProblems, title};
 use crate::service::{
     format,
-    inbox::QualifiedName,
-    inspect::Inbox,
+    inbox::{Inbox, QualifiedName},
     postgres::{
         Event, EventKind, OpenProblem,
         store::problems::{UNKNOWN_TIME, exposure_key},

@@ -21,10 +21,3 @@ pub(crate) use self::{
     properties::adjustments,
     subscribers::{SubscriberRisk, publications_of, risky_publications},
 };
-// These types live in `inbox`. Import them from there.
-#[allow(unused_imports)]
-pub(crate) use crate::service::inbox::{
-    Citus, Column, DAY_COLUMN, Defect, Function, Grant, GuardDefect, Inbox, Index, Key,
-    MissingAccess, OwnObjects, Owner, Parent, Publication, Relation, ReplicaIdentity, RoleFacts,
-    SessionSetting, TableObject, Trigger,
-};

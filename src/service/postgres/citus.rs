@@ -18,8 +18,7 @@ use super::{Role, Script, Session, Sql, sql, sql_file};
 use crate::name::quote;
 use crate::service::{
     error::{Error, Result},
-    inbox::{Identifier, QualifiedName, first_uuid},
-    inspect::{Citus, Inbox, Parent},
+    inbox::{Citus, Identifier, Inbox, Parent, QualifiedName, first_uuid},
 };
 
 /// Without this limit, Citus would wait half a minute for a worker that does not respond.

@@ -3,10 +3,7 @@
 use std::iter::zip;
 
 use super::{Sql, ToSql, sql};
-use crate::service::{
-    inbox::Identifier,
-    inspect::{Column, Key},
-};
+use crate::service::inbox::{Column, Identifier, Key};
 
 /// Returns the key's columns as fields of a row variable, such as `new.message_id`.
 pub(crate) fn fields(key: &Key, row: &'static str) -> Vec<Sql> {

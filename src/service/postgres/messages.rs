@@ -5,7 +5,10 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use super::{Role, Session, Sql, key_sql, script::STATEMENT_TIMEOUT, sql};
-use crate::service::{error::Result, inbox::QualifiedName, inspect::Inbox};
+use crate::service::{
+    error::Result,
+    inbox::{Inbox, QualifiedName},
+};
 
 /// Longer values are hidden, because they may be payloads that a read-only token must not see.
 const MAX_VALUE_BYTES: u32 = 100;

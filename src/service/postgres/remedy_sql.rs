@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{Sql, ddl::comments, key_sql, sql};
-use crate::service::{
-    inbox::{Identifier, Partition, QualifiedName, Stage},
-    inspect::{Column, Defect, Inbox, Key, MissingAccess, SessionSetting},
+use crate::service::inbox::{
+    Column, Defect, Identifier, Inbox, Key, MissingAccess, Partition, QualifiedName,
+    SessionSetting, Stage,
 };
 
 /// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.

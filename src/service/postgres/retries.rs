@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::{Script, Session, WaitsFor, catalog::blockers};
 use crate::service::{
     error::{ErrorKind, Result},
-    inspect::Parent,
+    inbox::Parent,
 };
 
 /// This delay lets the sessions that queued behind the failed attempt do their work.

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 
 use super::{Sql, ToSql, sql, sql_file};
-use crate::service::{inbox::Identifier, inspect::Owner};
+use crate::service::inbox::{Identifier, Owner};
 
 #[derive(Debug, Clone)]
 pub(crate) enum Role {

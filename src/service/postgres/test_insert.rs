@@ -13,8 +13,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Identifier, Partition},
-    inspect::{DAY_COLUMN, Inbox},
+    inbox::{DAY_COLUMN, Identifier, Inbox, Partition},
 };
 
 /// The timeouts are short, because a consumer that inserts the same message waits for the test.

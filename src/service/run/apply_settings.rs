@@ -8,7 +8,7 @@ use super::Context;
 use crate::service::{
     change_policy,
     error::{ErrorKind, Result},
-    inspect::Inbox,
+    inbox::Inbox,
     plan::{Action, Phase, Step},
     postgres::{Session, StepRecord, store::runs::StepOutcome},
 };

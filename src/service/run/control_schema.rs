@@ -4,7 +4,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::service::{
     error::{ErrorKind, Result},
-    inspect::Parent,
+    inbox::Parent,
     postgres::{Session, Store, advisory_locks, catalog},
 };
 

@@ -7,8 +7,8 @@ use uuid::Uuid;
 
 use crate::service::{
     error::{Error, Result},
-    inbox::{Advice, Scope, Wraparound},
-    inspect::{Candidates, Discovered, Inbox, Parent, Remembered, UnusableTable, discover},
+    inbox::{Advice, Inbox, Parent, Scope, Wraparound},
+    inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
         Pause, Session, Store,
@@ -107,8 +107,8 @@ impl Metadata {
 }
 
 impl Observation {
-    /// Counts the days that are due for removal as removed already. The plan then stores that before
-    /// it removes them, so that no later run creates them again.
+    /// Counts the days that are due for removal as removed already. The plan then stores that
+    /// before it removes them, so that no later run creates them again.
     pub(crate) fn advance_removed_until(&mut self) {
         let conditions = self.conditions();
         for inbox in &mut self.inboxes {

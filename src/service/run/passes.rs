@@ -1,8 +1,8 @@
 //! One maintenance run: lock, read, plan, apply, record. A failed step does not stop unrelated
 //! steps, and repeating a successful run changes nothing.
 //!
-//! A run begins in a short turn on its server. If it needs a long turn and none is free, it does its
-//! other steps, disconnects, and goes on once it has one.
+//! A run begins in a short turn on its server. If it needs a long turn and none is free, it does
+//! its other steps, disconnects, and goes on once it has one.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +12,7 @@ use tokio::time::timeout;
 use super::{Context, Observation, apply_settings, backoff, control_schema, record, standbys};
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::Settings,
-    inspect::Inbox,
+    inbox::{Inbox, Settings},
     plan::{self, Action, Phase, Step},
     postgres::{
         Event, History, Kind, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks,

@@ -7,8 +7,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::service::{
     health::{InboxView, NO_COUNTS},
-    inbox::QualifiedName,
-    inspect::{Inbox, Relation},
+    inbox::{Inbox, QualifiedName, Relation},
     postgres::catalog::statistics::{Statistics, StatisticsByTable},
     run::Observation,
 };

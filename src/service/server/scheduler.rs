@@ -64,7 +64,8 @@ struct Progress {
     failed_start: Option<FailedStart>,
 }
 
-/// A run that has failed before it had a row in `inboxd.runs`, so no health check can find it there.
+/// A run that has failed before it had a row in `inboxd.runs`, so no health check can find it
+/// there.
 #[derive(Clone)]
 pub(super) struct FailedStart {
     pub(super) error: Error,

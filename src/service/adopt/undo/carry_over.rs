@@ -14,8 +14,7 @@ use crate::service::{
         switch::{IN_TRANSIT, move_sequences, rename},
     },
     error::Result,
-    inbox::{Identifier, QualifiedName},
-    inspect::{Parent, Relation},
+    inbox::{Identifier, Parent, QualifiedName, Relation},
     postgres::{
         Session, Sql,
         ddl::{grants, triggers},

@@ -11,8 +11,7 @@ use crate::service::{
     },
     error::{Error, ErrorKind, Result},
     format,
-    inbox::Identifier,
-    inspect::Inbox,
+    inbox::{Identifier, Inbox},
     postgres::{Role, Session, Sql, sql, sql_file},
 };
 

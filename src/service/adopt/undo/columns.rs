@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::service::inspect::DAY_COLUMN;
+use crate::service::inbox::DAY_COLUMN;
 
 /// For each recorded column that has changed, its present name. `None` if it was dropped.
 #[derive(Debug, Default)]

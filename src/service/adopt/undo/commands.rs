@@ -3,8 +3,7 @@
 use super::Undo;
 use crate::service::{
     format,
-    inbox::{Identifier, OnExpiry, Policy},
-    inspect::Inbox,
+    inbox::{Identifier, Inbox, OnExpiry, Policy},
     postgres::ddl::lock_limits::SHORT_LOCK_TIMEOUT,
     run::command::Command,
 };

@@ -8,7 +8,7 @@ use crate::service::{
     adopt::step::ONLINE_TIMEOUT,
     error::Result,
     format,
-    inspect::Inbox,
+    inbox::Inbox,
     postgres::{Role, Session, Sql, sql},
 };
 

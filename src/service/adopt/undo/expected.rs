@@ -8,8 +8,7 @@ use super::{
 };
 use crate::service::{
     error::Result,
-    inbox::QualifiedName,
-    inspect::{Parent, Relation},
+    inbox::{Parent, QualifiedName, Relation},
     postgres::Session,
 };
 

@@ -14,8 +14,7 @@ use crate::service::{
         step::{AdoptionStep, BUSY_HINT, LOCK_RETRIES},
     },
     error::{Error, ErrorKind, Result},
-    inbox::{Identifier, QualifiedName},
-    inspect::{Inbox, Parent, Relation},
+    inbox::{Identifier, Inbox, Parent, QualifiedName, Relation},
     postgres::{Session, Sql, WaitsFor, ddl::keep_while, retries, sql, sql_file, store::inboxes},
 };
 

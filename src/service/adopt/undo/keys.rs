@@ -6,8 +6,7 @@ use super::{
     expected::Expected,
 };
 use crate::service::{
-    inbox::{Identifier, QualifiedName},
-    inspect::{Key, Relation},
+    inbox::{Identifier, Key, QualifiedName, Relation},
     postgres::{Sql, sql, sql_file},
 };
 

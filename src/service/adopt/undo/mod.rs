@@ -34,8 +34,7 @@ use self::{
 use super::{facts::Source, report::Report, standby, step::lock_adoptions, watch};
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Partition, QualifiedName, Stage},
-    inspect::{Defect, Inbox, Parent},
+    inbox::{Defect, Inbox, Parent, Partition, QualifiedName, Stage},
     plan::{self, Action},
     postgres::{
         Role, Session, Sql, WaitsFor, advisory_locks, catalog, guard::Guard, retries, sql, steps,

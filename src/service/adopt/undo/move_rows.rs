@@ -14,8 +14,7 @@ use super::{clashes, pin::has_rows};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{GuardState, Partition, QualifiedName},
-    inspect::Inbox,
+    inbox::{GuardState, Inbox, Partition, QualifiedName},
     postgres::{Role, Session, Sql, ddl::partitions, key_sql, sql, sql_file},
 };
 

@@ -1,5 +1,6 @@
 //! The parts of an ordinary table that its inbox cannot have, such as its keys. The adoption
-//! records them in a comment on the guard's trigger, which outlives the old table and follows dumps.
+//! records them in a comment on the guard's trigger, which outlives the old table and follows
+//! dumps.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +11,7 @@ use super::{
 use crate::service::{
     adopt::facts::Source,
     error::{Error, Result},
-    inbox::QualifiedName,
-    inspect::{Key, Parent},
+    inbox::{Key, Parent, QualifiedName},
     postgres::{Session, Sql, sql, sql_file},
 };
 

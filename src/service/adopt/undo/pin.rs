@@ -11,8 +11,7 @@ use super::{
 use crate::service::{
     adopt::step::{AdoptionStep, ONLINE_TIMEOUT},
     error::Result,
-    inbox::{Day, GuardState, Partition, QualifiedName, Stage},
-    inspect::{Inbox, Parent, Relation},
+    inbox::{Day, GuardState, Inbox, Parent, Partition, QualifiedName, Relation, Stage},
     postgres::{Role, Session, Sql, catalog, guard::Guard, sql},
 };
 

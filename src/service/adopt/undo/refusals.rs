@@ -11,8 +11,7 @@ use crate::service::{
     },
     error::Result,
     format,
-    inbox::{Partition, PartitionBy, QualifiedName, Stage},
-    inspect::{Defect, Inbox, Parent, TableObject},
+    inbox::{Defect, Inbox, Parent, Partition, PartitionBy, QualifiedName, Stage, TableObject},
     postgres::{Pause, Role, Session, catalog, remedy_sql, sql, sql_file},
 };
 

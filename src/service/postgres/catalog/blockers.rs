@@ -12,8 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::service::{
     error::{Error, Result},
     format,
-    inbox::QualifiedName,
-    inspect::Parent,
+    inbox::{Parent, QualifiedName},
     postgres::{Role, Session, Sql, sql, sql_file},
 };
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::service::{
     error::Result,
-    inspect::Inbox,
+    inbox::Inbox,
     postgres::{Session, Sql, citus, sql_file},
 };
 

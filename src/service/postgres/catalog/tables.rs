@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::QualifiedName,
-    inspect::{Candidates, Parent, RoleFacts, has_other_day_function, publications_of},
+    inbox::{Parent, QualifiedName, RoleFacts},
+    inspect::{Candidates, has_other_day_function, publications_of},
     postgres::{Session, sql, sql_file},
 };
 

@@ -15,8 +15,7 @@ use sqlx::{
 use super::{Heartbeat, deadline::Deadline, endpoint::Endpoint, pooler, turns::Turn};
 use crate::service::{
     error::{Error, ErrorKind, Result, may_be_due_to_tls},
-    inbox::Identifier,
-    inspect::{Owner, Parent},
+    inbox::{Identifier, Owner, Parent},
     postgres::{
         Part, Role, Script, Sql, citus,
         role::{Login, Returns},
@@ -78,7 +77,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Returns whether this session may scan or wait for long, and takes a long turn if one is free.
+    /// Returns whether this session may scan or wait for long, and takes a long turn if one is
+    /// free.
     pub(crate) fn try_long_turn(&mut self) -> bool {
         self.turn.as_mut().is_some_and(Turn::try_extend)
     }

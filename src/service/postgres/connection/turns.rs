@@ -1,8 +1,8 @@
 //! Limits the connections that this process opens for maintenance: four on each server.
 //!
-//! A session needs a turn before it connects, and has it until it ends. Scans and long waits take at
-//! most three of the turns, so that days are always created. No session waits for a turn while it
-//! has one. Each server has its own turns, so that a server that is down delays no other.
+//! A session needs a turn before it connects, and has it until it ends. Scans and long waits take
+//! at most three of the turns, so that days are always created. No session waits for a turn while
+//! it has one. Each server has its own turns, so that a server that is down delays no other.
 
 use std::{
     collections::BTreeMap,

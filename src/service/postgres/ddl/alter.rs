@@ -2,8 +2,7 @@
 //! identity, and storage parameters.
 
 use crate::service::{
-    inbox::{Identifier, QualifiedName},
-    inspect::{Relation, ReplicaIdentity},
+    inbox::{Identifier, QualifiedName, Relation, ReplicaIdentity},
     postgres::{Sql, sql},
 };
 

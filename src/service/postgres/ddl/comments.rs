@@ -2,8 +2,10 @@
 
 use super::grants;
 use crate::service::{
-    inbox::{Identifier, MARKER, Partition, PartitionMarker, QualifiedName, StoredPolicy, marker},
-    inspect::{Inbox, Parent},
+    inbox::{
+        Identifier, Inbox, MARKER, Parent, Partition, PartitionMarker, QualifiedName, StoredPolicy,
+        marker,
+    },
     postgres::{Sql, sql, sql_file},
 };
 

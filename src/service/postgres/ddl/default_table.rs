@@ -4,8 +4,7 @@ use uuid::Uuid;
 
 use super::{alter, comments, keep_while, partitions, triggers};
 use crate::service::{
-    inbox::{Day, PartitionBy, QualifiedName, Settings},
-    inspect::Inbox,
+    inbox::{Day, Inbox, PartitionBy, QualifiedName, Settings},
     postgres::{Role, Script, Sql, guard, sql},
 };
 

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::service::{
-    inbox::{Identifier, QualifiedName},
-    inspect::Parent,
+    inbox::{Identifier, Parent, QualifiedName},
     postgres::{Sql, sql, sql_file},
 };
 

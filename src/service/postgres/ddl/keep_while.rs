@@ -6,8 +6,7 @@
 use super::grants;
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::{ObjectNames, QualifiedName, Settings, StoredPolicy},
-    inspect::Inbox,
+    inbox::{Inbox, ObjectNames, QualifiedName, Settings, StoredPolicy},
     postgres::{Role, Session, Sql, ToSql, sql, sql_file},
 };
 

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use crate::service::{
     error::Result,
-    inbox::QualifiedName,
-    inspect::Parent,
+    inbox::{Parent, QualifiedName},
     postgres::{
         Part, Role, Script, Session, Sql, citus,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},

@@ -5,8 +5,10 @@
 
 use super::{alter, grants, triggers};
 use crate::service::{
-    inbox::{Bound, Day, PartitionBy, PartitionMarker, QualifiedName, Range, Stage, first_uuid},
-    inspect::{Inbox, Relation, ReplicaIdentity},
+    inbox::{
+        Bound, Day, Inbox, PartitionBy, PartitionMarker, QualifiedName, Range, Relation,
+        ReplicaIdentity, Stage, first_uuid,
+    },
     plan::Target,
     postgres::{Sql, ToSql, key_sql, sql, sql_file},
 };

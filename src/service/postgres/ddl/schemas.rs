@@ -6,8 +6,7 @@ use uuid::Uuid;
 use super::grants;
 use crate::service::{
     error::{Error, Result},
-    inbox::{Identifier, Policy, QualifiedName, Settings},
-    inspect::Inbox,
+    inbox::{Identifier, Inbox, Policy, QualifiedName, Settings},
     postgres::{Role, Script, Session, sql, sql_file},
 };
 

@@ -3,8 +3,8 @@
 
 use super::grants;
 use crate::service::{
-    inbox::{ObjectNames, QualifiedName},
-    inspect::{CHECK_CTID, Inbox, NOTE_CHANGE},
+    inbox::{Inbox, ObjectNames, QualifiedName},
+    inspect::{CHECK_CTID, NOTE_CHANGE},
     postgres::{Sql, sql, sql_file},
 };
 

@@ -8,8 +8,8 @@ use super::Guard;
 use crate::clock;
 use crate::service::{
     error::Result,
-    inbox::{Bound, Filter, MARKER, ObjectNames, QualifiedName},
-    inspect::{FILTER_COLUMNS, Parent, Relation},
+    inbox::{Bound, Filter, MARKER, ObjectNames, Parent, QualifiedName, Relation},
+    inspect::FILTER_COLUMNS,
     postgres::{
         Role, Script, Session, Sql, ToSql, catalog,
         ddl::{alter, grants, lock_limits, triggers},

@@ -2,8 +2,8 @@
 
 use super::Guard;
 use crate::service::{
-    inbox::{Day, GuardState, MARKER},
-    inspect::{Inbox, KEEP_KEY},
+    inbox::{Day, GuardState, Inbox, MARKER},
+    inspect::KEEP_KEY,
     postgres::{Sql, ddl::grants, key_sql, sql, sql_file},
 };
 

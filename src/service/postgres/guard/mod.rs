@@ -8,8 +8,11 @@ pub(super) mod writers;
 pub(crate) use self::install::{create, create_day_function, create_objects, triggers};
 use crate::service::{
     error::{Error, Result},
-    inbox::{BYPASSED, GuardState, ObjectNames, PartitionMarker, QualifiedName, marker},
-    inspect::{GuardDefect, Inbox, Key, Parent, body_checksum, guard_signature},
+    inbox::{
+        BYPASSED, GuardDefect, GuardState, Inbox, Key, ObjectNames, Parent, PartitionMarker,
+        QualifiedName, marker,
+    },
+    inspect::{body_checksum, guard_signature},
     postgres::{
         Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog, key_sql, sql, sql_file,
     },

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::Guard;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inspect::Parent,
+    inbox::Parent,
     postgres::{Session, sql_file},
 };
 

@@ -34,7 +34,7 @@ use self::{
     },
 };
 use super::{Session, retries};
-use crate::service::{error::Result, inspect::Inbox, plan::Action};
+use crate::service::{error::Result, inbox::Inbox, plan::Action};
 
 pub(crate) use self::{
     kind::{History, Kind},

@@ -4,8 +4,7 @@
 use super::{History, Kind};
 use crate::service::{
     error::Result,
-    inbox::StoredPolicy,
-    inspect::Inbox,
+    inbox::{Inbox, StoredPolicy},
     postgres::{
         Part, Session, WaitsFor,
         ddl::{comments, lock_limits},

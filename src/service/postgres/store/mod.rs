@@ -29,8 +29,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Doubled, Identifier, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
-    inspect::Parent,
+    inbox::{Doubled, Identifier, Parent, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
 };
 
 /// Access to a complete, current control schema. Statements run as its owner if possible.

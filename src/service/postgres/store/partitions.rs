@@ -5,8 +5,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::service::{
-    inbox::{Partition, PartitionRow, QualifiedName, Stage},
-    inspect::Inbox,
+    inbox::{Inbox, Partition, PartitionRow, QualifiedName, Stage},
     plan::expiry,
     postgres::{Sql, sql},
 };

@@ -7,8 +7,7 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
 use crate::service::{
-    inbox::QualifiedName,
-    inspect::Inbox,
+    inbox::{Inbox, QualifiedName},
     postgres::{Event, Level, Sql, sql},
 };
 

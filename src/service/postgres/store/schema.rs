@@ -10,8 +10,7 @@ use sqlx::migrate::Migrator;
 
 use crate::service::{
     error::{Error, Result},
-    inbox::{Identifier, marker},
-    inspect::{Owner, Parent},
+    inbox::{Identifier, Owner, Parent, marker},
     postgres::{
         Session, Sql,
         ddl::{grants, schemas},

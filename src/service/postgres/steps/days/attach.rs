@@ -5,7 +5,7 @@
 
 use crate::service::{
     error::Result,
-    inspect::Inbox,
+    inbox::Inbox,
     plan::Target,
     postgres::{
         History, Kind, Part, Session, Sql, WaitsFor,

@@ -6,8 +6,7 @@
 
 use crate::service::{
     error::Result,
-    inbox::{Bound, Day, GuardState},
-    inspect::Inbox,
+    inbox::{Bound, Day, GuardState, Inbox},
     postgres::{
         History, Kind, Session, WaitsFor,
         guard::{Guard, filter, writers},

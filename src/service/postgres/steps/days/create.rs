@@ -5,7 +5,7 @@
 use super::attach;
 use crate::service::{
     error::Result,
-    inspect::Inbox,
+    inbox::Inbox,
     plan::Target,
     postgres::{History, Kind, Session, WaitsFor, ddl::partitions},
 };

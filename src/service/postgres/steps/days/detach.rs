@@ -4,8 +4,7 @@
 
 use crate::service::{
     error::Result,
-    inbox::{QualifiedName, marker},
-    inspect::Inbox,
+    inbox::{Inbox, QualifiedName, marker},
     plan::Target,
     postgres::{
         History, Kind, Part, Session, Sql, WaitsFor,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::service::{
     error::{ErrorKind, Result},
-    inspect::Inbox,
+    inbox::Inbox,
     plan::Target,
     postgres::{
         History, Kind, Part, Session, Sql, WaitsFor,

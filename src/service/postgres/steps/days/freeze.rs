@@ -2,7 +2,7 @@
 
 use crate::service::{
     error::Result,
-    inspect::Inbox,
+    inbox::Inbox,
     plan::Target,
     postgres::{
         History, Kind, Part, Role, Script, Session, WaitsFor,

@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Day, OpenDays},
-    inspect::Inbox,
+    inbox::{Day, Inbox, OpenDays},
     postgres::{
         History, Kind, Session, WaitsFor, catalog,
         guard::{Guard, writers},

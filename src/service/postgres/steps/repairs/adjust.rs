@@ -4,8 +4,8 @@
 
 use crate::service::{
     error::Result,
-    inbox::QualifiedName,
-    inspect::{self, Inbox},
+    inbox::{Inbox, QualifiedName},
+    inspect,
     postgres::{
         History, Kind, Part, Session, WaitsFor,
         ddl::{alter, lock_limits},

@@ -4,8 +4,7 @@
 
 use crate::service::{
     error::Result,
-    inbox::{Day, GuardState},
-    inspect::{GuardDefect, Inbox},
+    inbox::{Day, GuardDefect, GuardState, Inbox},
     postgres::{
         History, Kind, Role, Script, Session, Sql, WaitsFor, catalog,
         ddl::{lock_limits, schemas},
@@ -140,7 +139,7 @@ fn restore_sequence(inbox: &Inbox) -> Sql {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{inbox::Policy, inspect::Defect};
+    use crate::service::inbox::{Defect, Policy};
 
     fn blocks_inserts(statement: &str) -> bool {
         let starts = [

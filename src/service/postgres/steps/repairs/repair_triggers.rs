@@ -3,7 +3,7 @@
 
 use crate::service::{
     error::Result,
-    inspect::Inbox,
+    inbox::Inbox,
     postgres::{
         History, Kind, Part, Session, WaitsFor,
         ddl::{lock_limits, schemas, triggers},

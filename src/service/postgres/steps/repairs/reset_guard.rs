@@ -4,8 +4,7 @@
 
 use crate::service::{
     error::Result,
-    inbox::{Day, GuardState, OpenDays, QualifiedName},
-    inspect::Inbox,
+    inbox::{Day, GuardState, Inbox, OpenDays, QualifiedName},
     postgres::{
         History, Kind, Session, WaitsFor,
         guard::{Guard, writers},

@@ -5,8 +5,7 @@
 
 use crate::service::{
     error::Result,
-    inbox::{Identifier, QualifiedName},
-    inspect::Inbox,
+    inbox::{Identifier, Inbox, QualifiedName},
     plan::Target,
     postgres::{
         History, Kind, Part, Role, Script, Session, WaitsFor,

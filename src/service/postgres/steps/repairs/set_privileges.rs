@@ -3,7 +3,8 @@
 
 use crate::service::{
     error::Result,
-    inspect::{self, Inbox},
+    inbox::Inbox,
+    inspect,
     postgres::{
         History, Kind, Part, Session, WaitsFor,
         ddl::{grants, lock_limits},
