@@ -23,7 +23,7 @@ pub(crate) use self::{
     defect::{Defect, GuardDefect, MissingAccess},
     doubled::Doubled,
     facts::{
-        Citus, Column, DAY_COLUMN, Descendant, Function, Grant, Index, OwnObjects, Owner, Parent,
+        Citus, Column, DAY_COLUMN, Descendant, Function, Index, OwnObjects, Owner, Parent,
         Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
     },
     guard_state::{BYPASSED, Filter, GuardState, OpenDays},

@@ -325,7 +325,7 @@ async fn a_command_between_the_words_fails_with_a_wrong_value() {
     let server = Server::start(&[]);
     let database = server.database().await;
     for (value, is_valid) in [("7d", true), ("banana", false), ("1h", false)] {
-        let (command, input) = runner("arguments", format!("inboxd policy --retention {value}"));
+        let (command, input) = runner("arguments", format!("inboxd plan --retention {value}"));
         let output = run_in_shell(&server, &database, command, &input).await;
         assert_eq!(output.status.success(), is_valid, "{output:?}");
     }
