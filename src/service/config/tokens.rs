@@ -66,20 +66,6 @@ impl Token {
         );
         Ok(text.into())
     }
-
-    /// Checks the token at startup. A bad file is only logged, because it can be fixed meanwhile.
-    fn check(&self, setting: &str) -> Result<()> {
-        let Err(error) = self.secret() else {
-            return Ok(());
-        };
-        match self.secret {
-            Secret::Fixed(_) => Err(error.context(setting.to_owned())),
-            Secret::File(_) => {
-                tracing::warn!("{setting} gives no access until this is fixed: {error:#}");
-                Ok(())
-            }
-        }
-    }
 }
 
 impl TokenSource {
@@ -107,6 +93,9 @@ impl Default for Http {
 
 impl Http {
     /// Loads the HTTP tokens. Only `inboxd serve` does, so other commands work without the secrets.
+    ///
+    /// # Errors
+    /// Fails if a token cannot be read now, or is too short.
     pub(crate) fn load_tokens(&self, variables: &Variables) -> Result<Vec<Token>> {
         let mut tokens = Vec::new();
         let kinds = [
@@ -121,7 +110,7 @@ impl Http {
                     may_change,
                     secret: Secret::Fixed(text.as_str().into()),
                 };
-                token.check(variable)?;
+                token.secret().context(variable)?;
                 tokens.push(token);
             }
             for (index, source) in sources.iter().enumerate() {
@@ -132,7 +121,7 @@ impl Http {
                     may_change,
                     secret: source.secret(variables).context(setting.clone())?,
                 };
-                token.check(&setting)?;
+                token.secret().context(setting)?;
                 tokens.push(token);
             }
         }

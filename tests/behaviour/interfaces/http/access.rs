@@ -74,6 +74,7 @@ async fn the_file_of_a_token_is_read_for_each_request() {
     let database = database().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("token");
+    std::fs::write(&file, "the-first-of-two-tokens\n").unwrap();
     let config = format!("http.read_tokens = [{{ name = 'grafana', file = {file:?} }}]");
     let service = inboxd(&database, &["serve", "--init"])
         .config(&config)
@@ -89,14 +90,6 @@ async fn the_file_of_a_token_is_read_for_each_request() {
         request.send().await.unwrap().status()
     };
 
-    assert!(
-        service
-            .log()
-            .contains("http.read_tokens[0] gives no access")
-    );
-    assert_eq!(status("").await, 401, "the file is missing");
-
-    std::fs::write(&file, "the-first-of-two-tokens\n").unwrap();
     assert_eq!(status("the-first-of-two-tokens").await, 200);
 
     std::fs::write(&file, "the-second-of-two-tokens").unwrap();
@@ -105,6 +98,9 @@ async fn the_file_of_a_token_is_read_for_each_request() {
 
     std::fs::write(&file, "").unwrap();
     assert_eq!(status("").await, 401, "the file is empty");
+
+    std::fs::remove_file(&file).unwrap();
+    assert_eq!(status("").await, 401, "the file is missing");
 }
 
 #[tokio::test]
