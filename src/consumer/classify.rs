@@ -36,10 +36,10 @@ impl Stage {
 /// Returns the kind of an error that occurred in this stage.
 pub(super) fn kind_of(stage: Stage, error: &AnyError) -> ErrorKind {
     match stage {
-        Stage::Begin => of_begin(error),
-        Stage::Claim => of_own_statement(stage, error),
-        Stage::Handler => of_handler(error),
-        Stage::Commit => of_commit(error),
+        Stage::Begin => kind_at_begin(error),
+        Stage::Claim => kind_in_own_statement(stage, error),
+        Stage::Handler => kind_in_handler(error),
+        Stage::Commit => kind_at_commit(error),
     }
 }
 
@@ -49,8 +49,8 @@ pub(super) fn is_stale_statement(error: &AnyError) -> bool {
 }
 
 /// Classifies a failure to connect or to begin. No message is involved yet, so it is an outage.
-fn of_begin(error: &AnyError) -> ErrorKind {
-    match of_own_statement(Stage::Begin, error) {
+fn kind_at_begin(error: &AnyError) -> ErrorKind {
+    match kind_in_own_statement(Stage::Begin, error) {
         ErrorKind::Misconfigured => ErrorKind::Misconfigured,
         ErrorKind::Blocked => ErrorKind::Refused,
         // Whatever else keeps a transaction from beginning may pass by itself.
@@ -59,9 +59,9 @@ fn of_begin(error: &AnyError) -> ErrorKind {
 }
 
 /// Classifies the failure of a statement that the library itself has sent.
-fn of_own_statement(stage: Stage, error: &AnyError) -> ErrorKind {
+fn kind_in_own_statement(stage: Stage, error: &AnyError) -> ErrorKind {
     if let Some(error) = server_error(error) {
-        return of_server(stage, error);
+        return kind_by_sqlstate(stage, error);
     }
     match find(error) {
         Some(sqlx::Error::PoolClosed | sqlx::Error::Configuration(_)) => ErrorKind::Misconfigured,
@@ -77,10 +77,10 @@ fn of_own_statement(stage: Stage, error: &AnyError) -> ErrorKind {
 ///
 /// An outage takes precedence over a handler's rejection, because a handler that rejects on every
 /// error would otherwise dead-letter valid messages.
-fn of_handler(error: &AnyError) -> ErrorKind {
+fn kind_in_handler(error: &AnyError) -> ErrorKind {
     let cause = if let Some(error) = server_error(error) {
-        of_server(Stage::Handler, error)
-    } else if let Some(kind) = of_hidden_sqlx_error(error) {
+        kind_by_sqlstate(Stage::Handler, error)
+    } else if let Some(kind) = kind_of_hidden_sqlx_error(error) {
         kind
     } else {
         // An error of this library has its kind as its source.
@@ -97,11 +97,11 @@ fn of_handler(error: &AnyError) -> ErrorKind {
 }
 
 /// The outcome of a commit is known only if the server has answered, and was not going down.
-fn of_commit(error: &AnyError) -> ErrorKind {
+fn kind_at_commit(error: &AnyError) -> ErrorKind {
     let Some(error) = server_error(error) else {
         return ErrorKind::CommitUnknown;
     };
-    match of_server(Stage::Commit, error) {
+    match kind_by_sqlstate(Stage::Commit, error) {
         ErrorKind::Unavailable => ErrorKind::CommitUnknown,
         kind => kind,
     }
@@ -111,7 +111,7 @@ fn of_commit(error: &AnyError) -> ErrorKind {
 ///
 /// Such an error has no SQLSTATE, and both `anyhow` and `#[error(transparent)]` hide its type. So
 /// its text is compared with the texts of sample errors, which stay right if sqlx rewords them.
-fn of_hidden_sqlx_error(error: &AnyError) -> Option<ErrorKind> {
+fn kind_of_hidden_sqlx_error(error: &AnyError) -> Option<ErrorKind> {
     // A sample has no details, so its text is the prefix of every error of its variant.
     let samples = [
         (sqlx::Error::PoolTimedOut, ErrorKind::Unavailable),
@@ -138,7 +138,7 @@ fn of_hidden_sqlx_error(error: &AnyError) -> Option<ErrorKind> {
 }
 
 /// Classifies an error of the server by its SQLSTATE.
-fn of_server(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
+fn kind_by_sqlstate(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
     let is_ours = stage.runs_only_our_statements();
     match error.code() {
         sqlstate::LOCK_NOT_AVAILABLE => ErrorKind::Locked,
@@ -179,12 +179,12 @@ fn of_server(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
         | sqlstate::TRANSACTION_TIMEOUT => ErrorKind::Unavailable,
         // The syntax error is not in the statement but in a value, such as a `tsquery`.
         sqlstate::SYNTAX_ERROR if error.position().is_none() => ErrorKind::Database,
-        _ => of_class(stage, error),
+        _ => kind_by_class(stage, error),
     }
 }
 
 /// Classifies an error of the server by its class, the first two characters of its SQLSTATE.
-fn of_class(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
+fn kind_by_class(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
     let is_ours = stage.runs_only_our_statements();
     let is_raised_by_user = !is_ours && error.routine() == Some(RAISE_ROUTINE);
     let error_class = error.code().get(..2).unwrap_or_default();

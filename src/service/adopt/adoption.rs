@@ -95,7 +95,7 @@ impl Adoption {
     /// 2. No function, and no statement that is in use, may break.
     /// 3. The watch must see an insert, unless the table has never had a row or the operator has
     ///    switched the watch off. [`Self::apply`] checks that.
-    pub(crate) async fn look(&self, session: &mut Session) -> Result<AdoptionPlan> {
+    pub(crate) async fn assess(&self, session: &mut Session) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.name).await?;
         let mut plan = self.plan(session, &table).await?;
         if plan.is_done() || plan.report.readiness == Readiness::Refused {
@@ -387,9 +387,9 @@ impl Adoption {
         source: &Source,
         server: &ServerState,
     ) {
-        report.add(warnings::of_usage(inbox, source));
-        report.add(warnings::of_structure(inbox, source));
-        report.add(warnings::of_lock_table(inbox, source, server));
+        report.add(warnings::check_usage(inbox, source));
+        report.add(warnings::check_structure(inbox, source));
+        report.add(warnings::check_lock_table(inbox, source, server));
 
         let undo = self.undo_command();
         report
@@ -432,11 +432,11 @@ impl Adoption {
         report: &mut Report,
     ) -> Option<Key> {
         let partition_by = self.settings.partition_by.unwrap_or_default();
-        report.add(refusals::of_table(table, source));
-        report.add(refusals::of_future_defects(table, partition_by));
-        report.add(refusals::of_schema(table, source, &self.settings));
+        report.add(refusals::check_table(table, source));
+        report.add(refusals::check_future_defects(table, partition_by));
+        report.add(refusals::check_schema(table, source, &self.settings));
         if !self.are_subscribers_ready {
-            report.add(refusals::of_subscribers(source));
+            report.add(refusals::check_subscribers(source));
         }
 
         let key = match choose_key(table, source, &self.key) {
@@ -447,8 +447,8 @@ impl Adoption {
             }
         };
         match partition_by {
-            PartitionBy::MessageId => report.add(refusals::of_uuid_key(&key, source)),
-            PartitionBy::InboxDay => report.add(refusals::of_publication(table, &key, source)),
+            PartitionBy::MessageId => report.add(refusals::check_uuid_key(&key, source)),
+            PartitionBy::InboxDay => report.add(refusals::check_publication(table, &key, source)),
         }
 
         if report.readiness == Readiness::Refused {
@@ -520,14 +520,14 @@ impl Adoption {
         let mut inbox = self.describe_partitioned(table.clone(), key, Day::containing(server.now));
 
         let mut report = Report::default();
-        report.add(refusals::of_owner(table));
+        report.add(refusals::check_owner(table));
         if report.is_ready() {
             report.add(check_ids(session, &inbox).await?);
         }
         if !report.is_ready() {
             return Ok(AdoptionPlan::without_steps(report, &source));
         }
-        report.add(warnings::of_lock_table(&inbox, &source, &server));
+        report.add(warnings::check_lock_table(&inbox, &source, &server));
 
         if inbox.parent.objects.is_none() {
             schemas::choose(session, &mut inbox, &self.settings, &[]).await?;

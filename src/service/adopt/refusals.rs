@@ -19,16 +19,16 @@ const IN_CONSUMER: &str = "Do that work in the consumer";
 const LATER: &str = "Remove it, and create it again after the adoption";
 
 /// The reasons that lie in the table, its owner, and the objects that use it.
-pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
+pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     for dependent in &source.dependents {
         // A rule on inserts or updates is a defect, which has the better remedy.
         let is_defect = matches!(dependent.kind, DependentKind::Rule) && !table.rules.is_empty();
         if !is_defect {
-            found.push(of_dependent(dependent));
+            found.push(explain_dependent(dependent));
         }
     }
-    found.extend(of_constraints(table));
+    found.extend(check_constraints(table));
 
     if !source.is_standalone {
         found.push(Finding::refusal(
@@ -44,8 +44,8 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
         ));
     }
 
-    found.extend(of_owner(table));
-    found.extend(of_create_privilege(table));
+    found.extend(check_owner(table));
+    found.extend(check_create_privilege(table));
 
     if table.forces_row_security {
         let cause = Defect::ForcedRowSecurity.to_string();
@@ -59,14 +59,14 @@ pub(super) fn of_table(table: &Parent, source: &Source) -> Vec<Finding> {
     }
 
     for membership in &source.memberships {
-        found.extend(of_partition_names(membership));
-        found.extend(of_membership(table, membership));
+        found.extend(check_partition_names(membership));
+        found.extend(check_membership(table, membership));
     }
     found
 }
 
 /// Refuses the deferrable constraints and the exclusion constraints.
-fn of_constraints(table: &Parent) -> Vec<Finding> {
+fn check_constraints(table: &Parent) -> Vec<Finding> {
     let mut found = Vec::new();
     for index in &table.unique_indexes {
         if index.is_deferrable_or_exclusion {
@@ -81,7 +81,7 @@ fn of_constraints(table: &Parent) -> Vec<Finding> {
 }
 
 /// Refuses a table whose owner may not create the inbox in its schema.
-fn of_create_privilege(table: &Parent) -> Option<Finding> {
+fn check_create_privilege(table: &Parent) -> Option<Finding> {
     if !table.owner.is_available || table.owner_may_create {
         return None;
     }
@@ -93,7 +93,7 @@ fn of_create_privilege(table: &Parent) -> Option<Finding> {
 }
 
 /// The table's triggers and rules that the verdict would report once it is an inbox.
-pub(super) fn of_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
+pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
     let mut inbox = table.clone();
     inbox.partitions.clear();
     inbox
@@ -105,11 +105,11 @@ pub(super) fn of_future_defects(table: &Parent, partition_by: PartitionBy) -> Ve
     };
     inspect::of_triggers_and_rules(&inbox)
         .iter()
-        .map(of_defect)
+        .map(explain_defect)
         .collect()
 }
 
-fn of_defect(defect: &Defect) -> Finding {
+fn explain_defect(defect: &Defect) -> Finding {
     let cause = match defect {
         Defect::BeforeTriggers(triggers) => format!(
             "its row trigger {} could drop or change messages, and would fire for duplicates",
@@ -136,7 +136,7 @@ pub(super) fn list_names(objects: &[TableObject]) -> String {
     format::list(&names)
 }
 
-pub(super) fn of_owner(table: &Parent) -> Option<Finding> {
+pub(super) fn check_owner(table: &Parent) -> Option<Finding> {
     if table.owner.is_available {
         return None;
     }
@@ -148,7 +148,7 @@ pub(super) fn of_owner(table: &Parent) -> Option<Finding> {
 
 /// Asks for `publish_via_partition_root`. Without it, a publication sends each row under the name
 /// of its partition.
-fn of_partition_names(membership: &Membership) -> Option<Finding> {
+fn check_partition_names(membership: &Membership) -> Option<Finding> {
     if membership.is_via_root {
         return None;
     }
@@ -165,7 +165,7 @@ fn of_partition_names(membership: &Membership) -> Option<Finding> {
 
 /// Asks for the right to alter a publication. It refers to the table and not to its name, so the
 /// new table must be added to it.
-pub(super) fn of_membership(table: &Parent, membership: &Membership) -> Option<Finding> {
+pub(super) fn check_membership(table: &Parent, membership: &Membership) -> Option<Finding> {
     if membership.may_alter {
         return None;
     }
@@ -181,7 +181,7 @@ pub(super) fn of_membership(table: &Parent, membership: &Membership) -> Option<F
     ))
 }
 
-fn of_dependent(dependent: &Dependent) -> Finding {
+fn explain_dependent(dependent: &Dependent) -> Finding {
     let name = &dependent.name;
     match dependent.kind {
         DependentKind::IncomingForeignKey => Finding::refusal(
@@ -226,7 +226,11 @@ fn of_dependent(dependent: &Dependent) -> Finding {
 
 /// Refuses the table's own schema for the partitions if index names would clash there. The inbox
 /// takes the names of the old table's indexes.
-pub(super) fn of_schema(table: &Parent, source: &Source, settings: &Settings) -> Option<Finding> {
+pub(super) fn check_schema(
+    table: &Parent,
+    source: &Source,
+    settings: &Settings,
+) -> Option<Finding> {
     let schema = settings.partition_schema.as_ref()?;
     let has_own_key = settings.partition_by == Some(PartitionBy::MessageId);
     if *schema != table.name.schema || !(source.has_plain_index || has_own_key) {
@@ -241,7 +245,7 @@ pub(super) fn of_schema(table: &Parent, source: &Source, settings: &Settings) ->
 /// Refuses a published table that has a generated column and no key as its replica identity. Its
 /// partitions would be published with all columns, and PostgreSQL 18 then refuses to move a
 /// duplicate's row.
-pub(super) fn of_publication(table: &Parent, key: &Key, source: &Source) -> Option<Finding> {
+pub(super) fn check_publication(table: &Parent, key: &Key, source: &Source) -> Option<Finding> {
     let publication = source.publications.first()?;
     let has_identity =
         !key.is_nullable() && source.leaves.iter().all(|leaf| leaf.has_replica_identity);
@@ -257,7 +261,7 @@ pub(super) fn of_publication(table: &Parent, key: &Key, source: &Source) -> Opti
 
 /// Asks the operator to prepare the subscribers. They would stop at the new column, or at a message
 /// that returns after the retention.
-pub(super) fn of_subscribers(source: &Source) -> Option<Finding> {
+pub(super) fn check_subscribers(source: &Source) -> Option<Finding> {
     if source.publications.is_empty() {
         return None;
     }
@@ -271,7 +275,7 @@ pub(super) fn of_subscribers(source: &Source) -> Option<Finding> {
 }
 
 /// The reason why a table cannot be partitioned by its ids, with `partition_by = "message_id"`.
-pub(super) fn of_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
+pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
     let uuids = key.columns.iter().filter(|column| column.is_uuid()).count();
     if uuids > 1 && key.id_column().is_none() {
         return Some(Finding::refusal(

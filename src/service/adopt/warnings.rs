@@ -25,13 +25,13 @@ const MANY_UPDATES_PER_ROW: i64 = 10;
 const MIN_UPDATES: i64 = 100;
 
 /// The warnings about the table's keys and partitions.
-pub(super) fn of_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
-    let mut found = of_keys(inbox, source);
-    found.extend(of_own_partitions(inbox, source));
+pub(super) fn check_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
+    let mut found = check_keys(inbox, source);
+    found.extend(check_own_partitions(inbox, source));
     found
 }
 
-fn of_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
+fn check_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     for index in candidates(source) {
         let is_the_key = inbox.key.is_within(&index.columns);
@@ -53,7 +53,7 @@ fn of_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
-fn of_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
+fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     if source.is_partitioned {
         let remedy = if source.has_partman {
@@ -83,7 +83,7 @@ fn is_surrogate(index: &Index, inbox: &Inbox) -> bool {
 }
 
 /// The warning that the verdict would give about the lock table, once the inbox has all its days.
-pub(super) fn of_lock_table(
+pub(super) fn check_lock_table(
     inbox: &Inbox,
     source: &Source,
     server: &ServerState,
@@ -106,7 +106,7 @@ pub(super) fn of_lock_table(
 }
 
 /// The warnings about the applications and publications that use the table.
-pub(super) fn of_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
+pub(super) fn check_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     if source.updated_rows > MIN_UPDATES.max(source.inserted_rows * MANY_UPDATES_PER_ROW) {
         found.push(Finding::warning(

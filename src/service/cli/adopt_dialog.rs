@@ -26,12 +26,12 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
     let mut session = context.database.connect().await?;
     let (mut output, is_ready) = if options.undo {
         let undo = undo_of(context, options).await?;
-        let report = undo.look(&mut session).await?;
+        let report = undo.assess(&mut session).await?;
         let text = explain_undo(&undo.name, &report);
         (Output::new(&report, text)?, report.is_ready())
     } else {
         let adoption = adoption_of(context, options).await?;
-        let plan = adoption.look(&mut session).await?;
+        let plan = adoption.assess(&mut session).await?;
         let text = explain(&adoption, &plan, options);
         (Output::new(&plan, text)?, plan.report.is_ready())
     };
@@ -72,7 +72,7 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
 /// Plans in a session of its own, so that none stays open while the operator decides.
 async fn plan_adoption(adoption: &Adoption) -> Result<AdoptionPlan> {
     let mut session = adoption.context.database.connect().await?;
-    Ok(adoption.look(&mut session).await?)
+    Ok(adoption.assess(&mut session).await?)
 }
 
 /// The last lines of a successful adoption.
@@ -95,7 +95,7 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     control_schema::restore(&mut context.database.connect().await?, &context.stop).await?;
 
     note("check whether all rows fit into one table");
-    let report = undo.look(&mut context.database.connect().await?).await?;
+    let report = undo.assess(&mut context.database.connect().await?).await?;
     let text = explain_undo(name, &report);
     ensure!(report.is_ready(), "{}", text.trim_end());
     if !report.notes.is_empty() {

@@ -137,7 +137,7 @@ fn load_config(arguments: &Arguments) -> Result<Config> {
         arguments.database.as_deref(),
     )?;
     log::start(arguments, &config)?;
-    log::warn_of_unknown(&config);
+    log::warn_about_unknown_variables(&config);
     Ok(config)
 }
 

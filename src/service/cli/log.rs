@@ -60,17 +60,17 @@ fn filter(arguments: &Arguments, config: &Config) -> Result<EnvFilter> {
 
 /// Warns of unknown `INBOXD_` environment variables. They are not errors, because Kubernetes sets
 /// such variables itself for a Service named inboxd.
-pub(super) fn warn_of_unknown(config: &Config) {
+pub(super) fn warn_about_unknown_variables(config: &Config) {
     let mut known = variables_of_flags();
     known.push(LOG_VARIABLE.into());
     known.extend_from_slice(&config.known_variables);
 
     for name in config.variables.keys() {
-        let is_of_section = name.contains("__");
-        let is_of_kubernetes = name.contains("_PORT") || name.contains("_SERVICE_");
+        let is_section_setting = name.contains("__");
+        let is_set_by_kubernetes = name.contains("_PORT") || name.contains("_SERVICE_");
         if name.starts_with("INBOXD_")
-            && !is_of_section
-            && !is_of_kubernetes
+            && !is_section_setting
+            && !is_set_by_kubernetes
             && !known.contains(name)
         {
             tracing::warn!("{name} is not a setting of inboxd, and is ignored");

@@ -61,6 +61,9 @@ pub(super) struct Sources<'a> {
 
 impl Sources<'_> {
     /// Returns all databases, or the one that `only` names. Invalid ones are added to `errors`.
+    ///
+    /// # Errors
+    /// Fails if no database has the name `only`.
     pub(super) fn targets(
         &self,
         only: Option<&str>,
@@ -77,12 +80,13 @@ impl Sources<'_> {
         }
         for (name, section) in self.databases {
             let key = format!("databases.{}", redact(name));
-            let own =
+            // The sections of all databases are checked, so that no command accepts a broken file.
+            let own_sections =
                 inbox_settings::from_sections(&format!("{key}.inbox"), &section.inbox, errors);
             if only.is_some_and(|only| only != name) {
                 continue;
             }
-            match self.named_target(name, section, own) {
+            match self.named_target(name, section, own_sections) {
                 Ok(target) => targets.push(target),
                 Err(error) => errors.push(format!("{key}: {error:#}")),
             }
@@ -142,7 +146,12 @@ impl Sources<'_> {
         }))
     }
 
-    fn named_target(&self, name: &str, section: &Section, own: Vec<Settings>) -> Result<Target> {
+    fn named_target(
+        &self,
+        name: &str,
+        section: &Section,
+        own_sections: Vec<Settings>,
+    ) -> Result<Target> {
         check_name(name)?;
         let key = format!("databases.{name}");
         let url = match (&section.url, &section.file, &section.variable) {
@@ -153,7 +162,7 @@ impl Sources<'_> {
         };
         Ok(Target {
             database: Database::new(Some(name.into()), url),
-            scope: self.scope(own),
+            scope: self.scope(own_sections),
         })
     }
 

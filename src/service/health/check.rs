@@ -113,7 +113,7 @@ impl Checker {
             observed_at: Some(observation.now),
             stale: false,
             inboxes: InboxView::all(&observation, &self.statistics, &problems),
-            untested: self.untested_inboxes(&observation),
+            untested: self.untestable_inboxes(&observation),
             problems,
             advice: observation.advice(),
             last_run: evidence.last_run,
@@ -228,7 +228,7 @@ impl Checker {
         Ok(judge(evidence, inboxd))
     }
 
-    fn untested_inboxes(&self, observation: &Observation) -> Vec<QualifiedName> {
+    fn untestable_inboxes(&self, observation: &Observation) -> Vec<QualifiedName> {
         observation
             .inboxes
             .iter()

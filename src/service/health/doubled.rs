@@ -19,15 +19,15 @@ pub(super) fn problems(
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
     if inbox.doubled.messages > 0 {
-        problems.push(of_result(inbox, inboxd));
+        problems.push(counted_problem(inbox, inboxd));
     }
     if let Some(error) = last_run.and_then(|run| run.error_of_count(inbox)) {
-        problems.push(of_failure(inbox, error, inboxd));
+        problems.push(failed_count_problem(inbox, error, inboxd));
     }
     problems
 }
 
-fn of_result(inbox: &Inbox, inboxd: &Command) -> Problem {
+fn counted_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
     let summary = match inbox.doubled.messages {
         1 => "1 message was accepted twice".to_owned(),
         count => format!("{} were accepted twice", format::count(count, "message")),
@@ -46,7 +46,7 @@ fn of_result(inbox: &Inbox, inboxd: &Command) -> Problem {
         ))
 }
 
-fn of_failure(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
+fn failed_count_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
     let summary = "the doubled messages cannot be counted";
     Problem::warning(ProblemKind::FailedCount, summary)
         .detail("Messages may have been processed twice. The history has the time and the cause.")

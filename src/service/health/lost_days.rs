@@ -27,12 +27,18 @@ pub(super) fn problems(
     }
 
     let mut problems = Vec::new();
-    problems.extend(of_gone(inbox, &gone, inboxd));
-    problems.extend(of_detached(inbox, &detached, observation, due, inboxd));
+    problems.extend(gone_days_problem(inbox, &gone, inboxd));
+    problems.extend(detached_days_problem(
+        inbox,
+        &detached,
+        observation,
+        due,
+        inboxd,
+    ));
     problems
 }
 
-fn of_gone(inbox: &Inbox, gone: &[&Partition], inboxd: &Command) -> Option<Problem> {
+fn gone_days_problem(inbox: &Inbox, gone: &[&Partition], inboxd: &Command) -> Option<Problem> {
     let summary = format!("the messages of {} are gone", describe_days(gone)?);
     let acknowledge = acknowledge_command(inbox, gone, inboxd);
     let tables: Vec<_> = gone.iter().map(|day| &day.name).collect();
@@ -50,7 +56,7 @@ fn of_gone(inbox: &Inbox, gone: &[&Partition], inboxd: &Command) -> Option<Probl
     Some(problem)
 }
 
-fn of_detached(
+fn detached_days_problem(
     inbox: &Inbox,
     detached: &[&Partition],
     observation: &Observation,

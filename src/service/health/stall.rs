@@ -73,7 +73,7 @@ pub(super) async fn find(
         if suspect.waits.is_empty() {
             in_doubt.push(inbox);
         } else {
-            stalls.insert(inbox, of_waits(&suspect.waits));
+            stalls.insert(inbox, waiting_consumers_problem(&suspect.waits));
         }
     }
     // Without its synchronous standby, the server can block a commit in any inbox.
@@ -84,7 +84,7 @@ pub(super) async fn find(
     // A hanging commit can look like a slow consumer. A test commit tells the two apart.
     if !in_doubt.is_empty() && !Store::open(session).await?.can_commit(PATIENCE).await? {
         for inbox in in_doubt {
-            stalls.entry(inbox).or_insert_with(of_commit);
+            stalls.entry(inbox).or_insert_with(hanging_commit_problem);
         }
     }
     Ok(stalls)
@@ -189,7 +189,7 @@ impl Suspect {
     }
 }
 
-fn of_waits(waits: &[String]) -> Problem {
+fn waiting_consumers_problem(waits: &[String]) -> Problem {
     let named = &waits[..waits.len().min(MAX_NAMED)];
     Problem::failing(ProblemKind::Stall, SUMMARY)
         .detail(named.join("\n"))
@@ -199,7 +199,7 @@ fn of_waits(waits: &[String]) -> Problem {
         )
 }
 
-fn of_commit() -> Problem {
+fn hanging_commit_problem() -> Problem {
     Problem::failing(ProblemKind::Stall, SUMMARY)
         .detail(format!(
             "A small test write by inboxd did not commit within {} seconds.",

@@ -54,7 +54,7 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
         remedies::explain(&table.defect, &table.name, inboxd).add_to(&mut problems, &table.name);
     }
     for inbox in &observation.inboxes {
-        for problem in of_inbox(inbox, evidence, inboxd) {
+        for problem in problems_of_inbox(inbox, evidence, inboxd) {
             problem.add_to(&mut problems, inbox.name());
         }
     }
@@ -72,12 +72,12 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
 }
 
 /// Returns the problems of one inbox. Defects of the table come first, as they can block runs.
-fn of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
+fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let last_run = evidence.last_run.as_ref();
     let due = DueSteps::new(inbox, observation, last_run, inboxd);
 
-    let mut problems = of_defects(inbox, &due, inboxd);
+    let mut problems = problems_of_defects(inbox, &due, inboxd);
     problems.extend(due.problems());
     problems.extend(lost_days::problems(inbox, observation, &due, inboxd));
     problems.extend(doubled::problems(inbox, last_run, inboxd));
@@ -99,7 +99,7 @@ fn of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Vec<Problem
 }
 
 /// Returns a problem for each defect. If a run should have repaired it, the problem has the reason.
-fn of_defects(inbox: &Inbox, due: &DueSteps, inboxd: &Command) -> Vec<Problem> {
+fn problems_of_defects(inbox: &Inbox, due: &DueSteps, inboxd: &Command) -> Vec<Problem> {
     let first_guard_defect = inbox.guard_defects().next();
     let mut problems = Vec::new();
     for defect in &inbox.defects {

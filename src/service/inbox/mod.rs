@@ -39,3 +39,6 @@ pub(crate) use self::{
     wraparound::{Advice, DAYS_FROZEN_EARLY, Wraparound},
 };
 pub(crate) use crate::name::{Identifier, QualifiedName};
+
+#[cfg(test)]
+pub(crate) use self::facts::Grant;

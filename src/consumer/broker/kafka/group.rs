@@ -42,7 +42,8 @@ impl Group {
     }
 
     /// Classifies a Kafka error as permanent or transient, or `None` if it only needs logging.
-    pub(super) fn classify(&self, error: &KafkaError) -> Option<SourceError> {
+    /// This takes the saved text of the error, so call it once for each error.
+    pub(super) fn take_error(&self, error: &KafkaError) -> Option<SourceError> {
         let reason = mem::take(&mut *lock(&self.reason));
         let is_permanent = match error.rdkafka_error_code()? {
             Code::AllBrokersDown | Code::UnknownTopicOrPartition => false,

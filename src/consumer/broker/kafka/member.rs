@@ -168,7 +168,7 @@ impl Poller {
 
     /// Passes a transient error to the consumer, and returns a permanent one.
     fn report_if_transient(&self, error: &KafkaError) -> Result<(), SourceError> {
-        match self.client.context().classify(error) {
+        match self.client.context().take_error(error) {
             Some(error @ SourceError::Permanent(_)) => Err(error),
             Some(error @ SourceError::Transient(_)) => {
                 // If the channel is full, the consumer has enough errors to read.

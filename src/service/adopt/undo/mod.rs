@@ -75,28 +75,28 @@ pub(crate) struct Undone {
 
 impl Undo {
     /// Returns the refusals, and what the undo will cost. It changes nothing.
-    pub(crate) async fn look(&self, session: &mut Session) -> Result<Report> {
+    pub(crate) async fn assess(&self, session: &mut Session) -> Result<Report> {
         let table = catalog::table(session, &self.name).await?;
         let mut report = Report::default();
-        report.add(refusals::of_shape(&table));
+        report.add(refusals::check_shape(&table));
         if !table.is_guarded() || !report.is_ready() {
             return Ok(report);
         }
 
         let observation = self.context.observe(session).await?;
-        report.add(observation.pause.as_ref().map(refusals::of_pause));
+        report.add(observation.pause.as_ref().map(refusals::explain_pause));
 
         let standby_note = standby::note(&observation.server);
         let inbox = observation.only_inbox(&self.context.scope)?;
         let source = Source::read(session, &inbox.parent).await?;
-        report.add(refusals::of_surroundings(session, &inbox, &source).await?);
+        report.add(refusals::check_surroundings(session, &inbox, &source).await?);
 
         let Some(target) = pin::likely_target(session, &inbox).await? else {
-            report.add([refusals::of_no_day()]);
+            report.add([refusals::no_day_for_rows()]);
             return Ok(report);
         };
-        report.add(refusals::of_day_dependents(session, &inbox, &target).await?);
-        report.add(refusals::of_differences(session, self, &inbox, &target).await?);
+        report.add(refusals::check_day_dependents(session, &inbox, &target).await?);
+        report.add(refusals::check_differences(session, self, &inbox, &target).await?);
         self.look_at_rows(session, &inbox, &source, &target, &mut report)
             .await?;
 
@@ -120,13 +120,13 @@ impl Undo {
         report: &mut Report,
     ) -> Result<()> {
         let moves = Moves::count(session, inbox, target).await?;
-        report.add(refusals::of_defects(inbox, &moves, self.accepts_moves));
+        report.add(refusals::check_defects(inbox, &moves, self.accepts_moves));
         if moves.rows == 0 {
             return Ok(());
         }
 
         if !self.accepts_moves {
-            report.add(refusals::of_publications(source));
+            report.add(refusals::check_publications(source));
         }
         // That defect is a refusal already, and would make these queries fail.
         if !inbox.defects.contains(&Defect::ForcedRowSecurity) {
@@ -141,7 +141,7 @@ impl Undo {
         Ok(())
     }
 
-    /// Applies the steps that are left, after [`Self::look`] has found nothing against them.
+    /// Applies the steps that are left, after [`Self::assess`] has found nothing against them.
     pub(crate) async fn apply(
         &self,
         session: &mut Session,

@@ -25,7 +25,7 @@ struct DayDependent {
     uses_day_column: bool,
 }
 
-pub(super) fn of_shape(table: &Parent) -> Option<Finding> {
+pub(super) fn check_shape(table: &Parent) -> Option<Finding> {
     match table.partition_by() {
         Some(PartitionBy::MessageId) => Some(Finding::refusal(
             "it is partitioned by UUIDv7 ids, so it has its real key and needs no undo",
@@ -35,27 +35,31 @@ pub(super) fn of_shape(table: &Parent) -> Option<Finding> {
             "inboxd does not manage it",
             "Run `inboxd adopt` for it first",
         )),
-        Some(PartitionBy::InboxDay) | None => refusals::of_owner(table),
+        Some(PartitionBy::InboxDay) | None => refusals::check_owner(table),
     }
 }
 
-pub(super) fn of_pause(pause: &Pause) -> Finding {
+pub(super) fn explain_pause(pause: &Pause) -> Finding {
     let cause = format!("maintenance is paused: {}", pause.reason);
     Finding::change(cause, "Run `inboxd resume`")
 }
 
 /// The objects, publications, days and missing privileges that stand in the way.
-pub(super) async fn of_surroundings(
+pub(super) async fn check_surroundings(
     session: &mut Session,
     inbox: &Inbox,
     source: &Source,
 ) -> Result<Vec<Finding>> {
     let table = &inbox.parent;
-    let mut findings: Vec<Finding> = source.dependents.iter().filter_map(of_dependent).collect();
+    let mut findings: Vec<Finding> = source
+        .dependents
+        .iter()
+        .filter_map(check_dependent)
+        .collect();
     for membership in &source.memberships {
-        findings.extend(refusals::of_membership(table, membership));
+        findings.extend(refusals::check_membership(table, membership));
     }
-    findings.extend(inbox.partitions.iter().filter_map(of_day));
+    findings.extend(inbox.partitions.iter().filter_map(check_day));
 
     for schema in [&table.name.schema, &inbox.object_names().prefix.schema] {
         if !catalog::may_create_in(session, &table.owner.name, schema).await? {
@@ -67,7 +71,7 @@ pub(super) async fn of_surroundings(
     Ok(findings)
 }
 
-pub(super) fn of_no_day() -> Finding {
+pub(super) fn no_day_for_rows() -> Finding {
     Finding::change(
         "it has no day that could become the table",
         "`inboxd status` shows the remedy",
@@ -75,7 +79,7 @@ pub(super) fn of_no_day() -> Finding {
 }
 
 /// The objects that keep a day from being dropped, or the target from losing its column.
-pub(super) async fn of_day_dependents(
+pub(super) async fn check_day_dependents(
     session: &mut Session,
     inbox: &Inbox,
     target: &Target<'_>,
@@ -96,7 +100,7 @@ pub(super) async fn of_day_dependents(
 }
 
 /// The differences from the expected table that can be known before any row moves.
-pub(super) async fn of_differences(
+pub(super) async fn check_differences(
     session: &mut Session,
     undo: &Undo,
     inbox: &Inbox,
@@ -145,24 +149,24 @@ async fn taken_names(
 }
 
 /// The defects that would make the undo fail, or that would harm a moved row.
-pub(super) fn of_defects(inbox: &Inbox, moves: &Moves, accepts_moves: bool) -> Vec<Finding> {
+pub(super) fn check_defects(inbox: &Inbox, moves: &Moves, accepts_moves: bool) -> Vec<Finding> {
     let has_moves = moves.rows > 0;
     let mut findings = Vec::new();
     for defect in &inbox.defects {
         match defect {
             Defect::AfterTriggers(triggers) if has_moves && !accepts_moves => {
-                findings.push(of_after_triggers(triggers));
+                findings.push(explain_after_triggers(triggers));
             }
-            Defect::ForcedRowSecurity if has_moves => findings.push(of_forced_security(inbox)),
+            Defect::ForcedRowSecurity if has_moves => findings.push(explain_forced_security(inbox)),
             // These could drop or refuse a moved row.
             Defect::BeforeTriggers(_) | Defect::DayConstraints(_) if has_moves => {
-                findings.push(of_defect(defect));
+                findings.push(explain_defect(defect));
             }
             Defect::MissingKey { .. }
             | Defect::OtherUniqueIndexes(_)
             | Defect::DefaultPartition(_)
             | Defect::OtherOwner { .. }
-            | Defect::UnreadablePolicy => findings.push(of_defect(defect)),
+            | Defect::UnreadablePolicy => findings.push(explain_defect(defect)),
             // The other defects end with the inbox, or the undo repairs them before it begins.
             _ => {}
         }
@@ -171,7 +175,7 @@ pub(super) fn of_defects(inbox: &Inbox, moves: &Moves, accepts_moves: bool) -> V
 }
 
 /// The finding for a published inbox with rows that must move.
-pub(super) fn of_publications(source: &Source) -> Option<Finding> {
+pub(super) fn check_publications(source: &Source) -> Option<Finding> {
     if source.publications.is_empty() {
         return None;
     }
@@ -184,7 +188,7 @@ pub(super) fn of_publications(source: &Source) -> Option<Finding> {
 }
 
 /// The inbox's parent table is dropped at the end, so nothing may depend on it.
-fn of_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
+fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     let cause = match kind {
         DependentKind::IncomingForeignKey => format!("the foreign key {name} references it"),
         DependentKind::View => format!("the view {name} depends on it"),
@@ -199,7 +203,7 @@ fn of_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     Some(Finding::change(cause, CREATE_AGAIN))
 }
 
-fn of_day(day: &Partition) -> Option<Finding> {
+fn check_day(day: &Partition) -> Option<Finding> {
     let finding = |cause: &str, remedy: &str| {
         Finding::change(format!("the partition {} {cause}", day.name), remedy)
     };
@@ -220,7 +224,7 @@ fn of_day(day: &Partition) -> Option<Finding> {
     }
 }
 
-fn of_after_triggers(triggers: &[TableObject]) -> Finding {
+fn explain_after_triggers(triggers: &[TableObject]) -> Finding {
     let names = refusals::list_names(triggers);
     Finding::change(
         format!("the trigger {names} would fire for each moved row"),
@@ -228,7 +232,7 @@ fn of_after_triggers(triggers: &[TableObject]) -> Finding {
     )
 }
 
-fn of_forced_security(inbox: &Inbox) -> Finding {
+fn explain_forced_security(inbox: &Inbox) -> Finding {
     let table = inbox.name();
     let stop = sql!("alter table {table} no force row level security", table);
     Finding::change(
@@ -237,6 +241,6 @@ fn of_forced_security(inbox: &Inbox) -> Finding {
     )
 }
 
-fn of_defect(defect: &Defect) -> Finding {
+fn explain_defect(defect: &Defect) -> Finding {
     Finding::change(defect.to_string(), "`inboxd status` shows the remedy")
 }

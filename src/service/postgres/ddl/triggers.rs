@@ -25,11 +25,15 @@ pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
     if !inbox.parent.takes_triggers() {
         return None;
     }
-    Some(trigger(&inbox.object_names(), day, "truncate"))
+    Some(create_change_trigger(
+        &inbox.object_names(),
+        day,
+        "truncate",
+    ))
 }
 
 pub(crate) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {
-    trigger(names, filter, "insert or update or delete or truncate")
+    create_change_trigger(names, filter, "insert or update or delete or truncate")
 }
 
 pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
@@ -38,7 +42,7 @@ pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
 
 /// Creates the change trigger for these events. It is `enable always`, because cleanup scripts
 /// often set `session_replication_role`.
-fn trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> Sql {
+fn create_change_trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> Sql {
     sql!(
         "create or replace trigger inboxd_change before {events} on {table}
   execute function {function}();
