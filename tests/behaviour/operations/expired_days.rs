@@ -48,6 +48,7 @@ async fn the_recipe_archives_and_drops_only_the_days_that_inboxd_has_let_go() {
 
     let scenario = Scenario::first_day_due().await;
     succeeded(scenario.shell(keep, &[]).await);
+    scenario.run().await;
     let by_hand = "alter table inbox detach partition inbox_2027_03_03";
     scenario.app.execute(by_hand).await;
     for _ in 0..2 {
