@@ -41,21 +41,22 @@ impl QualifiedName {
         }
     }
 
+    /// Parses `schema.table`, and also refuses a name that is too long or in a reserved schema.
     pub(crate) fn parse_inbox(text: &str) -> Result<Self, InvalidTable> {
         let parsed: Self = text.parse()?;
-        match parsed.unfit_for_inbox() {
+        match parsed.reason_unfit_for_inbox() {
             Some(reason) => Err(InvalidTable(reason)),
             None => Ok(parsed),
         }
     }
 
     /// The reason why an inbox cannot have this name, or `None` if it can.
-    pub(crate) fn unfit_for_inbox(&self) -> Option<&'static str> {
+    pub(crate) fn reason_unfit_for_inbox(&self) -> Option<&'static str> {
         if self.name.len() > MAX_TABLE_BYTES {
             Some("it is longer than 47 bytes, which leaves no room for the names of its partitions")
         } else if self.schema.len() > MAX_NAME_BYTES {
             Some("the schema's name is longer than 63 bytes")
-        } else if is_reserved(&self.schema) {
+        } else if is_reserved_schema(&self.schema) {
             Some("this schema is reserved")
         } else {
             None
@@ -85,14 +86,14 @@ impl QualifiedName {
     /// The name as shown in messages. The schema is left out if it is `public`.
     pub(crate) fn short(&self) -> String {
         if self.schema == "public" {
-            readable(&self.name)
+            quote_if_needed(&self.name)
         } else {
             self.to_string()
         }
     }
 }
 
-fn is_reserved(schema: &str) -> bool {
+fn is_reserved_schema(schema: &str) -> bool {
     schema.starts_with("pg_") || schema == "information_schema" || schema == "inboxd"
 }
 
@@ -102,7 +103,7 @@ pub(crate) fn quote(name: &str) -> String {
 }
 
 /// Formats an identifier for display, with quotes only if it could not be parsed back without them.
-fn readable(name: &str) -> String {
+fn quote_if_needed(name: &str) -> String {
     let is_plain = read_name(name).is_ok_and(|(read, _)| read == name);
     if is_plain {
         name.to_owned()
@@ -113,13 +114,18 @@ fn readable(name: &str) -> String {
 
 impl fmt::Display for Identifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&readable(&self.0))
+        f.write_str(&quote_if_needed(&self.0))
     }
 }
 
 impl fmt::Display for QualifiedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", readable(&self.schema), readable(&self.name))
+        write!(
+            f,
+            "{}.{}",
+            quote_if_needed(&self.schema),
+            quote_if_needed(&self.name)
+        )
     }
 }
 
@@ -160,6 +166,7 @@ fn read_name(text: &str) -> Result<(String, &str), InvalidTable> {
     }
 }
 
+/// Reads an unquoted name up to the next dot. Like PostgreSQL, it lowercases only ASCII letters.
 fn read_plain_name(text: &str) -> Result<(String, &str), InvalidTable> {
     let end = text.find('.').unwrap_or(text.len());
     let (name, rest) = text.split_at(end);

@@ -19,6 +19,7 @@ pub(super) fn split(len: usize, culprit: Option<usize>) -> Vec<Range<usize>> {
 pub(super) fn is_worth_splitting(kind: ErrorKind) -> bool {
     match Blame::of(kind) {
         Blame::Message | Blame::Unclear => true,
+        // A smaller batch locks fewer rows, so it is less likely to conflict again.
         Blame::Nobody => kind == ErrorKind::Conflict,
         Blame::Outage => false,
     }

@@ -24,15 +24,15 @@ pub(super) fn server_error(error: &AnyError) -> Option<&PgDatabaseError> {
 /// Joins a summary and the texts of the whole chain with colons.
 pub(super) fn describe(summary: &str, error: &AnyError) -> String {
     let mut text = summary.to_owned();
-    let mut previous = String::new();
+    let mut previous_text = String::new();
     for cause in chain(error) {
         // Skip a source whose text the previous error has already included.
         let part = cause.to_string();
-        if !previous.contains(&part) {
+        if !previous_text.contains(&part) {
             text.push_str(": ");
             text.push_str(&part);
         }
-        previous = part;
+        previous_text = part;
     }
 
     match server_error(error) {

@@ -52,6 +52,7 @@ pub(super) fn is_stale_statement(error: &AnyError) -> bool {
 fn kind_at_begin(error: &AnyError) -> ErrorKind {
     match kind_in_own_statement(Stage::Begin, error) {
         ErrorKind::Misconfigured => ErrorKind::Misconfigured,
+        // At this stage it means a missing database or role, or a refused certificate.
         ErrorKind::Blocked => ErrorKind::Refused,
         // Whatever else keeps a transaction from beginning may pass by itself.
         _ => ErrorKind::Unavailable,
@@ -87,6 +88,8 @@ fn kind_in_handler(error: &AnyError) -> ErrorKind {
         find(error).copied().unwrap_or(ErrorKind::Handler)
     };
 
+    // The handler's request to reject or retry counts only if the message is to blame. A session
+    // that the server has ended keeps its kind too, because its text names the remedy.
     let overrides_request = Blame::of(cause) != Blame::Message || cause == ErrorKind::TimedOut;
     match find(error) {
         Some(Request::RetryAfter(..)) => ErrorKind::Postponed,
@@ -96,7 +99,8 @@ fn kind_in_handler(error: &AnyError) -> ErrorKind {
     }
 }
 
-/// The outcome of a commit is known only if the server has answered, and was not going down.
+/// Classifies a failed commit. Its outcome is known only if the server has answered, and was not
+/// going down.
 fn kind_at_commit(error: &AnyError) -> ErrorKind {
     let Some(error) = server_error(error) else {
         return ErrorKind::CommitUnknown;
@@ -147,6 +151,7 @@ fn kind_by_sqlstate(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
             ErrorKind::RolledBack
         }
         sqlstate::INVALID_PASSWORD => ErrorKind::Misconfigured,
+        // PostgreSQL reports a row without a partition as a check violation without a constraint.
         sqlstate::CHECK_VIOLATION if error.constraint().is_none() && is_ours => {
             ErrorKind::NoPartition
         }

@@ -80,6 +80,7 @@ impl Error {
 }
 
 impl From<sqlx::Error> for Error {
+    /// Classifies the error as that of one of the library's own statements, like a claim.
     fn from(error: sqlx::Error) -> Self {
         Self::from_stage(Stage::Claim, error)
     }

@@ -37,7 +37,7 @@ const DEFAULT_ID_COLUMN: &str = "message_id";
 const DEFAULT_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a transaction runs again after a deadlock or a serialization failure.
-const AFTER_CONFLICT: Backoff = Backoff {
+const CONFLICT_BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(10),
     longest: Duration::from_millis(50),
 };
@@ -264,7 +264,10 @@ impl Inbox {
                     }
                 }
                 Err(error) if part.len() > 1 && batch::is_worth_splitting(error.kind) => {
-                    for range in batch::split(part.len(), None).into_iter().rev() {
+                    // One handler call covers the whole part, so no message can be singled out.
+                    let culprit = None;
+                    // Push in reverse, so that the results stay in the order of the messages.
+                    for range in batch::split(part.len(), culprit).into_iter().rev() {
                         parts.push(&part[range]);
                     }
                 }
@@ -363,7 +366,9 @@ impl Inbox {
     }
 
     /// Inserts the messages into the inbox, calls `handle` with the indexes of the new ones, and
-    /// commits. Every message that the library processes goes through this function.
+    /// commits. After an error it rolls back.
+    ///
+    /// Every message that the library processes goes through this function.
     pub(super) async fn transact<T, F>(
         &self,
         mut lease: Lease,
@@ -377,6 +382,7 @@ impl Inbox {
         let work = async {
             let mut transaction = lease.transaction()?;
             let claims = self.claim_batch(&mut transaction, messages).await?;
+            // Give the connection back, or it could not be lent to the handler.
             drop(transaction);
 
             let value = handle(lease.share(), indexes_of_new(&claims)).await?;
@@ -439,7 +445,7 @@ impl Inbox {
             let inbox = self.target.name.to_string();
             tracing::debug!(inbox, attempt, %error, "the transaction runs again");
             self.metrics.record_retry(error.kind);
-            tokio::time::sleep(AFTER_CONFLICT.after(attempt)).await;
+            tokio::time::sleep(CONFLICT_BACKOFF.pause_after(attempt)).await;
             attempt += 1;
         }
     }

@@ -65,7 +65,7 @@ impl MessageId {
                 reason: "a UUIDv7 begins in 1970",
             });
         };
-        Ok(Self::from_hash_and_time(name.hashed(), millis))
+        Ok(Self::from_hash_and_time(name.hash_to_uuid(), millis))
     }
 
     /// The creation time that a UUIDv7 contains. `None` for other UUIDs.
@@ -88,10 +88,11 @@ impl MessageId {
     /// Returns the id as a UUID. Other text is hashed to a UUIDv5 in [`MessageId::NAMESPACE`].
     #[must_use]
     pub fn uuid(&self) -> Uuid {
-        Uuid::try_parse(&self.0).unwrap_or_else(|_| self.hashed())
+        Uuid::try_parse(&self.0).unwrap_or_else(|_| self.hash_to_uuid())
     }
 
-    fn hashed(&self) -> Uuid {
+    /// Hashes the text to a UUIDv5, even if the text is a UUID itself.
+    fn hash_to_uuid(&self) -> Uuid {
         Uuid::new_v5(&Self::NAMESPACE, self.0.as_bytes())
     }
 

@@ -49,15 +49,16 @@ impl Metrics {
         }
     }
 
+    /// Counts the new and the duplicate messages of a transaction, and records its duration.
     pub(super) fn record_commit(&self, claims: &[Claim], duration: Duration) {
         let new = claims.iter().filter(|claim| **claim == Claim::New).count();
-        self.count_messages("processed", new);
-        self.count_messages("duplicate", claims.len() - new);
+        self.record_messages("processed", new);
+        self.record_messages("duplicate", claims.len() - new);
         histogram!(DURATION, "inbox" => self.inbox.clone()).record(duration);
     }
 
     pub(super) fn record_failure(&self, kind: ErrorKind) {
-        self.count_messages(kind.label(), 1);
+        self.record_messages(kind.label(), 1);
     }
 
     pub(super) fn record_retry(&self, kind: ErrorKind) {
@@ -75,7 +76,7 @@ impl Metrics {
         gauge!(OLDEST, &labels).set(oldest);
     }
 
-    fn count_messages(&self, result: &'static str, count: usize) {
+    fn record_messages(&self, result: &'static str, count: usize) {
         let messages = counter!(MESSAGES, "inbox" => self.inbox.clone(), "result" => result);
         messages.increment(count as u64);
     }

@@ -145,17 +145,20 @@ impl Lease {
         self.acquired_at.elapsed()
     }
 
-    /// Returns a handle with which the connection can be lent to handlers.
+    /// Returns a handle with which the connection can be lent to handlers. The lease then counts as
+    /// in use until the next commit or rollback.
     pub(super) fn share(&mut self) -> SharedConnection {
         self.is_in_use = true;
         self.connection.clone()
     }
 
-    /// Borrows the connection for the library's own statements.
+    /// Borrows the connection for the library's own statements, and marks the lease as in use.
+    /// Fails if a handler has kept its transaction.
     pub(super) fn transaction(&mut self) -> Result<HandlerTransaction, Error> {
         self.share().lend()
     }
 
+    /// Commits, and begins the next transaction with the same settings in the same round trip.
     pub(super) async fn commit(&mut self) -> Result<(), Error> {
         let statement = format!("{COMMIT}; {}", self.settings);
         let mut transaction = self.transaction()?;
@@ -185,6 +188,8 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        // No statement is running, so it is enough to queue the rollback. Otherwise a task waits
+        // for the connection and for the server's answer.
         if !self.is_in_use
             && let Ok(mut connection) = self.connection.0.try_lock()
         {
@@ -240,9 +245,11 @@ async fn roll_back_or_close(connection: &mut PoolConnection<Postgres>) -> sqlx::
     result
 }
 
+/// Sends ROLLBACK, and waits for the server's answer.
 async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
     if connection.is_in_transaction() {
         queue_rollback(connection);
+        // The ping sends the queued rollback, and waits for its answer.
         connection.ping().await?;
     } else {
         // If BEGIN was cancelled midway, the server may have a transaction that sqlx missed.
@@ -268,6 +275,7 @@ pub async fn commit(mut transaction: Transaction<'static, Postgres>) -> Result<(
     send_commit(&mut transaction, COMMIT.to_owned()).await
 }
 
+/// Runs a statement that begins with [`COMMIT`], and classifies its error as that of a commit.
 async fn send_commit(connection: &mut PgConnection, statement: String) -> Result<(), Error> {
     match connection.execute(AssertSqlSafe(statement)).await {
         Ok(_) => Ok(()),

@@ -17,6 +17,7 @@ use serde_json::Value;
 const MAX_TEXT_BYTES: usize = 100;
 const MAX_DIGITS: usize = 10;
 
+/// Parses text such as `36h`. The error does not quote the text, which may be a misplaced secret.
 pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     const EXPECTED: &str = "expected a duration such as 50ms, 36h or 7d";
     if is_too_long(text) {
@@ -25,6 +26,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).map_err(|_| EXPECTED)
 }
 
+/// Whether the text, or a number in it, is long enough that `humantime` could panic.
 fn is_too_long(text: &str) -> bool {
     let has_long_number = text
         .split(char::is_alphabetic)
@@ -39,6 +41,7 @@ where
     D: Deserializer<'de>,
 {
     match Value::deserialize(deserializer)? {
+        // Invalid text is refused here, because `humantime` could panic on it.
         Value::String(text) if parse(&text).is_err() => Err(Error::invalid_value(
             Unexpected::Str(&text),
             &"a duration such as 36h or 7d",

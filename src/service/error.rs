@@ -82,6 +82,7 @@ impl Error {
         Self::new(ErrorKind::InvalidData, message)
     }
 
+    /// The error for a database that has not answered within this time.
     pub(crate) fn no_answer(within: Duration) -> Self {
         Self::new(
             ErrorKind::Unreachable,
@@ -161,6 +162,7 @@ impl From<sqlx::Error> for Error {
                 ErrorKind::Refused,
                 "the driver cannot use the password or the client key",
             ),
+            // The server has sent no error, so this counts as a failure of the connection.
             other => Self::new(ErrorKind::Unreachable, other.to_string()),
         }
     }

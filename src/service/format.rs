@@ -69,6 +69,7 @@ pub(crate) fn round_number(number: i64) -> String {
     }
 }
 
+/// Formats a size in decimal units, such as `1.5 GB`. The sign is ignored.
 pub(crate) fn bytes(bytes: i64) -> String {
     ByteSize(bytes.unsigned_abs()).display().si().to_string()
 }

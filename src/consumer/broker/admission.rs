@@ -12,9 +12,11 @@ use super::{
 };
 use crate::consumer::{BoxError, Error, ErrorKind, Message, MessageId};
 
-/// Prepares a message for the queue.
+/// Prepares a message for the queue. One without a valid id or inbox row is queued too, with the
+/// error for which it must be dead-lettered.
 pub(super) fn admit<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
-    dead_letter::restore(&mut received.delivery);
+    dead_letter::restore_identity(&mut received.delivery);
+    // The consumer counts attempts itself, whatever number the source has set.
     received.delivery.attempt = 1;
 
     let id = match find_id(settings, &received.delivery) {
@@ -30,6 +32,8 @@ pub(super) fn admit<R>(settings: &Settings, mut received: Received<R>) -> Arriva
     };
 
     let mut delivery = received.delivery.with_id(id.clone());
+    // The key is set from inside the closure, so that a message keeps its place in the order even
+    // if its row then fails or panics.
     let mut ordering_key = None;
     let row = panics::catch(|| {
         ordering_key = find_ordering_key(settings, &delivery);
@@ -62,6 +66,8 @@ fn find_ordering_key(settings: &Settings, delivery: &Delivery) -> Option<Vec<u8>
     }
 }
 
+/// Builds the row to insert into the inbox. Fails if the function of a column fails, or if the
+/// message has reached the broker's delivery limit. Either error dead-letters the message.
 fn inbox_row(
     settings: &Settings,
     delivery: &Delivery,

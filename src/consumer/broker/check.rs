@@ -14,7 +14,7 @@ use super::{
 };
 use crate::consumer::{Error, ErrorKind, backoff::Backoff, retry_rules::Blame};
 
-const STATEMENT_TIMEOUT: &str =
+const STATEMENT_TIMEOUT_QUERY: &str =
     "select setting::int from pg_catalog.pg_settings where name = 'statement_timeout'";
 
 /// How often a running consumer checks the database.
@@ -24,7 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const DEFAULT_NAME_COLUMN: &str = "consumer";
 
 /// Waits until the database is reachable, and checks the inbox's key, columns and privileges.
-/// Completes the settings with what it finds.
+/// Completes the settings with what it finds. A temporary error is reported to `health` and
+/// retried without limit. Any other error is returned.
 pub(super) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> Result<(), Error> {
     let mut failures = 0;
     while let Err(error) = check_at_start(settings).await {
@@ -35,14 +36,15 @@ pub(super) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> 
         }
         health.report(Problem::Database, error);
         failures += 1;
-        sleep(Backoff::DEFAULT.after(failures)).await;
+        sleep(Backoff::DEFAULT.pause_after(failures)).await;
     }
     health.resolve(Problem::Database);
     Ok(())
 }
 
 /// Checks the database for as long as the consumer runs, so that an idle one reports an outage too.
-/// Returns the error that must end the run.
+/// Returns only if the consumer is misconfigured, which must end the run. Other errors are reported
+/// to `health`.
 pub(super) async fn watch_database(settings: &Settings, health: &Health) -> Error {
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -50,17 +52,19 @@ pub(super) async fn watch_database(settings: &Settings, health: &Health) -> Erro
             Ok(()) => health.resolve(Problem::Database),
             Err(error) if error.kind == ErrorKind::Misconfigured => return error,
             // If the pool is full, the check has only waited behind handlers that work.
-            Err(_) if is_full(&settings.pool) => health.resolve(Problem::Database),
+            Err(_) if is_pool_full(&settings.pool) => health.resolve(Problem::Database),
             Err(error) => health.report(Problem::Database, error),
         }
     }
 }
 
+/// Makes one attempt to check the inbox and register the consumer's name. It also completes
+/// `settings` with the name column and the lock timeout.
 async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
     let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
     let check = async {
         let mut transaction = lease.transaction()?;
-        check_columns(settings, &mut transaction).await?;
+        resolve_columns(settings, &mut transaction).await?;
         limit_lock_timeout(settings, &mut transaction).await?;
         let protection = names::register(settings, &mut transaction).await?;
         drop(transaction);
@@ -99,8 +103,9 @@ async fn check_while_running(settings: &Settings) -> Result<(), Error> {
     }
 }
 
-/// Checks that the consumer's columns fit the inbox, and finds out where its name is stored.
-async fn check_columns(
+/// Checks that the consumer's columns fit the inbox, and records in `settings` which column stores
+/// its name and whether that column is in the key.
+async fn resolve_columns(
     settings: &mut Settings,
     connection: &mut PgConnection,
 ) -> Result<(), Error> {
@@ -141,21 +146,21 @@ async fn limit_lock_timeout(
     settings: &mut Settings,
     connection: &mut PgConnection,
 ) -> Result<(), Error> {
-    let milliseconds: i32 = sqlx::query_scalar(STATEMENT_TIMEOUT)
+    let timeout_ms: i32 = sqlx::query_scalar(STATEMENT_TIMEOUT_QUERY)
         .persistent(false)
         .fetch_one(connection)
         .await?;
 
     let mut limit = settings.timeout;
     // A statement timeout of 0 means that there is none.
-    if milliseconds > 0 {
-        let statement_timeout = Duration::from_millis(milliseconds.unsigned_abs().into());
+    if timeout_ms > 0 {
+        let statement_timeout = Duration::from_millis(timeout_ms.unsigned_abs().into());
         limit = limit.min(statement_timeout);
     }
     settings.inbox.lock_timeout = settings.inbox.lock_timeout.min(limit / 2);
     Ok(())
 }
 
-fn is_full(pool: &PgPool) -> bool {
+fn is_pool_full(pool: &PgPool) -> bool {
     pool.size() >= pool.options().get_max_connections()
 }

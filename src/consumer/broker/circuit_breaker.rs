@@ -55,6 +55,8 @@ impl CircuitBreaker {
         self.next_round.filter(|next_round| *next_round > now)
     }
 
+    /// Counts a failure, and begins a pause if it opens the circuit or ends a round. A closed
+    /// circuit counts each message once, so that a single bad message cannot open it.
     pub(super) fn record_failure(&mut self, message: &Message, now: Instant) {
         if self.circuit() == Circuit::Closed {
             if !self.failed.contains(message) {
@@ -83,7 +85,7 @@ impl CircuitBreaker {
     fn begin_pause(&mut self, now: Instant) {
         self.pauses = self.pauses.saturating_add(1);
         self.failures_in_round = 0;
-        let pause = self.backoff.after(self.pauses).min(LONGEST_WAIT);
+        let pause = self.backoff.pause_after(self.pauses).min(LONGEST_WAIT);
         self.next_round = Some(now + pause);
     }
 }

@@ -235,6 +235,8 @@ impl Consumer {
         E: Into<BoxError>,
     {
         let handler = move |transaction, delivery| handler(transaction, delivery).err_into();
+        // `shutdown` only cancels this token, so that transactions in progress can finish. They are
+        // dropped if `shutdown_is_overdue` completes first.
         let stopping = CancellationToken::new();
         let shutdown_timeout = self.settings.shutdown_timeout;
         let shutdown_is_overdue = async {

@@ -23,6 +23,7 @@ pub(super) fn headers(
     delivery: &RawDelivery,
     reason: &Error,
 ) -> Vec<(&'static str, String)> {
+    // Control characters are replaced, because a line break is not valid in a NATS header.
     let mut reason = reason.to_string().replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(MAX_HEADER_BYTES));
 
@@ -58,7 +59,7 @@ fn fits_in_header(text: &str) -> bool {
 
 /// Restores the original topic, position and timestamp of a replayed dead letter. Their headers are
 /// removed, or a handler that forwards headers would give another message the same identity.
-pub(super) fn restore(delivery: &mut RawDelivery) {
+pub(super) fn restore_identity(delivery: &mut RawDelivery) {
     let Some(topic) = delivery.header(TOPIC) else {
         return;
     };

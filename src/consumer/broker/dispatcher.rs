@@ -99,8 +99,8 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
                         acks.push(acknowledge(settled));
                     }
                 }
-                next = deliveries.try_next(), if self.has_room() && !self.is_stopping => {
-                    self.receive(next?);
+                next = deliveries.try_next(), if self.can_receive() && !self.is_stopping => {
+                    self.enqueue(next?);
                 }
                 Some(()) = acks.next() => {}
                 Some(()) = next_batch => {}
@@ -110,8 +110,8 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         }
     }
 
-    /// Queues a delivery. `None` is the end of the source.
-    fn receive(&mut self, next: Option<Received<R>>) {
+    /// Queues a delivery, and updates the window from its receipt. `None` is the end of the source.
+    fn enqueue(&mut self, next: Option<Received<R>>) {
         let Some(received) = next else {
             self.has_source_ended = true;
             return;
@@ -123,18 +123,19 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
     /// Takes the next batch from the queue, if one is ready and another attempt may begin.
     fn start_batch(&mut self) -> Option<Vec<Held<R>>> {
-        if !self.has_free_slot() || self.worker.paused_until().is_some() {
+        if !self.may_start_attempt() || self.worker.paused_until().is_some() {
             return None;
         }
         let batch = match self.worker.circuit() {
-            Circuit::Closed => self.queue.take(self.batch_wait())?,
+            Circuit::Closed => self.queue.take_batch(self.batch_wait())?,
             Circuit::Open => self.queue.take_untried_first()?,
         };
         self.running += 1;
         Some(batch)
     }
 
-    /// Takes a batch back after its attempt. Returns it if it must be acknowledged.
+    /// Takes a batch back after its attempt. Returns it if it must be acknowledged, and `None` if
+    /// it is queued again. Fails if the attempt must end the run.
     fn finish_batch(
         &mut self,
         batch: Vec<Held<R>>,
@@ -145,7 +146,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             Ending::Settled(lease) => {
                 self.health.resolve(Problem::PrefetchFull);
                 self.spare_lease = lease.filter(|lease| lease.age() < LEASE_TIME);
-                self.queue.release(&batch);
+                self.queue.mark_settled(&batch);
                 Ok(Some(batch))
             }
             Ending::Again => {
@@ -158,7 +159,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
     /// When the next batch is due. `None` if it must wait for a delivery or for a free slot.
     fn next_batch_at(&self) -> Option<Instant> {
-        if !self.has_free_slot() {
+        if !self.may_start_attempt() {
             return None;
         }
         self.worker
@@ -168,22 +169,22 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
     /// How long a batch may wait for more messages. It does not wait if none can arrive.
     fn batch_wait(&self) -> Duration {
-        if self.has_room() {
+        if self.can_receive() {
             self.settings.batch_wait
         } else {
             Duration::ZERO
         }
     }
 
-    fn has_free_slot(&self) -> bool {
+    fn may_start_attempt(&self) -> bool {
         self.running < self.settings.concurrency && !self.worker.stopping.is_cancelled()
     }
 
-    fn has_room(&self) -> bool {
-        !self.has_source_ended && !self.is_full()
+    fn can_receive(&self) -> bool {
+        !self.has_source_ended && !self.is_prefetch_full()
     }
 
-    fn is_full(&self) -> bool {
+    fn is_prefetch_full(&self) -> bool {
         self.queue.len() >= self.window || self.queue.bytes() >= self.settings.demand.prefetch_bytes
     }
 
@@ -195,13 +196,14 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
     /// Drops the messages that the broker has taken back, and updates the health and the metrics.
     fn sweep(&mut self) {
-        let was_full = self.is_full();
+        let was_full = self.is_prefetch_full();
         self.queue.drop_revoked();
         self.report_waiting();
 
         if !was_full {
             self.health.resolve(Problem::PrefetchFull);
         } else if self.running == 0 {
+            // A full prefetch is normal under load. It is a problem only if nothing is running.
             let reason = "the prefetch is full of messages that wait for a retry";
             self.health.report(Problem::PrefetchFull, reason);
         }
@@ -220,6 +222,8 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     }
 }
 
+/// Acknowledges a settled batch. A failure is only logged, because the broker then redelivers the
+/// message, and the inbox skips it if it was committed.
 async fn acknowledge<R: Receipt>(batch: Vec<Held<R>>) {
     let acks = async {
         let results = join_all(batch.into_iter().map(|held| held.receipt.ack())).await;

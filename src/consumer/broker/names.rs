@@ -18,7 +18,8 @@ pub(super) enum Protection {
     Unchecked,
 }
 
-/// Registers the consumer's name if that is necessary. Fails if the inbox has another name.
+/// Registers the consumer's name, unless the inbox's key has it. Fails if another consumer is
+/// registered for the inbox, or if the role may not register.
 pub(super) async fn register(
     settings: &Settings,
     connection: &mut PgConnection,
@@ -32,8 +33,9 @@ pub(super) async fn register(
         .fetch_optional(&mut *connection)
         .await?;
     match may_register {
+        // The query returns no row if inboxd has not set up the database.
         None => return Ok(Protection::Unchecked),
-        Some(false) => return Err(missing_privilege()),
+        Some(false) => return Err(missing_privilege_error()),
         Some(true) => {}
     }
 
@@ -44,18 +46,18 @@ pub(super) async fn register(
         .fetch_one(connection)
         .await?;
     if registered != settings.name {
-        return Err(refusal(settings, &registered));
+        return Err(shared_inbox_error(settings, &registered));
     }
     Ok(Protection::Registered)
 }
 
-fn missing_privilege() -> Error {
+fn missing_privilege_error() -> Error {
     let reason = "the role may not call inboxd.register_consumer, which checks that no other \
         service uses the inbox. Run `inboxd run`, which grants that again";
     Error::new(ErrorKind::Blocked, reason)
 }
 
-fn refusal(settings: &Settings, other: &str) -> Error {
+fn shared_inbox_error(settings: &Settings, other: &str) -> Error {
     Error::misconfigured(format!(
         "{:?} cannot share {} with the consumer {other:?}, because each would skip the other's \
          messages as duplicates. Give the service that has not used this inbox before its own \

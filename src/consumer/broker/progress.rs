@@ -14,7 +14,7 @@ impl Progress {
         self.processed.load(Ordering::Relaxed)
     }
 
-    pub(super) fn add(&self, messages: usize) {
+    pub(super) fn add_processed(&self, messages: usize) {
         self.processed.fetch_add(messages, Ordering::Relaxed);
     }
 }

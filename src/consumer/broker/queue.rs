@@ -127,6 +127,7 @@ impl<R: Receipt> Queue<R> {
         self.last_arrival.elapsed()
     }
 
+    /// Adds a message at the end of its lane.
     pub(super) fn push(&mut self, arrival: Arrival<R>) {
         let now = Instant::now();
         self.last_number += 1;
@@ -157,6 +158,7 @@ impl<R: Receipt> Queue<R> {
             number: self.last_number,
         };
 
+        // A lane that exists is already ready, asleep or blocked, so only a new one is scheduled.
         if let Some(messages) = self.lanes.get_mut(&lane) {
             messages.push_back(held);
         } else {
@@ -172,9 +174,9 @@ impl<R: Receipt> Queue<R> {
         [next_retry, next_batch].into_iter().flatten().min()
     }
 
-    /// Returns the next batch, if it is full or has waited long enough. Later messages with the
-    /// same keys are blocked until [`Queue::release`] or [`Queue::put_back`].
-    pub(super) fn take(&mut self, batch_wait: Duration) -> Option<Vec<Held<R>>> {
+    /// Removes the next batch, if it is full or has waited long enough. Later messages with the
+    /// same keys are blocked until [`Queue::mark_settled`] or [`Queue::put_back`].
+    pub(super) fn take_batch(&mut self, batch_wait: Duration) -> Option<Vec<Held<R>>> {
         let now = Instant::now();
         self.wake_due_lanes(now);
         if self.batch_deadline(batch_wait)? > now {
@@ -185,7 +187,7 @@ impl<R: Receipt> Queue<R> {
         Some(batch)
     }
 
-    /// Returns one message, as a batch. Messages that have not failed yet come first, so that some
+    /// Removes one message, as a batch. Messages that have not failed yet come first, so that some
     /// bad ones cannot keep the good ones behind them from being tried.
     pub(super) fn take_untried_first(&mut self) -> Option<Vec<Held<R>>> {
         self.wake_due_lanes(Instant::now());
@@ -200,12 +202,12 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
-    pub(super) fn release(&mut self, batch: &[Held<R>]) {
+    pub(super) fn mark_settled(&mut self, batch: &[Held<R>]) {
         for held in batch {
-            self.forget(held);
+            self.remove_from_totals(held);
         }
         for lane in lanes_of(batch) {
-            self.schedule(lane);
+            self.schedule_lane(lane);
         }
     }
 
@@ -215,14 +217,16 @@ impl<R: Receipt> Queue<R> {
         let has_revoked = batch.iter().any(Held::is_revoked);
 
         self.waiting += batch.len();
+        // In reverse, so that pushing to the front restores the original order.
         for held in batch.into_iter().rev() {
             let messages = self.lanes.entry(held.lane.clone()).or_default();
             messages.push_front(held);
         }
         for lane in lanes {
-            self.schedule(lane);
+            self.schedule_lane(lane);
         }
 
+        // Do not wait for the next sweep: a revoked message would be taken again at once.
         if has_revoked {
             self.drop_revoked();
         }
@@ -244,9 +248,9 @@ impl<R: Receipt> Queue<R> {
 
         self.waiting -= revoked.len();
         for held in &revoked {
-            self.forget(held);
+            self.remove_from_totals(held);
         }
-        self.schedule_again();
+        self.reschedule_lanes();
     }
 
     /// When the batch that begins with the first ready lane may start.
@@ -254,6 +258,7 @@ impl<R: Receipt> Queue<R> {
         let lane = self.ready.front()?;
         let first = self.lanes.get(lane)?.front()?;
         let is_full = self.waiting >= first.max_batch;
+        // Only a failure lowers `max_batch`. Such a message does not wait for a batch to fill.
         let is_retry = first.max_batch < self.batch_size;
         if is_full || is_retry {
             Some(first.due)
@@ -277,6 +282,7 @@ impl<R: Receipt> Queue<R> {
 
     /// Takes messages from the ready lanes in turn, until the next one does not fit in the batch.
     fn fill_batch(&mut self, now: Instant) -> Vec<Held<R>> {
+        // The smallest `max_batch` among the messages taken so far.
         let mut limit = self.batch_size;
         let mut batch = Vec::new();
         while let Some(lane) = self.ready.front()
@@ -292,18 +298,19 @@ impl<R: Receipt> Queue<R> {
             if batch.len() == length_before {
                 break;
             }
+            // The lane is now blocked, until its batch is settled or put back.
             self.ready.pop_front();
         }
         batch
     }
 
-    fn forget(&mut self, held: &Held<R>) {
+    fn remove_from_totals(&mut self, held: &Held<R>) {
         self.arrivals.remove(&held.number);
         self.bytes -= held.delivery.payload.len();
     }
 
     /// Makes a lane ready or lets it sleep, as its first message requires. Removes an empty lane.
-    fn schedule(&mut self, lane: Lane) {
+    fn schedule_lane(&mut self, lane: Lane) {
         let Some(first) = self.lanes.get(&lane).and_then(VecDeque::front) else {
             self.lanes.remove(&lane);
             return;
@@ -316,14 +323,14 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Schedules every lane that is not blocked, because its first message may have changed.
-    fn schedule_again(&mut self) {
+    fn reschedule_lanes(&mut self) {
         let ready = mem::take(&mut self.ready);
         let asleep = mem::take(&mut self.asleep);
         for lane in ready {
-            self.schedule(lane);
+            self.schedule_lane(lane);
         }
         for (_, lane) in asleep {
-            self.schedule(lane);
+            self.schedule_lane(lane);
         }
     }
 }

@@ -89,6 +89,6 @@ impl<'a, S: Source> Receiver<'a, S> {
             self.failures = 0;
         }
         self.failures += 1;
-        sleep(Backoff::DEFAULT.after(self.failures)).await;
+        sleep(Backoff::DEFAULT.pause_after(self.failures)).await;
     }
 }

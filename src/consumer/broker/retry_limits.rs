@@ -54,7 +54,7 @@ impl RetryPolicy {
         }
         match error.retry_after() {
             Some(pause) => Decision::RetryAfter(pause),
-            None => Decision::RetryAfter(self.backoff.after(history.retries)),
+            None => Decision::RetryAfter(self.backoff.pause_after(history.retries)),
         }
     }
 }
@@ -83,7 +83,7 @@ struct LastFailure {
 
 impl History {
     /// Records a failure. `processed` is the number of messages that the consumer has processed.
-    pub(super) fn record(&mut self, error: &Error, processed: usize) {
+    pub(super) fn record_failure(&mut self, error: &Error, processed: usize) {
         self.retries += 1;
 
         // A lock wait keeps the count: the lost connection's session may still hold the lock.
@@ -93,6 +93,8 @@ impl History {
             self.disconnects = 0;
         }
 
+        // Time counts as blocked only if the same kind of error repeats while other messages were
+        // processed. If none was, the cause may be an outage, which must not dead-letter it.
         let now = Instant::now();
         if let Some(last) = self.last_failure
             && Blame::of(error.kind) == Blame::Unclear
@@ -114,7 +116,7 @@ impl History {
         Blame::of(error.kind) == Blame::Message || crashes_its_session
     }
 
-    pub(super) fn last_kind(&self) -> Option<ErrorKind> {
+    pub(super) fn last_error_kind(&self) -> Option<ErrorKind> {
         self.last_failure.map(|last| last.kind)
     }
 }

@@ -30,10 +30,11 @@ pub(super) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanH
     span
 }
 
-/// Records in each span of a batch whether its message is a duplicate. `new` is sorted.
-pub(super) fn record_duplicates(spans: &[Span], new: &[usize]) {
+/// Records in each span of a batch whether its message is a duplicate. `new_indexes` has the
+/// indexes of the other messages, in ascending order.
+pub(super) fn record_duplicates(spans: &[Span], new_indexes: &[usize]) {
     for (index, span) in spans.iter().enumerate() {
-        let is_duplicate = new.binary_search(&index).is_err();
+        let is_duplicate = new_indexes.binary_search(&index).is_err();
         span.record("inboxd.duplicate", is_duplicate);
     }
 }

@@ -13,25 +13,26 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for connecting to the broker and subscribing.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Begins a transaction. The wait for a connection has the pool's own limit.
+/// Begins a transaction. The time limit is the pool's own for a connection, plus
+/// [`ANSWER_TIMEOUT`] for the BEGIN.
 pub(super) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Lease, Error> {
     let acquire_timeout = pool.options().get_acquire_timeout();
     let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
     await_database(limit, inbox.begin(pool)).await
 }
 
-/// Waits for the database, and reports an outage after `limit`.
+/// Waits for the database. After `limit` it fails with `Unavailable`, which counts as an outage.
 pub(super) async fn await_database<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     match timeout(limit, request).await {
         Ok(result) => result,
-        Err(_) => Err(silent_database()),
+        Err(_) => Err(database_timeout_error()),
     }
 }
 
-pub(super) fn silent_database() -> Error {
+pub(super) fn database_timeout_error() -> Error {
     Error::new(ErrorKind::Unavailable, "it did not answer in time")
 }
 

@@ -96,6 +96,7 @@ impl Worker<'_> {
             && let Err(reason) = &held.message
         {
             let reason = reason.clone();
+            // A dead letter needs no database, so the connection is not held while it is sent.
             drop(lease);
             return self.store_dead_letter(held, reason).await;
         }
@@ -108,11 +109,13 @@ impl Worker<'_> {
                 () = self.stopping.cancelled() => return Ending::Again,
             },
         };
+        // Checked after the wait for a connection, in which the broker may have taken a message
+        // back. Another consumer may have it by now.
         if batch.iter().any(Held::is_revoked) {
             return Ending::Again;
         }
 
-        let deliveries = deliveries(batch);
+        let deliveries = deliveries_of(batch);
         let spans = self.create_spans(&deliveries);
         let result = match lease {
             Ok(lease) => {
@@ -162,6 +165,7 @@ impl Worker<'_> {
         let handle = |connection, new| handlers.run(connection, deliveries, new, handler);
         let transaction = self.settings.inbox.transact(lease, &messages, handle);
 
+        // The handlers have their own time limit. This longer one catches a silent database.
         let limit = self.settings.timeout.saturating_add(ANSWER_TIMEOUT);
         let error = match timeout(limit, transaction).await {
             Ok(Ok(committed)) => {
@@ -172,11 +176,11 @@ impl Worker<'_> {
                 // A lost connection says something about the message only if the database is up.
                 if error.is_connection_lost {
                     error.is_connection_lost =
-                        handlers.has_claimed && self.database_answers().await;
+                        handlers.has_claimed && self.is_database_reachable().await;
                 }
                 error
             }
-            Err(_) => timeouts::silent_database(),
+            Err(_) => timeouts::database_timeout_error(),
         };
         Err(Failed {
             error,
@@ -187,16 +191,17 @@ impl Worker<'_> {
     /// Updates the progress, the health and the circuit breaker after a commit. `processed` is the
     /// number of messages that were not duplicates.
     fn record_commit(&self, processed: usize) {
-        self.progress.add(processed);
+        self.progress.add_processed(processed);
         self.health.resolve(Problem::Processing);
         self.health.resolve(Problem::Database);
+        // A batch of duplicates has run no handler, so it must not close the circuit.
         if processed > 0 {
             lock(&self.breaker).record_success();
             self.health.resolve(Problem::EveryMessageFails);
         }
     }
 
-    async fn database_answers(&self) -> bool {
+    async fn is_database_reachable(&self) -> bool {
         let answer = timeout(ANSWER_TIMEOUT, self.settings.pool.execute("select")).await;
         matches!(answer, Ok(Ok(_)))
     }
@@ -218,10 +223,11 @@ impl Worker<'_> {
         // Without a culprit, the failure is logged in the span of the first message.
         let span = &spans[failed.culprit.unwrap_or(0)];
         span.in_scope(|| {
-            self.report_outage(&batch[0].history, &failed.error);
+            // This comes first, because planning a retry adds the error to the history.
+            self.update_outage_status(&batch[0].history, &failed.error);
             match batch {
-                [held] => self.plan_retry(held, failed.error, circuit_at_start),
-                _ => self.split(batch, failed, circuit_at_start),
+                [held] => self.plan_retry_or_dead_letter(held, failed.error, circuit_at_start),
+                _ => self.split_batch(batch, failed, circuit_at_start),
             }
         });
 
@@ -229,18 +235,19 @@ impl Worker<'_> {
             sleep(RECONNECT_PAUSE).await;
         }
         match batch {
-            [held] => move_to_back(held).await,
+            [held] => move_to_back_if_near_limit(held).await,
             _ => Ending::Again,
         }
     }
 
-    /// Updates the health with what this error shows about the database.
-    fn report_outage(&self, history: &History, error: &Error) {
+    /// Reports an outage if this error suggests one, and ends it if the error shows that the
+    /// database works. `history` must not include this error yet.
+    fn update_outage_status(&self, history: &History, error: &Error) {
         let blame = Blame::of(error.kind);
         // A lock timeout may mean that a migration has locked a whole table.
         let may_be_outage = blame == Blame::Unclear || error.kind == ErrorKind::Locked;
         // A retry that is still blocked says nothing about other messages.
-        let is_repeated = history.last_kind() == Some(error.kind);
+        let is_repeated = history.last_error_kind() == Some(error.kind);
 
         if blame == Blame::Outage || (may_be_outage && !is_repeated) {
             self.health.report(Problem::Processing, error);
@@ -250,7 +257,7 @@ impl Worker<'_> {
     }
 
     /// Lets the messages of a failed batch be tried in smaller ones. That uses up no attempts.
-    fn split<R>(&self, batch: &mut [Held<R>], failed: Failed, circuit_at_start: Circuit) {
+    fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, circuit_at_start: Circuit) {
         let Failed { error, culprit } = failed;
         tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
         for part in batch::split(batch.len(), culprit) {
@@ -260,23 +267,32 @@ impl Worker<'_> {
             }
         }
 
+        // A handler that has postponed its message has requested a pause. Without this, the message
+        // would be tried again at once, in its smaller batch.
         if let Some(culprit) = culprit
             && error.kind == ErrorKind::Postponed
         {
-            self.plan_retry(&mut batch[culprit], error, circuit_at_start);
+            self.plan_retry_or_dead_letter(&mut batch[culprit], error, circuit_at_start);
         }
     }
 
     /// Delays a message that has failed, or marks it to be dead-lettered.
-    fn plan_retry<R>(&self, held: &mut Held<R>, error: Error, circuit_at_start: Circuit) {
+    fn plan_retry_or_dead_letter<R>(
+        &self,
+        held: &mut Held<R>,
+        error: Error,
+        circuit_at_start: Circuit,
+    ) {
         let metrics = &self.settings.inbox.metrics;
         metrics.record_failure(error.kind);
         held.max_batch = 1;
-        held.history.record(&error, self.progress.processed());
+        held.history
+            .record_failure(&error, self.progress.processed());
 
+        // A rejection is the handler's final decision, and no sign that every message fails.
         let is_suspect = error.kind != ErrorKind::Rejected && held.history.is_to_blame_for(&error);
         if is_suspect && let Ok(message) = &held.message {
-            self.count_failure(message, &error);
+            self.count_towards_pause(message, &error);
         }
 
         let uses_attempt = is_suspect && !self.has_overlapped_pause(circuit_at_start);
@@ -285,10 +301,12 @@ impl Worker<'_> {
         }
 
         let Decision::RetryAfter(pause) = self.settings.retry.decide(&held.history, &error) else {
+            // The next attempt finds this error, and publishes the dead letter.
             held.message = Err(error);
             return;
         };
         held.delay(pause);
+        // A postponement uses up no attempt, but the handler sees it in `Delivery::attempt`.
         if uses_attempt || error.kind == ErrorKind::Postponed {
             held.delivery.attempt += 1;
         }
@@ -308,7 +326,7 @@ impl Worker<'_> {
     }
 
     /// Counts a failure towards a pause. During a pause, the health reports the latest error.
-    fn count_failure(&self, message: &Message, error: &Error) {
+    fn count_towards_pause(&self, message: &Message, error: &Error) {
         lock(&self.breaker).record_failure(message, Instant::now());
         if self.circuit() == Circuit::Open {
             let reason = format!(
@@ -320,7 +338,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Publishes a dead letter. The message is settled once the broker has confirmed it.
+    /// Publishes a dead letter. The message is settled once the broker has confirmed it. A failure
+    /// is reported to the health, and the message is tried again after a backoff.
     async fn store_dead_letter<R: Receipt>(&self, held: &mut Held<R>, reason: Error) -> Ending {
         if held.is_revoked() {
             return Ending::Again;
@@ -334,7 +353,7 @@ impl Worker<'_> {
             let problem = format!("the dead letter of message {id:?} was not stored: {error}");
             self.health.report(Problem::Processing, problem);
             held.history.retries += 1;
-            held.delay(Backoff::DEFAULT.after(held.history.retries));
+            held.delay(Backoff::DEFAULT.pause_after(held.history.retries));
             return Ending::Again;
         }
 
@@ -411,7 +430,7 @@ fn inbox_rows<R>(batch: &[Held<R>]) -> Result<Vec<Message>, Error> {
 }
 
 /// The messages as their handlers get them. A message without an id is never part of a batch.
-fn deliveries<R>(batch: &[Held<R>]) -> Vec<Delivery> {
+fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
     batch
         .iter()
         .filter_map(|held| Some(held.delivery.clone().with_id(held.id.clone()?)))
@@ -420,10 +439,11 @@ fn deliveries<R>(batch: &[Held<R>]) -> Vec<Delivery> {
 
 /// Resets the delivery count of a message that has to wait, if it is near the broker's limit. Its
 /// attempt has ended, so it is not a message that crashes the process.
-async fn move_to_back<R>(held: &Held<R>) -> Ending {
+async fn move_to_back_if_near_limit<R>(held: &Held<R>) -> Ending {
     let DeliveryLimit::Near(back_of_queue) = &held.limit else {
         return Ending::Again;
     };
+    // The message is about to be dead-lettered, and a copy would be processed again.
     if held.message.is_err() {
         return Ending::Again;
     }

@@ -53,12 +53,14 @@ impl Column {
         self.may_select && (has_one_form || self.is_enum)
     }
 
-    /// Fails if the column cannot store the value.
+    /// Fails if the column cannot store a value from the settings, such as the consumer's name. A
+    /// value that is too long is `Misconfigured`. One of the wrong type gets the server's error.
     pub(in crate::consumer) async fn check_fits(
         &self,
         connection: &mut PgConnection,
         value: &str,
     ) -> Result<(), Error> {
+        // The cast below cannot check the length, because `type_name` has none.
         if let Some(max_length) = self.max_length
             && value.chars().count() > max_length
         {
@@ -124,6 +126,7 @@ impl Column {
         Error::new(ErrorKind::Rejected, reason)
     }
 
+    /// Normalises an integer, such as `+07` to `7`. Rejects text that is not a number of type `T`.
     fn encode_integer<T: FromStr + ToString>(&self, text: &str) -> Result<String, Error> {
         match text.trim().parse::<T>() {
             Ok(number) => Ok(number.to_string()),

@@ -38,14 +38,19 @@ impl Insert<'_> {
         connection: &mut PgConnection,
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
-        let can_batch = self.key().iter().all(|column| column.is_returned_as_sent());
+        // A batch finds its new messages by comparing the returned keys with those that were sent.
+        let can_batch = self
+            .key_columns()
+            .iter()
+            .all(|column| column.is_returned_as_sent());
         let claims = if can_batch && messages.len() > 1 {
             self.insert_together(connection, messages).await?
         } else {
             self.insert_each(connection, messages).await?
         };
 
-        let can_confirm = self.key().iter().all(|column| column.may_select);
+        // Confirming reads the key, so a role without `select` has to trust the insert.
+        let can_confirm = self.key_columns().iter().all(|column| column.may_select);
         if self.has_other_key && can_confirm {
             for (message, claim) in messages.iter().zip(&claims) {
                 if *claim == Claim::Duplicate {
@@ -56,6 +61,7 @@ impl Insert<'_> {
         Ok(claims)
     }
 
+    /// Inserts with one statement per message. A statement that inserts no row means a duplicate.
     async fn insert_each(
         &self,
         connection: &mut PgConnection,
@@ -63,8 +69,8 @@ impl Insert<'_> {
     ) -> Result<Vec<Claim>, Error> {
         let mut claims = Vec::with_capacity(messages.len());
         for message in messages {
-            let mut query = self.query(self.single_statement());
-            for value in self.values(message)? {
+            let mut query = self.build_query(self.single_statement());
+            for value in self.encode_row(message)? {
                 query = query.bind(value);
             }
             let result = query.execute(&mut *connection).await?;
@@ -77,6 +83,7 @@ impl Insert<'_> {
         Ok(claims)
     }
 
+    /// Inserts with one statement, which takes an array per column and returns the new rows' keys.
     async fn insert_together(
         &self,
         connection: &mut PgConnection,
@@ -86,7 +93,7 @@ impl Insert<'_> {
         let mut first_with_key = HashMap::new();
         let mut arrays = vec![Vec::new(); self.columns.len()];
         for (index, message) in messages.iter().enumerate() {
-            let values = self.values(message)?;
+            let values = self.encode_row(message)?;
             let key = values[..self.key_length].to_vec();
             if let Entry::Vacant(entry) = first_with_key.entry(key) {
                 entry.insert(index);
@@ -96,7 +103,7 @@ impl Insert<'_> {
             }
         }
 
-        let mut query = self.query(self.batch_statement());
+        let mut query = self.build_query(self.batch_statement());
         for array in arrays {
             query = query.bind(array);
         }
@@ -120,14 +127,14 @@ impl Insert<'_> {
         connection: &mut PgConnection,
         message: &Message,
     ) -> Result<(), Error> {
-        let mut query = self.query(format!(
+        let mut query = self.build_query(format!(
             "select from {} where ({}) = ({}) limit 1",
             self.target.name.quoted(),
-            names(self.key()),
-            cast_parameters(self.key()),
+            quoted_names(self.key_columns()),
+            cast_parameters(self.key_columns()),
         ));
-        for column in self.key() {
-            query = query.bind(self.value(column, message)?);
+        for column in self.key_columns() {
+            query = query.bind(self.encode_value(column, message)?);
         }
 
         if query.fetch_optional(connection).await?.is_none() {
@@ -141,7 +148,7 @@ impl Insert<'_> {
         format!(
             "insert into {} ({}) values ({}) on conflict do nothing",
             self.target.name.quoted(),
-            names(&self.columns),
+            quoted_names(&self.columns),
             cast_parameters(&self.columns),
         )
     }
@@ -150,14 +157,14 @@ impl Insert<'_> {
     /// rows are identified by `returning`, because Citus's row count includes duplicates.
     fn batch_statement(&self) -> String {
         let table = self.target.name.quoted();
-        let columns = names(&self.columns);
-        let values = list(&self.columns, |number, column| {
+        let columns = quoted_names(&self.columns);
+        let values = join_columns(&self.columns, |number, column| {
             format!("c{number}::{}", column.type_name)
         });
-        let arrays = list(&self.columns, |number, _| format!("${number}::text[]"));
-        let aliases = list(&self.columns, |number, _| format!("c{number}"));
-        let key_positions = list(self.key(), |number, _| number.to_string());
-        let key_texts = list(self.key(), |_, column| {
+        let arrays = join_columns(&self.columns, |number, _| format!("${number}::text[]"));
+        let aliases = join_columns(&self.columns, |number, _| format!("c{number}"));
+        let key_positions = join_columns(self.key_columns(), |number, _| number.to_string());
+        let key_texts = join_columns(self.key_columns(), |_, column| {
             format!(r#"{}::text collate "C""#, quote(&column.name))
         });
         format!(
@@ -167,19 +174,20 @@ impl Insert<'_> {
         )
     }
 
-    fn query(&self, statement: String) -> Query<'static, Postgres, PgArguments> {
+    fn build_query(&self, statement: String) -> Query<'static, Postgres, PgArguments> {
         sqlx::query(AssertSqlSafe(statement)).persistent(self.target.uses_prepared_statements)
     }
 
-    fn values(&self, message: &Message) -> Result<Values, Error> {
+    fn encode_row(&self, message: &Message) -> Result<Values, Error> {
         self.columns
             .iter()
-            .map(|column| self.value(column, message))
+            .map(|column| self.encode_value(column, message))
             .collect()
     }
 
-    /// Returns the message's text for a column. Only the id and the topic need not be set on it.
-    fn value(&self, column: &Column, message: &Message) -> Result<Option<String>, Error> {
+    /// Returns the message's text for a column, or `None` for null. A column that the message does
+    /// not set is the id or the topic, because `Table::plan` adds no others.
+    fn encode_value(&self, column: &Column, message: &Message) -> Result<Option<String>, Error> {
         let text = match message.columns.get(&column.name) {
             Some(Some(value)) => column.encode(value)?,
             // Nulls never conflict, so a duplicate would go undetected.
@@ -193,13 +201,13 @@ impl Insert<'_> {
         Ok(Some(text))
     }
 
-    fn key(&self) -> &[&Column] {
+    fn key_columns(&self) -> &[&Column] {
         &self.columns[..self.key_length]
     }
 
     /// Returns the column of this name, if it is part of the unique key.
     pub(in crate::consumer) fn key_column(&self, name: &str) -> Option<&Column> {
-        self.key()
+        self.key_columns()
             .iter()
             .copied()
             .find(|column| column.name == name)
@@ -207,7 +215,7 @@ impl Insert<'_> {
 }
 
 /// Joins an item for each column with commas. The columns are numbered from 1.
-fn list(columns: &[&Column], item: impl Fn(usize, &Column) -> String) -> String {
+fn join_columns(columns: &[&Column], item: impl Fn(usize, &Column) -> String) -> String {
     let items: Vec<String> = columns
         .iter()
         .enumerate()
@@ -216,13 +224,13 @@ fn list(columns: &[&Column], item: impl Fn(usize, &Column) -> String) -> String 
     items.join(", ")
 }
 
-fn names(columns: &[&Column]) -> String {
-    list(columns, |_, column| quote(&column.name))
+fn quoted_names(columns: &[&Column]) -> String {
+    join_columns(columns, |_, column| quote(&column.name))
 }
 
 /// Builds numbered placeholders cast to the columns' types, such as `$1::uuid, $2::text`.
 fn cast_parameters(columns: &[&Column]) -> String {
-    list(columns, |number, column| {
+    join_columns(columns, |number, column| {
         format!("${number}::{}", column.type_name)
     })
 }

@@ -24,6 +24,7 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// Reads the columns from the catalog, and groups their names by unique key.
     pub(super) async fn read(
         target: &Target,
         connection: &mut PgConnection,
@@ -50,6 +51,7 @@ impl Table {
         })
     }
 
+    /// Whether the table has a column of this name that is part of a unique key.
     pub(super) fn has_in_key(&self, name: &str) -> bool {
         self.columns.get(name).is_some_and(Column::is_in_key)
     }
@@ -62,6 +64,7 @@ impl Table {
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
         let mut claims = Vec::with_capacity(messages.len());
+        // A statement has one list of columns, so only neighbours with the same columns share one.
         for group in messages.chunk_by(have_same_columns) {
             let names = group[0].columns.keys().map(String::as_str).collect();
             let insert = self.plan(target, names)?;
@@ -83,6 +86,7 @@ impl Table {
         let key = self.choose_key(target, &names)?;
         self.check_required_columns(target, &names)?;
 
+        // `Insert` expects the columns of the key first.
         let (in_key, others): (Vec<&str>, Vec<&str>) = names
             .into_iter()
             .partition(|name| key.iter().any(|column| column == name));
@@ -103,7 +107,7 @@ impl Table {
         let table = &target.name;
         let id = &target.id_column;
         let keys_with_id: Vec<_> = self.keys.iter().filter(|key| key.contains(id)).collect();
-        let Some(first) = keys_with_id.first() else {
+        let Some(example_key) = keys_with_id.first() else {
             return Err(Error::misconfigured(format!(
                 "{table} has no unique key with a column {id:?}; add one, or name the id's column \
                  with Inbox::with_id_column"
@@ -119,18 +123,20 @@ impl Table {
             None => Err(Error::misconfigured(format!(
                 "the key of {table} is ({}); set all of its columns with Message::with or \
                  Consumer::with_column",
-                first.join(", ")
+                example_key.join(", ")
             ))),
         }
     }
 
-    /// Whether a row can violate a unique key of the table without violating `key`.
+    /// Whether a row can violate a unique key of the table without violating `key`. A key that
+    /// contains all columns of `key` does not count, because it is never violated alone.
     fn has_other_key(&self, key: &[String]) -> bool {
         self.keys
             .iter()
             .any(|other| key.iter().any(|name| !other.contains(name)))
     }
 
+    /// Fails if `names` lacks a column that every insert must set.
     fn check_required_columns(&self, target: &Target, names: &BTreeSet<&str>) -> Result<(), Error> {
         for (name, column) in &self.columns {
             if column.is_required && !names.contains(name.as_str()) {
@@ -141,6 +147,7 @@ impl Table {
         Ok(())
     }
 
+    /// Returns the column of this name. Fails if it is missing, or if the role may not insert it.
     fn insertable_column(&self, target: &Target, name: &str) -> Result<&Column, Error> {
         let table = &target.name;
         let Some(column) = self.columns.get(name) else {

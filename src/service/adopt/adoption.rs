@@ -27,7 +27,7 @@ use crate::service::{
         Bound, Day, Identifier, Inbox, Key, Parent, PartitionBy, Policy, QualifiedName, Range,
         Relation, ReplicaIdentity, Settings, StoredPolicy,
     },
-    inspect::fit,
+    inspect::check_layout,
     postgres::{
         Part, Session, Store, advisory_locks,
         catalog::{self, ServerState},
@@ -103,7 +103,7 @@ impl Adoption {
         }
 
         if self.settings.retention.is_none()
-            && let Some(finding) = stored_rows::require_retention(session, &table).await?
+            && let Some(finding) = stored_rows::check_retention(session, &table).await?
         {
             plan.report.add([finding]);
             // The consequences describe the default retention, which will not apply.
@@ -113,12 +113,12 @@ impl Adoption {
         if self.must_replace(&table) {
             let source = Source::read(session, &table).await?;
             let visibility = Visibility::read(session, &source).await?;
-            let search = self.search();
+            let search = self.statement_search();
             if let Some(schema) = visibility.schema() {
                 plan.report
-                    .add(search.in_statistics(session, schema).await?);
+                    .add(search.find_in_statistics(session, schema).await?);
             }
-            plan.report.add(search.in_functions(session).await?);
+            plan.report.add(search.find_in_functions(session).await?);
             plan.watch = Some(self.explain_watch(&source, &visibility));
         }
         Ok(plan)
@@ -133,6 +133,7 @@ impl Adoption {
         let table = catalog::table(session, &self.name).await?;
         let traffic = self.watch_consumers(session, &table, &progress).await?;
         self.apply_steps(session, &table, &progress).await?;
+        // Without an insert before the adoption, there is no reason to expect one after it.
         if let Some(traffic) = traffic
             && traffic.inserts > 0
         {
@@ -143,7 +144,9 @@ impl Adoption {
 
     /// The command that makes the inbox an ordinary table again.
     pub(crate) fn undo_command(&self) -> Command {
-        self.command().with("adopt --undo").with_inbox(&self.name)
+        self.base_command()
+            .with("adopt --undo")
+            .with_inbox(&self.name)
     }
 
     /// Returns what the watch has seen, or `None` if the table needs no watch.
@@ -161,13 +164,15 @@ impl Adoption {
             return Ok(None);
         };
 
-        let watch = self.watch(table);
+        let watch = self.watch_on(table);
         let traffic = watch
-            .observe(session, &source, &self.search(), length, progress)
+            .observe(session, &source, &self.statement_search(), length, progress)
             .await?;
         Ok(Some(traffic))
     }
 
+    /// Installs the control tables, applies the steps until none is left, and adds the adoption to
+    /// the history.
     async fn apply_steps(
         &self,
         session: &mut Session,
@@ -186,12 +191,13 @@ impl Adoption {
         }
 
         let description = format!("adopt {}", self.name);
-        let event = self.context.event(Some(&self.name), description);
+        let event = self.context.event_statement(Some(&self.name), description);
         store::write(session, vec![event]).await
     }
 
     /// Waits for an insert into the new inbox. Fails if the watch gave reason to expect one, and
-    /// none succeeds.
+    /// none succeeds. Any other silence, and an error of the watch itself, is only reported to
+    /// `progress`, because the adoption is complete by then.
     async fn confirm_inserts(
         &self,
         session: &mut Session,
@@ -206,7 +212,7 @@ impl Adoption {
 
         let inbox = catalog::table(session, &self.name).await?;
         let reason = match self
-            .watch(&inbox)
+            .watch_on(&inbox)
             .wait_for_insert(session, max_silence)
             .await
         {
@@ -237,14 +243,14 @@ impl Adoption {
         }
         hint += &format!(
             "correct the consumers and run {}",
-            self.command().with("run")
+            self.base_command().with("run")
         );
         Error::refused(message, hint)
     }
 
     /// Whether a new table must take the name of this one, which can break the consumers.
     fn must_replace(&self, table: &Parent) -> bool {
-        fit(table, self.settings.partition_by).is_err()
+        check_layout(table, self.settings.partition_by).is_err()
     }
 
     /// How long to watch the consumers. `None` for not at all.
@@ -273,17 +279,17 @@ impl Adoption {
                 "With --watch 0s, the adoption does not watch the consumers' statements.".into()
             }
         };
-        if let Some(limit) = visibility.limit() {
-            text += &format!(" {limit}");
+        if let Some(explanation) = visibility.explain_hidden_statements() {
+            text += &format!(" {explanation}");
         }
         text
     }
 
-    fn command(&self) -> Command {
+    fn base_command(&self) -> Command {
         Command::for_database(&self.context.database)
     }
 
-    fn search(&self) -> Search<'_> {
+    fn statement_search(&self) -> Search<'_> {
         Search {
             table: &self.name,
             partition_by: self.settings.partition_by.unwrap_or_default(),
@@ -291,7 +297,7 @@ impl Adoption {
         }
     }
 
-    fn watch<'a>(&self, table: &'a Parent) -> Watch<'a> {
+    fn watch_on<'a>(&self, table: &'a Parent) -> Watch<'a> {
         Watch {
             table,
             lock_timeout: self.lock_timeout,
@@ -308,7 +314,7 @@ impl Adoption {
 
     /// Decides whether the table fits, and plans the steps that are left. It changes nothing.
     async fn plan(&self, session: &mut Session, table: &Parent) -> Result<AdoptionPlan> {
-        match fit(table, self.settings.partition_by) {
+        match check_layout(table, self.settings.partition_by) {
             Ok(key) => {
                 let key = self.key_of_partitioned(table, key)?;
                 self.plan_to_manage(session, table, key).await
@@ -327,12 +333,13 @@ impl Adoption {
         };
 
         let settings = self.settings_for(table, &source);
-        let mut inbox = self.describe(table, &source, key, &settings);
+        let mut inbox = self.describe_new_inbox(table, &source, key, &settings);
         if let Some(refusal) = check_ids(session, &inbox).await? {
             report.add([refusal]);
             return Ok(AdoptionPlan::without_steps(report, &source));
         }
-        schemas::choose(session, &mut inbox, &settings, &[]).await?;
+        let other_planned_inboxes = &[];
+        schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await?;
 
         let server = catalog::server_state(session).await?;
         let mut steps = plan_preparation(session, &inbox).await?;
@@ -373,7 +380,7 @@ impl Adoption {
             inbox,
             source,
             definitions,
-            record_original: original.record(&table.name),
+            record_original: original.record_statement(&table.name),
             today,
             lock_timeout: self.lock_timeout,
         };
@@ -411,7 +418,7 @@ impl Adoption {
                 return Ok(found);
             }
             let can_choose = !table.is_guarded() && !table.is_managed();
-            let existing = Key::all_with_id(table)
+            let existing = Key::unique_keys_with_id(table)
                 .into_iter()
                 .find(|key| key.is_same(&wanted));
             if can_choose && let Some(key) = existing {
@@ -434,7 +441,11 @@ impl Adoption {
         let partition_by = self.settings.partition_by.unwrap_or_default();
         report.add(refusals::check_table(table, source));
         report.add(refusals::check_future_defects(table, partition_by));
-        report.add(refusals::check_schema(table, source, &self.settings));
+        report.add(refusals::check_partition_schema(
+            table,
+            source,
+            &self.settings,
+        ));
         if !self.are_subscribers_ready {
             report.add(refusals::check_subscribers(source));
         }
@@ -448,7 +459,9 @@ impl Adoption {
         };
         match partition_by {
             PartitionBy::MessageId => report.add(refusals::check_uuid_key(&key, source)),
-            PartitionBy::InboxDay => report.add(refusals::check_publication(table, &key, source)),
+            PartitionBy::InboxDay => {
+                report.add(refusals::check_published_identity(table, &key, source));
+            }
         }
 
         if report.readiness == Readiness::Refused {
@@ -468,9 +481,16 @@ impl Adoption {
     }
 
     /// The inbox as it will be, with the old table as its only partition.
-    fn describe(&self, table: &Parent, source: &Source, key: Key, settings: &Settings) -> Inbox {
+    fn describe_new_inbox(
+        &self,
+        table: &Parent,
+        source: &Source,
+        key: Key,
+        settings: &Settings,
+    ) -> Inbox {
         let stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), Policy::default());
         let parent = Parent {
+            // The new table starts without the old one's partitioning and unique keys.
             objects: None,
             range_column: None,
             unique_indexes: Vec::new(),
@@ -508,6 +528,7 @@ impl Adoption {
         table: &Parent,
         key: Key,
     ) -> Result<AdoptionPlan> {
+        // A plan that is ready and has no steps means that the table is an inbox already.
         if table.is_managed() {
             return Ok(AdoptionPlan {
                 key: key.names(),
@@ -530,7 +551,8 @@ impl Adoption {
         report.add(warnings::check_lock_table(&inbox, &source, &server));
 
         if inbox.parent.objects.is_none() {
-            schemas::choose(session, &mut inbox, &self.settings, &[]).await?;
+            let other_planned_inboxes = &[];
+            schemas::choose(session, &mut inbox, &self.settings, other_planned_inboxes).await?;
         }
         let mut steps = plan_preparation(session, &inbox).await?;
         steps.push(management_step(&inbox));
@@ -540,7 +562,7 @@ impl Adoption {
             key: inbox.key.names(),
             bytes: source.bytes,
             consequences: vec![
-                warnings::expiry(&inbox, "Each partition"),
+                warnings::expiry_note(&inbox, "Each partition"),
                 "The comments of its partitions are replaced.".into(),
             ],
             steps,
@@ -576,7 +598,7 @@ impl Adoption {
 async fn check_ids(session: &mut Session, inbox: &Inbox) -> Result<Option<Finding>> {
     match (inbox.partition_by, &inbox.parent.range_column) {
         (PartitionBy::MessageId, Some(id)) => {
-            stored_rows::require_uuidv7(session, &inbox.parent, id).await
+            stored_rows::check_uuidv7_ids(session, &inbox.parent, id).await
         }
         (PartitionBy::MessageId, None) | (PartitionBy::InboxDay, _) => Ok(None),
     }
@@ -594,6 +616,7 @@ fn management_step(inbox: &Inbox) -> AdoptionStep {
             statements.push(comments::mark(&partition.name));
         }
     }
+    // The policy has a new id, so `save` would not replace an earlier inbox of this name.
     statements.push(inboxes::delete(inbox.name()));
     statements.push(inboxes::save(&inbox.stored));
 
@@ -609,6 +632,7 @@ fn end_of_last_gap(table: &Parent) -> Bound {
     let ranges: Vec<Range> = table.attached().filter_map(Relation::range).collect();
     ranges
         .iter()
+        // A gap ends where a partition starts and no other partition ends.
         .map(|range| range.from)
         .filter(|start| ranges.iter().all(|other| other.to != *start))
         .max()

@@ -129,12 +129,13 @@ impl Search<'_> {
     }
 
     /// The finding for a statement that a role is sending now.
-    pub(super) fn in_use(&self, role: &Identifier, kind: BreakingKind) -> Finding {
+    pub(super) fn in_use_finding(&self, role: &Identifier, kind: BreakingKind) -> Finding {
         let cause = format!("the role {role} sends {}", kind.description());
-        self.finding(cause, kind)
+        self.breaking_finding(cause, kind)
     }
 
-    fn finding(&self, cause: String, kind: BreakingKind) -> Finding {
+    /// A finding that stops the adoption, or only a warning with `--ignore-statements`.
+    fn breaking_finding(&self, cause: String, kind: BreakingKind) -> Finding {
         if self.is_overridden {
             return Finding::warning(cause, kind.remedy());
         }
@@ -142,9 +143,9 @@ impl Search<'_> {
         Finding::change(cause, remedy)
     }
 
-    /// Finds the functions whose text has such a statement. The watch would miss one that is called
-    /// only when a consumer starts.
-    pub(super) async fn in_functions(&self, session: &mut Session) -> Result<Vec<Finding>> {
+    /// Finds the functions that contain a breaking statement. The watch would miss one that is
+    /// called only when a consumer starts.
+    pub(super) async fn find_in_functions(&self, session: &mut Session) -> Result<Vec<Finding>> {
         let query = sql!(
             sql_file!("adopt/breaking_functions"),
             breaking_kinds = kinds_query(self.table, Text::Function),
@@ -155,37 +156,44 @@ impl Search<'_> {
         for FunctionUse { name, kind } in functions {
             if self.breaks(kind) {
                 let cause = format!("the function {name} contains {}", kind.description());
-                found.push(self.finding(cause, kind));
+                found.push(self.breaking_finding(cause, kind));
             }
         }
         Ok(found)
     }
 
-    /// Finds such statements in `pg_stat_statements`. It takes [`SAMPLE_TIME`] if there are any.
-    pub(super) async fn in_statistics(
+    /// Finds breaking statements in `pg_stat_statements`. Takes [`SAMPLE_TIME`] if there are any.
+    pub(super) async fn find_in_statistics(
         &self,
         session: &mut Session,
         schema: &Identifier,
     ) -> Result<Vec<Finding>> {
-        let before = self.calls(session, schema).await?;
+        let before = self.read_breaking_calls(session, schema).await?;
         if before.is_empty() {
             return Ok(Vec::new());
         }
         tokio::time::sleep(SAMPLE_TIME).await;
-        let after = self.calls(session, schema).await?;
+        let after = self.read_breaking_calls(session, schema).await?;
 
         let mut found = Vec::new();
         for calls in &after {
+            // An equal entry has the same count, so no call was made during the sample.
             if before.contains(calls) {
-                found.push(used_earlier(&calls.role, calls.kind));
+                found.push(used_earlier_warning(&calls.role, calls.kind));
             } else {
-                found.push(self.in_use(&calls.role, calls.kind));
+                found.push(self.in_use_finding(&calls.role, calls.kind));
             }
         }
         Ok(found)
     }
 
-    async fn calls(&self, session: &mut Session, schema: &Identifier) -> Result<Vec<Calls>> {
+    /// Reads from `pg_stat_statements` how often each role has sent each kind of statement that
+    /// would break. `schema` is the schema of that extension.
+    async fn read_breaking_calls(
+        &self,
+        session: &mut Session,
+        schema: &Identifier,
+    ) -> Result<Vec<Calls>> {
         let query = sql!(
             r"select coalesce(json_agg(result), '[]') from (
                 select pg_get_userbyid(userid) as role, kind, sum(calls) as count
@@ -207,7 +215,7 @@ impl Search<'_> {
 }
 
 /// The warning for a statement that `pg_stat_statements` remembers, but that may have been fixed.
-fn used_earlier(role: &Identifier, kind: BreakingKind) -> Finding {
+fn used_earlier_warning(role: &Identifier, kind: BreakingKind) -> Finding {
     Finding::warning(
         format!(
             "the role {role} has sent {}, but not just now",
@@ -221,6 +229,8 @@ fn used_earlier(role: &Identifier, kind: BreakingKind) -> Finding {
 }
 
 impl<'a> Visibility<'a> {
+    /// Tests how much of `pg_stat_statements` is readable. Only an unreachable server is an error.
+    /// Any other failure becomes [`Self::Unreadable`], because the watch works without the view.
     pub(super) async fn read(session: &mut Session, source: &'a Source) -> Result<Self> {
         let Some(schema) = &source.statements_schema else {
             return Ok(Self::NotInstalled);
@@ -254,7 +264,7 @@ impl<'a> Visibility<'a> {
     }
 
     /// A sentence about the statements that a dry run cannot see. `None` if it sees all of them.
-    pub(super) fn limit(&self) -> Option<String> {
+    pub(super) fn explain_hidden_statements(&self) -> Option<String> {
         let cause = match self {
             Self::All { .. } => return None,
             Self::OwnOnly { login, .. } => {

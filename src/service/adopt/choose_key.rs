@@ -25,10 +25,10 @@ pub(super) fn choose_key(
     let candidates = best_candidates(table, source, wanted);
     let columns = match candidates.as_slice() {
         [index] => {
-            check_index(index, table)?;
+            check_key_index(index, table)?;
             &index.columns
         }
-        [] if wanted.is_empty() => return Err(no_unique_key(source)),
+        [] if wanted.is_empty() => return Err(explain_missing_key(source)),
         [] if source.is_partitioned => wanted,
         [] => {
             return Err(Finding::change(
@@ -36,7 +36,7 @@ pub(super) fn choose_key(
                 "Create it, or choose another --key",
             ));
         }
-        several => return Err(several_keys(several)),
+        several => return Err(explain_ambiguous_key(several)),
     };
 
     let Some(key) = Key::new(table, columns) else {
@@ -46,14 +46,14 @@ pub(super) fn choose_key(
         ));
     };
     for column in &key.columns {
-        check_column(column, source)?;
+        check_key_column(column, source)?;
     }
     Ok(key)
 }
 
 /// Returns the unique indexes that could be the key. It removes the time columns of a partitioned
 /// table from them, and omits an index that another one implies.
-pub(super) fn candidates(source: &Source) -> Vec<Index> {
+pub(super) fn candidate_keys(source: &Source) -> Vec<Index> {
     let mut indexes = source.unique_indexes.clone();
     for index in &mut indexes {
         index
@@ -61,7 +61,8 @@ pub(super) fn candidates(source: &Source) -> Vec<Index> {
             .retain(|name| !source.time_columns.contains(name));
     }
 
-    // An index can only follow from one that comes earlier in this order.
+    // Plain indexes come first, and among them those with fewer columns. An index is then always
+    // visited after one that implies it. Among equals, one with the ordinary equality is kept.
     indexes.sort_by_key(|index| {
         (
             index.is_partial || index.has_expressions,
@@ -97,7 +98,7 @@ pub(super) fn is_filled_by_database(index: &Index, table: &Parent) -> bool {
 /// Returns the candidates that match `--key`. Without that flag, it prefers the candidates whose
 /// values come from the consumer.
 fn best_candidates(table: &Parent, source: &Source, wanted: &[Identifier]) -> Vec<Index> {
-    let mut candidates = candidates(source);
+    let mut candidates = candidate_keys(source);
     let is_natural = |index: &Index| !is_filled_by_database(index, table);
     if !wanted.is_empty() {
         candidates.retain(|index| {
@@ -146,7 +147,8 @@ fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Find
     Err(Finding::change(cause, "Correct --key"))
 }
 
-fn check_index(index: &Index, table: &Parent) -> Result<(), Finding> {
+/// Refuses a unique index whose idea of a duplicate an inbox cannot reproduce.
+fn check_key_index(index: &Index, table: &Parent) -> Result<(), Finding> {
     let is_nullable = Key::new(table, &index.columns).is_some_and(|key| key.is_nullable());
     let flaw = if index.is_partial {
         "is partial"
@@ -165,7 +167,8 @@ fn check_index(index: &Index, table: &Parent) -> Result<(), Finding> {
     ))
 }
 
-fn check_column(column: &Column, source: &Source) -> Result<(), Finding> {
+/// Refuses a key column that the guard cannot read or hash.
+fn check_key_column(column: &Column, source: &Source) -> Result<(), Finding> {
     if source.inaccessible_columns.contains(&column.name) {
         return Err(Finding::refusal(
             format!("its owner may not use the type of {}", column.name),
@@ -186,7 +189,8 @@ fn check_column(column: &Column, source: &Source) -> Result<(), Finding> {
     ))
 }
 
-fn no_unique_key(source: &Source) -> Finding {
+/// A partitioned table needs only `--key`, because its key need not be unique already.
+fn explain_missing_key(source: &Source) -> Finding {
     let cause = "it has no unique key";
     if source.is_partitioned {
         Finding::change(
@@ -198,7 +202,7 @@ fn no_unique_key(source: &Source) -> Finding {
     }
 }
 
-fn several_keys(indexes: &[Index]) -> Finding {
+fn explain_ambiguous_key(indexes: &[Index]) -> Finding {
     let mut keys = Vec::new();
     let mut flags = Vec::new();
     for index in indexes {

@@ -127,6 +127,7 @@ impl Source {
         unique_indexes.retain(|index| newest_indexes.contains(index));
 
         Relation {
+            // The bound is a placeholder. The switch decides the real range.
             bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
             is_partitioned: self.is_partitioned,
             unique_indexes,
@@ -136,8 +137,9 @@ impl Source {
 }
 
 impl Membership {
-    /// Adds the table that has this name now to the publication.
-    pub(super) fn add(&self, table: &QualifiedName) -> Sql {
+    /// The statement that adds `table` to the publication, with the same column list and row
+    /// filter. It does nothing if the table is a member already.
+    pub(super) fn add_table_statement(&self, table: &QualifiedName) -> Sql {
         sql!(
             "do $body$ begin alter publication {name} add table {table}{rest};
 exception when duplicate_object then end $body$",
@@ -157,7 +159,7 @@ impl Definitions {
 }
 
 /// Turns statements that a catalog query has built into [`Sql`].
-pub(super) fn statements(definitions: &[String]) -> Vec<Sql> {
+pub(super) fn catalog_statements(definitions: &[String]) -> Vec<Sql> {
     definitions
         .iter()
         .map(|text| Sql::from_catalog(text))

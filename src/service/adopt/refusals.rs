@@ -59,8 +59,8 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
     }
 
     for membership in &source.memberships {
-        found.extend(check_partition_names(membership));
-        found.extend(check_membership(table, membership));
+        found.extend(check_published_via_root(membership));
+        found.extend(check_may_alter_publication(table, membership));
     }
     found
 }
@@ -82,6 +82,7 @@ fn check_constraints(table: &Parent) -> Vec<Finding> {
 
 /// Refuses a table whose owner may not create the inbox in its schema.
 fn check_create_privilege(table: &Parent) -> Option<Finding> {
+    // `check_owner` reports an owner that is not available.
     if !table.owner.is_available || table.owner_may_create {
         return None;
     }
@@ -95,6 +96,8 @@ fn check_create_privilege(table: &Parent) -> Option<Finding> {
 /// The table's triggers and rules that the verdict would report once it is an inbox.
 pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
     let mut inbox = table.clone();
+    // Model the future inbox: a new parent without partitions, and without the watch's trigger,
+    // which is removed before the switch.
     inbox.partitions.clear();
     inbox
         .triggers
@@ -103,7 +106,7 @@ pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) ->
         PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
         PartitionBy::MessageId => None,
     };
-    inspect::of_triggers_and_rules(&inbox)
+    inspect::trigger_and_rule_defects(&inbox)
         .iter()
         .map(explain_defect)
         .collect()
@@ -148,7 +151,7 @@ pub(super) fn check_owner(table: &Parent) -> Option<Finding> {
 
 /// Asks for `publish_via_partition_root`. Without it, a publication sends each row under the name
 /// of its partition.
-fn check_partition_names(membership: &Membership) -> Option<Finding> {
+fn check_published_via_root(membership: &Membership) -> Option<Finding> {
     if membership.is_via_root {
         return None;
     }
@@ -165,7 +168,10 @@ fn check_partition_names(membership: &Membership) -> Option<Finding> {
 
 /// Asks for the right to alter a publication. It refers to the table and not to its name, so the
 /// new table must be added to it.
-pub(super) fn check_membership(table: &Parent, membership: &Membership) -> Option<Finding> {
+pub(super) fn check_may_alter_publication(
+    table: &Parent,
+    membership: &Membership,
+) -> Option<Finding> {
     if membership.may_alter {
         return None;
     }
@@ -226,7 +232,7 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
 
 /// Refuses the table's own schema for the partitions if index names would clash there. The inbox
 /// takes the names of the old table's indexes.
-pub(super) fn check_schema(
+pub(super) fn check_partition_schema(
     table: &Parent,
     source: &Source,
     settings: &Settings,
@@ -245,7 +251,11 @@ pub(super) fn check_schema(
 /// Refuses a published table that has a generated column and no key as its replica identity. Its
 /// partitions would be published with all columns, and PostgreSQL 18 then refuses to move a
 /// duplicate's row.
-pub(super) fn check_publication(table: &Parent, key: &Key, source: &Source) -> Option<Finding> {
+pub(super) fn check_published_identity(
+    table: &Parent,
+    key: &Key,
+    source: &Source,
+) -> Option<Finding> {
     let publication = source.publications.first()?;
     let has_identity =
         !key.is_nullable() && source.leaves.iter().all(|leaf| leaf.has_replica_identity);

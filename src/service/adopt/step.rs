@@ -82,6 +82,8 @@ end $body$",
         }
     }
 
+    /// Executes the step, and puts its title into any error. Only an exclusive step is retried,
+    /// because its wait for the lock is short.
     pub(super) async fn apply(&self, session: &mut Session, table: &Parent) -> Result<()> {
         let retries = if self.is_exclusive { LOCK_RETRIES } else { 0 };
         match retries::execute(session, &self.script, table, retries).await {
@@ -106,8 +108,8 @@ pub(super) async fn lock_adoptions(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// What a long statement of the adoption is doing, such as `35 s, building index: scanning table,
-/// 43 %`. `None` if no statement has run for a second.
+/// Describes inboxd's oldest running statement in this database, such as `35 s, building index:
+/// scanning table, 43 %`. `None` if no statement has run for a second.
 pub(crate) async fn step_progress(session: &mut Session) -> Result<Option<String>> {
     let query = sql!(
         "select concat_ws(', ', round(extract(epoch from now() - query_start)) || ' s',

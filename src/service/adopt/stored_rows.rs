@@ -11,7 +11,7 @@ use crate::service::{
 const SAMPLE_ROWS: i64 = 100_000;
 
 /// Asks for a retention if the table has rows, so that no default deletes them.
-pub(super) async fn require_retention(
+pub(super) async fn check_retention(
     session: &mut Session,
     table: &Parent,
 ) -> Result<Option<Finding>> {
@@ -29,8 +29,8 @@ pub(super) async fn require_retention(
     )))
 }
 
-/// Refuses a column with ids from which no day can be read, or only one after tomorrow.
-pub(super) async fn require_uuidv7(
+/// Returns a refusal if a sampled id is not a UUIDv7, or has a time after tomorrow.
+pub(super) async fn check_uuidv7_ids(
     session: &mut Session,
     table: &Parent,
     id: &Identifier,

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{
-    facts::{Definitions, Leaf, Source, statements},
+    facts::{Definitions, Leaf, Source, catalog_statements},
     step::AdoptionStep,
 };
 use crate::service::{
@@ -45,17 +45,17 @@ impl Switch<'_> {
     pub(super) fn steps(&self) -> Vec<AdoptionStep> {
         let mut steps = Vec::new();
         for leaf in &self.source.leaves {
-            steps.extend(self.index_key(leaf));
+            steps.extend(self.key_index_steps(leaf));
         }
 
         if self.is_guarded() {
             match self.source.progress {
-                None => steps.extend([self.add_column(), self.validate()]),
-                Some(progress) if !progress.is_validated => steps.push(self.validate()),
+                None => steps.extend([self.add_column_step(), self.validate_step()]),
+                Some(progress) if !progress.is_validated => steps.push(self.validate_step()),
                 Some(_) => {}
             }
         }
-        steps.push(self.switch());
+        steps.push(self.switch_step());
         steps
     }
 
@@ -63,7 +63,9 @@ impl Switch<'_> {
         self.inbox.partition_by == PartitionBy::InboxDay
     }
 
-    /// The `inbox_day` of all rows of the old table.
+    /// The `inbox_day` of all rows of the old table. An ordinary table gets tomorrow, and goes on
+    /// taking rows. A partitioned one gets yesterday, because it has no unique index over all its
+    /// rows and so must take no more. An interrupted adoption keeps its day.
     fn old_day(&self) -> Day {
         match self.source.progress {
             Some(progress) => progress.day,
@@ -81,8 +83,9 @@ impl Switch<'_> {
         }
     }
 
-    /// Builds an index on the key unless the leaf has one. The guard searches each leaf by the key.
-    fn index_key(&self, leaf: &Leaf) -> Vec<AdoptionStep> {
+    /// The steps that build an index on the key, unless the leaf has a valid one. The guard
+    /// searches each leaf by the key.
+    fn key_index_steps(&self, leaf: &Leaf) -> Vec<AdoptionStep> {
         let key = &self.inbox.key;
         let existing: Vec<&Index> = leaf
             .indexes
@@ -94,6 +97,7 @@ impl Switch<'_> {
         }
 
         let mut steps = Vec::new();
+        // These indexes are all invalid, as an interrupted concurrent build leaves them.
         for index in existing {
             let drop = sql!("drop index concurrently {index}", index = index.name);
             let title = format!("drop the unfinished index {}", index.name);
@@ -118,7 +122,9 @@ impl Switch<'_> {
         steps
     }
 
-    fn add_column(&self) -> AdoptionStep {
+    /// Adds `inbox_day`, with a check that all rows have the old day. The check is `not valid`, so
+    /// that no row is read under the lock.
+    fn add_column_step(&self) -> AdoptionStep {
         let add = sql!(
             "alter table {table} add {column},
   add constraint inboxd_adopt check (inbox_day = {day}) not valid",
@@ -137,7 +143,7 @@ impl Switch<'_> {
     }
 
     /// Validates the check on `inbox_day`, so that the attach need not read the rows under a lock.
-    fn validate(&self) -> AdoptionStep {
+    fn validate_step(&self) -> AdoptionStep {
         let validate = sql!(
             "alter table {table} validate constraint inboxd_adopt",
             table = self.table.name
@@ -150,7 +156,7 @@ impl Switch<'_> {
     }
 
     /// The last step, in which the inbox takes the place of the table.
-    fn switch(&self) -> AdoptionStep {
+    fn switch_step(&self) -> AdoptionStep {
         let inbox = self.inbox;
         let old = inbox.object_names().adopted();
 
@@ -168,11 +174,12 @@ impl Switch<'_> {
         let mut step =
             AdoptionStep::exclusive(title, self.table, self.lock_timeout, before, locked);
 
+        // A publication follows the old table and not its name, so the inbox must be added.
         for membership in &self.source.memberships {
             let name = &membership.publication;
             step.script.as_login.extend([
                 sql!("alter publication {name} drop table only {old}", name, old),
-                membership.add(inbox.name()),
+                membership.add_table_statement(inbox.name()),
             ]);
         }
         step
@@ -181,12 +188,16 @@ impl Switch<'_> {
     /// The statements of the switch that inserts wait for. `old` is the old table's new name.
     fn switch_under_lock(&self, old: &QualifiedName) -> Vec<Sql> {
         let inbox = self.inbox;
-        let mut locked = statements(&self.definitions.drop_properties);
+        // The order matters. The definitions refer to the table by its name, so they apply to the
+        // old table before `replace_table`, and to the inbox after it.
+        let mut locked = catalog_statements(&self.definitions.drop_properties);
         locked.extend(self.set_identity_of_leaves());
         locked.extend(self.replace_table(old));
-        locked.extend(statements(&self.definitions.indexes_and_foreign_keys));
-        locked.extend(self.attach(old));
-        locked.extend(statements(&self.definitions.properties));
+        locked.extend(catalog_statements(
+            &self.definitions.indexes_and_foreign_keys,
+        ));
+        locked.extend(self.attach_old_table(old));
+        locked.extend(catalog_statements(&self.definitions.properties));
         locked.extend(comments::store_policy(inbox));
         locked.extend(keep_while::compile(
             inbox,
@@ -204,15 +215,17 @@ impl Switch<'_> {
         }
 
         if self.source.is_partitioned {
+            // The old table takes no more rows, so inserts need a new day at once.
             locked.extend(partitions::create_day(inbox, self.first_open_day()));
         } else if self.is_guarded() {
+            // The record is a comment on the guard's trigger, which must exist by now.
             locked.push(self.record_original.clone());
         }
         locked
     }
 
     /// Makes the old table the partition for all days up to its own.
-    fn attach(&self, old: &QualifiedName) -> Vec<Sql> {
+    fn attach_old_table(&self, old: &QualifiedName) -> Vec<Sql> {
         let target = Target {
             partition: old.clone(),
             range: Range {
@@ -268,7 +281,7 @@ impl Switch<'_> {
             ));
         } else {
             // Consumers may name the key, as in `on conflict on constraint`.
-            replace.extend(statements(&self.source.key_definitions));
+            replace.extend(catalog_statements(&self.source.key_definitions));
         }
         replace
     }
@@ -304,6 +317,7 @@ fn can_search_by(index: &Index, key: &Key) -> bool {
 
 /// Gives a table another name, and another schema if that differs. Its indexes move with it.
 pub(super) fn rename(from: &QualifiedName, to: &QualifiedName) -> Sql {
+    // The rename runs after any change of the schema, so it names the table in the new schema.
     let rename = sql!(
         "alter table {table} rename to {name}",
         table = to.sibling(&from.name),

@@ -40,7 +40,7 @@ impl Traffic {
     /// How long to wait for an insert after the adoption: as long as the rhythm of the inserts
     /// needs, and at most twice the watch.
     pub(super) fn max_silence(&self) -> Duration {
-        let needed = self.longest_gap() * PAUSE_FACTOR;
+        let needed = self.longest_silence() * PAUSE_FACTOR;
         needed.max(USUAL_PAUSE).min(self.elapsed * 2)
     }
 
@@ -49,9 +49,9 @@ impl Traffic {
     pub(super) fn is_silence_a_failure(&self) -> bool {
         let has_failing_inserts = self.breaking.iter().any(|(_, kind)| kind.is_insert());
         // A rhythm needs at least two periods within the watch.
-        let has_rhythm = self.longest_gap() * 2 <= self.elapsed;
+        let has_rhythm = self.longest_silence() * 2 <= self.elapsed;
         // A job has ended if the final silence is much longer than its earlier pauses.
-        let has_ended = self.last_gap() > USUAL_PAUSE.max(self.longest_pause * 2);
+        let has_ended = self.final_silence() > USUAL_PAUSE.max(self.longest_pause * 2);
         has_failing_inserts || (has_rhythm && !has_ended)
     }
 
@@ -66,11 +66,12 @@ impl Traffic {
     }
 
     /// The longest time without an insert.
-    fn longest_gap(&self) -> Duration {
-        self.longest_pause.max(self.last_gap())
+    fn longest_silence(&self) -> Duration {
+        self.longest_pause.max(self.final_silence())
     }
 
-    fn last_gap(&self) -> Duration {
+    /// The time from the last insert to the latest reading.
+    fn final_silence(&self) -> Duration {
         self.elapsed - self.last_insert
     }
 }

@@ -3,7 +3,7 @@
 //! docs/differences.md has all differences from an ordinary table.
 
 use super::{
-    choose_key::{candidates, is_filled_by_database},
+    choose_key::{candidate_keys, is_filled_by_database},
     facts::Source,
     report::Finding,
 };
@@ -31,9 +31,11 @@ pub(super) fn check_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
+/// Warns of a further unique key, which will hold within a day only, and of a messages' key that
+/// the database fills. A surrogate key needs no warning, because its values do not repeat.
 fn check_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
-    for index in candidates(source) {
+    for index in candidate_keys(source) {
         let is_the_key = inbox.key.is_within(&index.columns);
         if !is_the_key && !is_surrogate(&index, inbox) {
             found.push(Finding::warning(
@@ -53,6 +55,7 @@ fn check_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
+/// Warns that the table is partitioned already, and of each time column that the key omits.
 fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     if source.is_partitioned {
@@ -129,6 +132,7 @@ pub(super) fn check_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     }
 
     for (name, risk) in risky_publications(inbox) {
+        // `refusals::check_published_via_root` has a finding for such a publication already.
         let is_reported_as_change = source
             .memberships
             .iter()
@@ -145,7 +149,7 @@ pub(super) fn check_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
 
 /// What the operator must know even without a dry run: what expires, and what consumers notice.
 pub(super) fn consequences(inbox: &Inbox) -> Vec<String> {
-    let mut consequences = vec![expiry(inbox, "The old table")];
+    let mut consequences = vec![expiry_note(inbox, "The old table")];
     if inbox.partition_by == PartitionBy::InboxDay {
         consequences.push(
             "It gets the column inbox_day. Leave that out of your models and inserts \
@@ -237,7 +241,7 @@ fn guard_notes(
 }
 
 /// The note on when messages are removed. `subject` names the table that holds the existing rows.
-pub(super) fn expiry(inbox: &Inbox, subject: &str) -> String {
+pub(super) fn expiry_note(inbox: &Inbox, subject: &str) -> String {
     let Some(retention) = inbox.policy().retention else {
         return "The retention is unknown, so nothing will expire. Add --retention.".into();
     };

@@ -86,7 +86,7 @@ impl Watch<'_> {
         length: Duration,
         progress: &impl Fn(&str),
     ) -> Result<Traffic> {
-        self.begin(session, Events::AllChanges, length).await?;
+        self.install(session, Events::AllChanges, length).await?;
         let seconds = length.as_secs();
         progress(&format!(
             "watch the consumers' statements for {seconds} s (--watch)"
@@ -95,14 +95,14 @@ impl Watch<'_> {
             .record_traffic(session, search, length, progress)
             .await?;
         // The result of the watch is reported even if the trigger cannot be removed.
-        let removal = self.end(session).await;
+        let removal = self.uninstall(session).await;
 
         let mut report = Report::default();
         for (role, kind) in &traffic.breaking {
-            report.add([search.in_use(role, *kind)]);
+            report.add([search.in_use_finding(role, *kind)]);
         }
         if traffic.inserts == 0 && report.is_ready() && !source.is_unused {
-            report.add([no_insert(length)]);
+            report.add([explain_no_insert(length)]);
         }
         let warnings = report.findings_text();
         report.require_ready(format!("{} was not adopted.", self.table.name))?;
@@ -124,16 +124,16 @@ impl Watch<'_> {
         max_silence: Duration,
     ) -> Result<bool> {
         // A trigger on updates would also fire for the guard's moves.
-        self.begin(session, Events::Inserts, max_silence).await?;
+        self.install(session, Events::Inserts, max_silence).await?;
 
         let deadline = Instant::now() + max_silence;
         let mut has_insert = false;
         while !has_insert && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            has_insert = self.read(session).await?.inserts > 0;
+            has_insert = self.read_sequences(session).await?.inserts > 0;
         }
 
-        self.end(session).await?;
+        self.uninstall(session).await?;
         Ok(has_insert)
     }
 
@@ -151,7 +151,7 @@ impl Watch<'_> {
         let mut traffic = Traffic::default();
         while traffic.elapsed < end {
             sleep(POLL_INTERVAL).await;
-            let reading = self.read(session).await?;
+            let reading = self.read_sequences(session).await?;
             traffic.record(start.elapsed(), reading.inserts, reading.others);
             for (kind, role) in reading.roles {
                 if let Some(role) = role
@@ -161,6 +161,7 @@ impl Watch<'_> {
                 }
             }
 
+            // The adoption will be refused, so the rest of the watch would only delay that.
             if !traffic.breaking.is_empty() && !search.is_overridden {
                 end = end.min(traffic.elapsed + TIME_AFTER_FINDING);
             }
@@ -173,7 +174,7 @@ impl Watch<'_> {
     }
 
     /// Installs the trigger. It switches itself off a little after `length`.
-    async fn begin(&self, session: &mut Session, events: Events, length: Duration) -> Result<()> {
+    async fn install(&self, session: &mut Session, events: Events, length: Duration) -> Result<()> {
         let now = catalog::server_state(session).await?.now;
         let events = match events {
             Events::AllChanges => sql!("insert or update or delete"),
@@ -185,24 +186,24 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
             events,
             table = self.table.name,
             deadline = now + length + DEADLINE_MARGIN,
-            function = self.function(),
+            function = self.function_name(),
         );
 
         let step = AdoptionStep::exclusive(
             "begin the watch",
             self.table,
             self.lock_timeout,
-            self.create_objects(),
+            self.create_objects_sql(),
             vec![trigger],
         );
         step.apply(session, self.table).await
     }
 
-    /// Creates the trigger's function, and the sequences in which it counts.
-    fn create_objects(&self) -> Vec<Sql> {
+    /// The statements that create the trigger's function, and the sequences in which it counts.
+    fn create_objects_sql(&self) -> Vec<Sql> {
         let table = &self.table.name;
-        let function = self.function();
-        let sequences = self.sequences();
+        let function = self.function_name();
+        let sequences = self.sequence_names();
 
         let mut statements = vec![sql!("drop sequence if exists {sequences}", sequences)];
         for name in &sequences {
@@ -221,19 +222,20 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
         statements
     }
 
-    async fn read(&self, session: &mut Session) -> Result<Reading> {
+    /// Reads the two counters, and for each breaking kind the role whose OID its sequence holds.
+    async fn read_sequences(&self, session: &mut Session) -> Result<Reading> {
         let mut roles = Vec::new();
         for kind in BreakingKind::VARIANTS {
             let name: &str = kind.into();
-            let oid = self.last_value(name);
+            let oid = self.last_value_sql(name);
             roles.push(sql!("{name}, pg_get_userbyid({oid}::oid)", name, oid));
         }
 
         let query = sql!(
             "select coalesce({inserts}, 0) as inserts, coalesce({others}, 0) as others,
                json_build_object({roles}) as roles",
-            inserts = self.last_value("inserts"),
-            others = self.last_value("others"),
+            inserts = self.last_value_sql("inserts"),
+            others = self.last_value_sql("others"),
             roles,
         );
         let owner = Role::owner(&self.table.owner);
@@ -241,46 +243,53 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
     }
 
     /// Removes the trigger, its function and its sequences.
-    async fn end(&self, session: &mut Session) -> Result<()> {
+    async fn uninstall(&self, session: &mut Session) -> Result<()> {
         let table = &self.table.name;
         let remove = vec![
             sql!("drop trigger if exists inboxd_watch on {table}", table),
-            sql!("drop function if exists {name}()", name = self.function()),
-            sql!("drop sequence if exists {names}", names = self.sequences()),
+            sql!(
+                "drop function if exists {name}()",
+                name = self.function_name()
+            ),
+            sql!(
+                "drop sequence if exists {names}",
+                names = self.sequence_names()
+            ),
         ];
         let title = format!("remove the watch from {table}");
+        let before_lock = Vec::new();
         let step =
-            AdoptionStep::exclusive(title, self.table, self.lock_timeout, Vec::new(), remove);
+            AdoptionStep::exclusive(title, self.table, self.lock_timeout, before_lock, remove);
         step.apply(session, self.table).await
     }
 
-    fn function(&self) -> QualifiedName {
+    fn function_name(&self) -> QualifiedName {
         self.table.name.sibling(NAME)
     }
 
-    fn sequence(&self, name: &str) -> QualifiedName {
+    fn sequence_name(&self, name: &str) -> QualifiedName {
         self.table.name.sibling(format!("{NAME}_{name}"))
     }
 
-    fn sequences(&self) -> Vec<QualifiedName> {
+    fn sequence_names(&self) -> Vec<QualifiedName> {
         let mut sequences = Vec::new();
         for kind in BreakingKind::VARIANTS {
-            sequences.push(self.sequence(kind.into()));
+            sequences.push(self.sequence_name(kind.into()));
         }
-        sequences.push(self.sequence("inserts"));
-        sequences.push(self.sequence("others"));
+        sequences.push(self.sequence_name("inserts"));
+        sequences.push(self.sequence_name("others"));
         sequences
     }
 
-    fn last_value(&self, name: &str) -> Sql {
-        let sequence = self.sequence(name).quoted();
+    fn last_value_sql(&self, name: &str) -> Sql {
+        let sequence = self.sequence_name(name).quoted();
         sql!("pg_sequence_last_value({sequence})", sequence)
     }
 }
 
 /// The finding for a watch that saw no insert. A quiet table proves nothing, because its consumers
 /// may work in batches, or be stopped just now.
-fn no_insert(length: Duration) -> Finding {
+fn explain_no_insert(length: Duration) -> Finding {
     let max_minutes = MAX_WATCH_LENGTH.as_secs() / 60;
     let longer_minutes = (length.as_secs() * LONGER_WATCH_FACTOR)
         .div_ceil(60)
@@ -306,12 +315,13 @@ pub(super) async fn remove_all(session: &mut Session, lock_timeout: Duration) ->
             table: &table,
             lock_timeout,
         };
-        watch.end(session).await?;
+        watch.uninstall(session).await?;
     }
     Ok(())
 }
 
 /// Removes the watch of an adoption that was interrupted, but not that of one which is running.
+/// A watch that stays is harmless, so a failure is only logged, and an unreachable server ignored.
 pub(crate) async fn remove_abandoned_watch(database: &Database) {
     if let Err(error) = remove_unless_adopting(database).await
         && error.kind != ErrorKind::Unreachable
@@ -335,6 +345,7 @@ async fn remove_unless_adopting(database: &Database) -> Result<()> {
     Ok(())
 }
 
+/// The tables that have the watch's trigger, and whose owner the connected role can act as.
 async fn watched_tables(session: &mut Session) -> Result<Vec<QualifiedName>> {
     let query = sql!(
         "select array(select tgrelid::regclass from pg_trigger

@@ -64,12 +64,13 @@ pub(super) async fn assess(
     let retention = settings.apply_to(&Policy::default()).retention;
     // Without a retention, the rows of one day decide.
     let days = retention.map_or(1, |time| time.as_secs().div_ceil(SECONDS_PER_DAY));
-    Ok(Some(weigh(usage, days.cast_signed())))
+    Ok(Some(recommend(usage, days.cast_signed())))
 }
 
 /// An adoption is worth it with many rows a day, or with many rows within the retention. Older
 /// rows do not count, because one `delete` would remove them for good.
-fn weigh(usage: Usage, retention_days: i64) -> Worth {
+fn recommend(usage: Usage, retention_days: i64) -> Worth {
+    // Without the statistics of a time column, assume that the table holds one retention.
     let per_day = usage.rows_per_day.unwrap_or(usage.rows / retention_days);
     let per_retention = per_day * retention_days;
     let size = format!(
@@ -122,7 +123,7 @@ mod tests {
                 table_bytes: 4_000_000_000,
                 rows_per_day,
             };
-            let worth = weigh(usage, days);
+            let worth = recommend(usage, days);
             assert_eq!(worth.recommendation, expected, "{rows} in {days} days");
         }
     }

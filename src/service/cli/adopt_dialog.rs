@@ -22,17 +22,19 @@ use crate::service::{
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Assesses the adoption or its undo without applying it. If the table is not ready, the text is
+/// returned as an error. With `is_json`, it is an output with a failing exit code instead.
 pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -> Result<Output> {
     let mut session = context.database.connect().await?;
     let (mut output, is_ready) = if options.undo {
-        let undo = undo_of(context, options).await?;
+        let undo = prepare_undo(context, options).await?;
         let report = undo.assess(&mut session).await?;
         let text = explain_undo(&undo.name, &report);
         (Output::new(&report, text)?, report.is_ready())
     } else {
-        let adoption = adoption_of(context, options).await?;
+        let adoption = prepare_adoption(context, options).await?;
         let plan = adoption.assess(&mut session).await?;
-        let text = explain(&adoption, &plan, options);
+        let text = explain_adoption(&adoption, &plan, options);
         (Output::new(&plan, text)?, plan.report.is_ready())
     };
 
@@ -48,7 +50,7 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
 
 /// Adopts the table. A run must follow, which creates its next days.
 pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Adoption> {
-    let adoption = adoption_of(context, options).await?;
+    let adoption = prepare_adoption(context, options).await?;
     let plan = plan_adoption(&adoption).await?;
     let text = summarize(&adoption, &plan);
     ensure!(plan.report.is_ready(), "{}", text.trim_end());
@@ -60,9 +62,10 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     }
 
     let mut session = context.database.connect().await?;
+    // The adoption keeps its own session busy, so a second one reads the progress.
     let progress_session = context.database.connect().await?;
     let progress = tokio::spawn(show_progress(progress_session));
-    let result = adoption.apply(&mut session, note).await;
+    let result = adoption.apply(&mut session, print_progress).await;
     progress.abort();
     result?;
 
@@ -90,11 +93,11 @@ pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
 
 /// Undoes the adoption. It asks for confirmation only on a terminal, so scripts need no `--yes`.
 pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
-    let undo = undo_of(context, options).await?;
+    let undo = prepare_undo(context, options).await?;
     let name = &undo.name;
     control_schema::restore(&mut context.database.connect().await?, &context.stop).await?;
 
-    note("check whether all rows fit into one table");
+    print_progress("check whether all rows fit into one table");
     let report = undo.assess(&mut context.database.connect().await?).await?;
     let text = explain_undo(name, &report);
     ensure!(report.is_ready(), "{}", text.trim_end());
@@ -106,7 +109,7 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     }
 
     let mut session = context.database.connect().await?;
-    let undone = undo.apply(&mut session, note).await?;
+    let undone = undo.apply(&mut session, print_progress).await?;
     let mut json = json!(undone);
     json["inbox"] = json!(name);
     Output::new(&json, explain_undone(name, &undone))
@@ -115,7 +118,7 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
 /// Cancels an unfinished undo. Returns the context for the run that must follow, which opens today
 /// again.
 pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<Context> {
-    let undo = undo_of(context, options).await?;
+    let undo = prepare_undo(context, options).await?;
     let mut session = context.database.connect().await?;
     undo.cancel(&mut session).await?;
     Ok(undo.context)
@@ -139,7 +142,7 @@ async fn choose_table(context: &Context) -> Result<QualifiedName> {
     }
 }
 
-async fn adoption_of(context: &Context, options: &Adopt) -> Result<Adoption> {
+async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
     let name = choose_table(context).await?;
     Ok(Adoption {
         settings: context.scope.settings_for(&name),
@@ -153,7 +156,7 @@ async fn adoption_of(context: &Context, options: &Adopt) -> Result<Adoption> {
     })
 }
 
-async fn undo_of(context: &Context, options: &Adopt) -> Result<Undo> {
+async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {
     let name = choose_table(context).await?;
     let mut context = context.clone().limited_to(Some(name.clone()));
     // An undo must not change the policy.
@@ -167,11 +170,11 @@ async fn undo_of(context: &Context, options: &Adopt) -> Result<Undo> {
     })
 }
 
-/// The answer and the findings, and the consequences if the adoption can go on.
+/// Says whether the table is ready and lists the findings. If it is, also lists what changes.
 fn summarize(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     let mut text = format!(
         "{}\n{}",
-        answer(adoption, plan),
+        readiness_text(adoption, plan),
         plan.report.findings_text()
     );
     if plan.report.is_ready() && !plan.consequences.is_empty() {
@@ -183,7 +186,7 @@ fn summarize(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     text
 }
 
-fn answer(adoption: &Adoption, plan: &AdoptionPlan) -> String {
+fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     let name = &adoption.name;
     let key = format::tuple(&plan.key);
     if plan.is_done() {
@@ -207,7 +210,7 @@ fn answer(adoption: &Adoption, plan: &AdoptionPlan) -> String {
 }
 
 /// The text of the dry run: the summary, what it cannot know, the notes and the steps.
-fn explain(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
+fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
     let mut text = summarize(adoption, plan);
     if let Some(watch) = &plan.watch {
         text += &format!("\n{watch}\n");
@@ -275,10 +278,11 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
     text
 }
 
-fn note(text: &str) {
+fn print_progress(text: &str) {
     print_note(format!("inboxd: {text}"));
 }
 
+/// Asks on standard error, and fails unless the answer is yes.
 async fn confirm(question: String) -> Result<()> {
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
@@ -299,7 +303,7 @@ async fn show_progress(mut session: Session) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         if let Ok(Some(work)) = step_progress(&mut session).await {
-            note(&format!("  {work}"));
+            print_progress(&format!("  {work}"));
         }
     }
 }

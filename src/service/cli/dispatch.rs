@@ -33,18 +33,24 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
 }
 
 async fn serve(arguments: &Arguments, options: &Serve, stop: &CancellationToken) -> Result<()> {
-    let config = load_config(arguments)?;
+    let config = load_config_and_start_log(arguments)?;
     if options.embedded {
         first_look::serve(&config, options.sample_messages, stop).await
     } else {
-        server::serve(&config, contexts(&config, stop)?, options.init, stop).await
+        server::serve(
+            &config,
+            database_contexts(&config, stop)?,
+            options.init,
+            stop,
+        )
+        .await
     }
 }
 
 /// Executes a command that ends by itself, prints its result, and returns its exit code.
 async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result<u8> {
-    let config = load_config(arguments)?;
-    let Some(output) = execute_on_all(arguments, contexts(&config, stop)?).await? else {
+    let config = load_config_and_start_log(arguments)?;
+    let Some(output) = execute_on_all(arguments, database_contexts(&config, stop)?).await? else {
         return Ok(exit_code::INTERRUPTED);
     };
     if arguments.json {
@@ -82,6 +88,7 @@ async fn execute_on_all(arguments: &Arguments, contexts: Vec<Context>) -> Result
     if lists_databases {
         Output::of_databases(names.into_iter().zip(results)).map(Some)
     } else {
+        // There is exactly one database here, and its output needs no heading.
         results.pop().transpose()
     }
 }
@@ -129,7 +136,7 @@ fn is_unreachable(error: &anyhow::Error) -> bool {
 }
 
 /// Loads the configuration, and starts the log that it describes.
-fn load_config(arguments: &Arguments) -> Result<Config> {
+fn load_config_and_start_log(arguments: &Arguments) -> Result<Config> {
     let config = Config::load(
         arguments.config.as_deref(),
         environment_variables(),
@@ -141,6 +148,7 @@ fn load_config(arguments: &Arguments) -> Result<Config> {
     Ok(config)
 }
 
+/// The environment variables, without empty ones: Compose and Helm pass those for no value.
 fn environment_variables() -> Variables {
     std::env::vars_os()
         .filter(|(_, value)| !value.is_empty())
@@ -153,7 +161,8 @@ fn environment_variables() -> Variables {
         .collect()
 }
 
-fn contexts(config: &Config, stop: &CancellationToken) -> Result<Vec<Context>> {
+/// Builds a context for each configured database. Fails if there is none.
+fn database_contexts(config: &Config, stop: &CancellationToken) -> Result<Vec<Context>> {
     ensure!(
         !config.targets.is_empty(),
         "no database is configured: set DATABASE_URL=postgres://user:password@host/database"

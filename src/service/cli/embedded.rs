@@ -55,14 +55,15 @@ struct Account {
 }
 
 impl Embedded {
+    /// Locks the server's folder, creates its data on first use, and starts PostgreSQL.
     pub(super) async fn start() -> Result<Self> {
         let programs = find_programs()?;
         let account = if rustix::process::geteuid().is_root() {
-            Some(server_account().await?)
+            Some(find_server_account().await?)
         } else {
             None
         };
-        let folder = folder(account.is_some())?;
+        let folder = choose_folder(account.is_some())?;
         let lock = create_and_lock(&folder, account)?;
         let server = Self {
             folder,
@@ -85,13 +86,14 @@ impl Embedded {
         UnixStream::connect(self.folder.join(SOCKET)).is_ok()
     }
 
+    /// Starts PostgreSQL and waits for it. The empty `listen_addresses` turns TCP off.
     async fn launch(&self) -> Result<()> {
         let settings = format!(
             "-c listen_addresses= -c port={PORT} -c unix_socket_directories='{}'",
             self.folder.display()
         );
         let arguments = ["start", "-w", "-D", "data", "-l", "log", "-o", &settings];
-        self.run("pg_ctl", &arguments).await
+        self.run_program("pg_ctl", &arguments).await
     }
 
     /// Runs `initdb` under a temporary name, so an interruption leaves no half-built `data` folder.
@@ -107,7 +109,7 @@ impl Embedded {
             "--encoding=UTF8",
             "--locale=C",
         ];
-        self.run("initdb", &arguments).await?;
+        self.run_program("initdb", &arguments).await?;
         fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
     }
 
@@ -115,14 +117,15 @@ impl Embedded {
         let folder = self.folder.to_string_lossy();
         let socket = utf8_percent_encode(&folder, NON_ALPHANUMERIC);
         let url = format!("postgres://postgres@{socket}:{PORT}/postgres");
+        // No environment variable is read: `PGHOST` and the like are meant for another server.
         ConnectionString::parse(&url, |_| None).map_err(anyhow::Error::msg)
     }
 
     /// Returns the shell command that opens `psql` on this server.
     pub(super) fn psql(&self) -> String {
-        let own = self.programs.join("psql");
-        let psql = if which("psql").is_err() && own.exists() {
-            own
+        let bundled = self.programs.join("psql");
+        let psql = if which("psql").is_err() && bundled.exists() {
+            bundled
         } else {
             "psql".into()
         };
@@ -134,11 +137,13 @@ impl Embedded {
     }
 
     pub(super) async fn stop(self) -> Result<()> {
-        self.run("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"])
+        self.run_program("pg_ctl", &["stop", "-w", "-D", "data", "-m", "fast"])
             .await
     }
 
-    async fn run(&self, program: &str, arguments: &[&str]) -> Result<()> {
+    /// Runs a PostgreSQL program in the server's folder. If it fails, the error has its standard
+    /// error and the end of the server's log.
+    async fn run_program(&self, program: &str, arguments: &[&str]) -> Result<()> {
         let mut command = Command::new(self.programs.join(program));
         command
             .args(arguments)
@@ -166,7 +171,7 @@ impl Embedded {
 
     /// The last lines of the server's log. Empty if there is no log.
     fn end_of_log(&self) -> String {
-        let log = open(File::options().read(true), &self.folder.join("log"))
+        let log = open_no_follow(File::options().read(true), &self.folder.join("log"))
             .and_then(io::read_to_string)
             .unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
@@ -209,7 +214,7 @@ fn path_variable(name: &str) -> Option<PathBuf> {
 }
 
 /// Chooses the server's folder. Root uses `/var/lib`, as PostgreSQL's account cannot read `/root`.
-fn folder(is_root: bool) -> Result<PathBuf> {
+fn choose_folder(is_root: bool) -> Result<PathBuf> {
     let data = match path_variable("XDG_DATA_HOME") {
         Some(folder) => folder,
         None if is_root => "/var/lib".into(),
@@ -235,12 +240,13 @@ fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
     fs::create_dir_all(folder).with_context(attempt)?;
     fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(attempt)?;
     if let Some(Account { user, group }) = account {
-        let opened = open(File::options().read(true), folder).with_context(attempt)?;
+        let opened = open_no_follow(File::options().read(true), folder).with_context(attempt)?;
         fchown(opened, Some(user), Some(group)).with_context(attempt)?;
     }
 
     let path = folder.join("lock");
-    let lock = open(File::options().append(true).create(true), &path).with_context(attempt)?;
+    let lock =
+        open_no_follow(File::options().append(true).create(true), &path).with_context(attempt)?;
     ensure!(
         lock.try_lock().is_ok(),
         "another `inboxd serve --embedded` uses {}",
@@ -250,14 +256,18 @@ fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
 }
 
 /// Opens a file without following a symbolic link, even one created after the check at startup.
-fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+fn open_no_follow(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    // `NONBLOCK` keeps the call from hanging if the path is a named pipe.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     options.custom_flags(flags.bits().cast_signed()).open(path)
 }
 
-async fn server_account() -> Result<Account> {
+/// Finds the account that runs PostgreSQL in place of root: `postgres`, or else `nobody`.
+async fn find_server_account() -> Result<Account> {
     for name in ["postgres", "nobody"] {
-        if let (Some(user), Some(group)) = (id("-u", name).await, id("-g", name).await) {
+        if let (Some(user), Some(group)) =
+            (look_up_id("-u", name).await, look_up_id("-g", name).await)
+        {
             return Ok(Account { user, group });
         }
     }
@@ -265,7 +275,7 @@ async fn server_account() -> Result<Account> {
 }
 
 /// Returns the user id (`-u`) or the group id (`-g`) of an account. `None` if it does not exist.
-async fn id(flag: &str, name: &str) -> Option<u32> {
+async fn look_up_id(flag: &str, name: &str) -> Option<u32> {
     let output = Command::new("id").args([flag, name]).output().await.ok()?;
     String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }

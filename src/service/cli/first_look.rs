@@ -20,18 +20,21 @@ pub(super) async fn serve(
     stop: &CancellationToken,
 ) -> Result<()> {
     let postgres = Embedded::start().await?;
+    // The error is held back, so that PostgreSQL is stopped in any case.
     let result = serve_on(&postgres, config, with_samples, stop).await;
     postgres.stop().await?;
     result
 }
 
+/// Creates the inbox and its days, prints the instructions, and serves until `stop` is cancelled.
 async fn serve_on(
     postgres: &Embedded,
     config: &Config,
     with_samples: bool,
     stop: &CancellationToken,
 ) -> Result<()> {
-    let database = Database::new(None, postgres.connection_string()?);
+    let database_name = None;
+    let database = Database::new(database_name, postgres.connection_string()?);
     let context = Context::new(database.clone(), config.scope.clone(), stop.clone());
     init::init(&context).await?;
     run::run(&context).await?;

@@ -27,16 +27,16 @@ use crate::service::{
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
     match &arguments.command {
         Command::Init { dry_run: true, .. } => show_setup(context).await,
-        Command::Init { .. } => init(context).await,
+        Command::Init { .. } => init_and_run(context).await,
         Command::Run(_) => run_and_check(context).await,
         Command::Policy(options) => show_or_change_policy(context, options).await,
-        Command::Plan { days, .. } => plan(context, *days).await,
-        Command::Status => status(context).await,
-        Command::History { limit, .. } => history(context, *limit).await,
-        Command::Hold(options) => hold(context, options.day).await,
-        Command::Release(options) => release(context, options.day).await,
+        Command::Plan { days, .. } => show_plan(context, *days).await,
+        Command::Status => show_status(context).await,
+        Command::History { limit, .. } => show_history(context, *limit).await,
+        Command::Hold(options) => hold_day(context, options.day).await,
+        Command::Release(options) => release_day(context, options.day).await,
         Command::Acknowledge(options) => acknowledge(context, options).await,
-        Command::Repair(_) => repair(context, arguments).await,
+        Command::Repair(_) => repair_and_run(context, arguments).await,
         Command::Pause { length } => pause(context, *length).await,
         Command::Resume => resume(context).await,
         Command::Message {
@@ -57,7 +57,7 @@ async fn show_setup(context: &Context) -> Result<Output> {
     Output::new(&setups, texts::setups(&setups))
 }
 
-async fn init(context: &Context) -> Result<Output> {
+async fn init_and_run(context: &Context) -> Result<Output> {
     let created = init::init(context).await?;
     let mut output = run_and_check(context).await?;
     if let Some(inbox) = created.first() {
@@ -79,11 +79,11 @@ async fn show_or_change_policy(context: &Context, options: &Policy) -> Result<Ou
 
 async fn run_and_check(context: &Context) -> Result<Output> {
     let record = run::run(context).await?;
-    check_after(context, &record, exit_code::of_run).await
+    check_after_run(context, &record, exit_code::of_run).await
 }
 
 /// Checks the health after a run, and returns the output for both.
-async fn check_after(
+async fn check_after_run(
     context: &Context,
     record: &RunRecord,
     exit_code: fn(&RunRecord, &Snapshot) -> u8,
@@ -93,6 +93,7 @@ async fn check_after(
     run_output(record, &snapshot, text, exit_code(record, &snapshot))
 }
 
+/// Builds the output of a command that ends with a run. Its JSON has the run and the health.
 fn run_output(
     record: &RunRecord,
     snapshot: &Snapshot,
@@ -107,6 +108,7 @@ fn run_output(
 /// Checks health, and adds the problems that it finds to the history.
 async fn check_and_record(context: &Context) -> Result<Snapshot> {
     let snapshot = check::check_once(context).await;
+    // A stale snapshot means that the database could not be read, so nothing can be recorded.
     if !snapshot.stale {
         let problems = snapshot.seen_problems(context.scope.clone());
         let mut session = context.database.connect().await?;
@@ -115,35 +117,37 @@ async fn check_and_record(context: &Context) -> Result<Snapshot> {
     Ok(snapshot)
 }
 
-async fn plan(context: &Context, days: u16) -> Result<Output> {
+async fn show_plan(context: &Context, days: u16) -> Result<Output> {
     let steps = preview::preview(context, days).await?;
     Output::new(&steps, texts::plan(&steps))
 }
 
-async fn status(context: &Context) -> Result<Output> {
+async fn show_status(context: &Context) -> Result<Output> {
     let snapshot = check::check_once(context).await;
     let mut output = Output::new(&snapshot, texts::status(&snapshot))?;
     output.exit_code = exit_code::of_status(snapshot.status);
     Ok(output)
 }
 
-async fn history(context: &Context, limit: u32) -> Result<Output> {
-    let events = history::events(context, None, limit).await?;
+async fn show_history(context: &Context, limit: u32) -> Result<Output> {
+    let before_id = None;
+    let events = history::events(context, before_id, limit).await?;
     Output::new(&events, texts::history(&events))
 }
 
-async fn hold(context: &Context, day: Day) -> Result<Output> {
+async fn hold_day(context: &Context, day: Day) -> Result<Output> {
     let hold = hold::hold(context, day).await?;
     let json = json!({ "inbox": hold.inbox, "day": day, "adopted_table": hold.adopted_table });
     Output::new(&json, texts::hold(&hold, day))
 }
 
-async fn release(context: &Context, day: Day) -> Result<Output> {
+async fn release_day(context: &Context, day: Day) -> Result<Output> {
     let inbox = hold::release(context, day).await?;
     let text = format!("{day} of {inbox} may expire.");
     Output::new(&json!({ "inbox": inbox, "day": day }), text)
 }
 
+/// Acknowledges the doubled messages, a publication, or else the loss of the given days.
 async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output> {
     if options.doubled {
         let inbox = acknowledge::doubled_messages(context).await?;
@@ -164,13 +168,13 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
     Output::new(&json!({ "inbox": inbox, "days": days }), text)
 }
 
-async fn repair(context: &Context, arguments: &Arguments) -> Result<Output> {
+async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Output> {
     repair::repair(context).await?;
     if !arguments.json {
         print_note("inboxd: the guard is installed. Building the filter reads all days.");
     }
     let record = run::run_after_repair(context).await?;
-    check_after(context, &record, exit_code::of_repair).await
+    check_after_run(context, &record, exit_code::of_repair).await
 }
 
 async fn pause(context: &Context, length: Duration) -> Result<Output> {
@@ -206,6 +210,7 @@ async fn forget_message(context: &Context, key: &[String]) -> Result<Output> {
     Output::new(&json!({ "inbox": inbox, "forgotten": key }), text)
 }
 
+/// Executes the form of `inboxd adopt` that the flags choose: dry run, cancel, undo or adoption.
 async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Result<Output> {
     if options.dry_run {
         return adopt_dialog::dry_run(context, options, arguments.json).await;

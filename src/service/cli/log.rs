@@ -18,7 +18,7 @@ const LOG_VARIABLE: &str = "INBOXD_LOG";
 /// Starts logging. `INBOXD_LOG` sets the filter, such as `debug` or `warn,inboxd=debug`.
 pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     let log = tracing_subscriber::fmt()
-        .with_env_filter(filter(arguments, config)?)
+        .with_env_filter(build_filter(arguments, config)?)
         .with_writer(std::io::stderr)
         // If standard error is closed, reporting the failed log write there would panic.
         .log_internal_errors(false)
@@ -39,7 +39,8 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     Ok(())
 }
 
-fn filter(arguments: &Arguments, config: &Config) -> Result<EnvFilter> {
+/// The filter in `INBOXD_LOG`. Without it, the service logs at info, and other commands at warn.
+fn build_filter(arguments: &Arguments, config: &Config) -> Result<EnvFilter> {
     let text = match (config.variables.get(LOG_VARIABLE), &arguments.command) {
         (Some(text), _) => text,
         (None, Command::Serve(_)) => "info",

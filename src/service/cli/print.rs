@@ -63,6 +63,7 @@ impl Output {
         Ok(combined)
     }
 
+    /// Turns the error of one database into an output, so that it is listed with the others.
     fn of_error(error: anyhow::Error) -> Result<Self> {
         let message = format!("{error:#}");
         let mut output = Self::new(&json!({ "error": message }), format!("ERROR {message}"))?;
@@ -85,6 +86,7 @@ pub(super) fn print_note(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
+/// Prints a result to standard output, with exactly one line break at its end.
 pub(super) fn print_text(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         // A closed pipe is not an error: it is normal in `inboxd plan | head`.

@@ -37,6 +37,8 @@ fn execute(arguments: &Arguments) -> Result<u8> {
     result
 }
 
+/// Prints the error and returns its exit code. `inboxd status` has its own code for errors, because
+/// monitoring would read 1 as a mere warning.
 fn show_error(error: &anyhow::Error, arguments: &Arguments) -> ExitCode {
     if arguments.json {
         report_as_json(&format!("{error:#}"));
@@ -71,7 +73,8 @@ fn ignore_empty_variable(argument: clap::Arg) -> clap::Arg {
     }
 }
 
-/// Prints the help or a usage error.
+/// Prints the help or a usage error, and returns the exit code. For `inboxd status`, a usage error
+/// has its own code, because monitoring would read 2 as a failing inbox.
 fn show_usage(mut error: clap::Error) -> ExitCode {
     redact_input(&mut error);
     let is_error = error.use_stderr();

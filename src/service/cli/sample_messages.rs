@@ -28,6 +28,7 @@ pub(super) async fn send(database: &Database, inbox: &QualifiedName) -> Infallib
     }
 }
 
+/// Inserts batches of new messages at random intervals. Each batch ends with one duplicate.
 async fn send_until_error(database: &Database, inbox: &QualifiedName) -> Result<Infallible> {
     let mut session = database.connect().await?;
     loop {

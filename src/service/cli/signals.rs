@@ -21,16 +21,16 @@ pub(super) fn stop_on_signal() -> Result<CancellationToken> {
     let stop = CancellationToken::new();
     let cancel = stop.clone();
     tokio::spawn(async move {
-        let mut first: Option<Instant> = None;
+        let mut first_signal_at: Option<Instant> = None;
         loop {
             tokio::select! {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
                 _ = hangup.recv() => continue,
             }
-            match first {
+            match first_signal_at {
                 None => {
-                    first = Some(Instant::now());
+                    first_signal_at = Some(Instant::now());
                     if !cancel.is_cancelled() {
                         print_note("inboxd: stopping. Press Ctrl-C again to end at once.");
                     }

@@ -50,14 +50,15 @@ pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: Soc
 
 /// The SQL script that `inboxd init --dry-run` prints.
 pub(super) fn setups(setups: &[Setup]) -> String {
-    let mut text = comment("After this, `inboxd run` creates the schema inboxd and the next days.");
+    let mut text =
+        sql_comment("After this, `inboxd run` creates the schema inboxd and the next days.");
     for setup in setups {
-        text += &comment(&format!("\n{}", setup.inbox.name()));
+        text += &sql_comment(&format!("\n{}", setup.inbox.name()));
         if let Some(change) = &setup.policy_change {
-            text += &comment(&format!("The run then changes its policy: {change}."));
+            text += &sql_comment(&format!("The run then changes its policy: {change}."));
         }
         for (name, risk) in inspect::risky_publications(&setup.inbox) {
-            text += &comment(&format!(
+            text += &sql_comment(&format!(
                 "WARNING: a subscriber cannot follow the publication {name}. {risk}."
             ));
         }
@@ -67,21 +68,22 @@ pub(super) fn setups(setups: &[Setup]) -> String {
 }
 
 /// Comments out every line of a text, so that a line break in a table name cannot inject SQL.
-fn comment(text: &str) -> String {
+fn sql_comment(text: &str) -> String {
     text.split(['\n', '\r'])
         .map(|line| format!("-- {line}\n"))
         .collect()
 }
 
+/// Formats the steps of a run, followed by the health after it.
 pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
-    let steps: String = run.steps.iter().map(step).collect();
+    let steps: String = run.steps.iter().map(step_line).collect();
     steps + &health_after_run(snapshot)
 }
 
 /// Like [`run`], but lists only the steps that have failed.
 pub(super) fn run_in_brief(run: &RunRecord, snapshot: &Snapshot) -> String {
     let failed = run.steps.iter().filter(|record| record.error().is_some());
-    let steps: String = failed.map(step).collect();
+    let steps: String = failed.map(step_line).collect();
     steps + &health_after_run(snapshot)
 }
 
@@ -90,11 +92,12 @@ fn health_after_run(snapshot: &Snapshot) -> String {
     let inboxes: String = snapshot
         .inboxes
         .iter()
-        .map(|view| inbox(view, now))
+        .map(|view| inbox_summary(view, now))
         .collect();
-    verdict(snapshot, &inboxes)
+    health_report(snapshot, &inboxes)
 }
 
+/// Formats the confirmation of `inboxd hold`.
 pub(super) fn hold(hold: &Hold, day: Day) -> String {
     let inbox = &hold.inbox;
     let kept = match &hold.adopted_table {
@@ -106,7 +109,7 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
     format!("{kept} The row of a redelivered message still moves to today.")
 }
 
-fn step(record: &StepRecord) -> String {
+fn step_line(record: &StepRecord) -> String {
     let step = &record.step;
     match &record.outcome {
         StepOutcome::Done => format!("{step}: {}\n", step.reason),
@@ -116,6 +119,7 @@ fn step(record: &StepRecord) -> String {
     }
 }
 
+/// Formats the result of `inboxd status`: the problems, and a table with a row for each inbox.
 pub(super) fn status(snapshot: &Snapshot) -> String {
     // Writing to a vector cannot fail.
     let mut table = TabWriter::new(Vec::new());
@@ -126,9 +130,10 @@ pub(super) fn status(snapshot: &Snapshot) -> String {
         let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));
     }
     let aligned = table.into_inner().unwrap_or_default();
-    verdict(snapshot, &String::from_utf8_lossy(&aligned))
+    health_report(snapshot, &String::from_utf8_lossy(&aligned))
 }
 
+/// An inbox's cells in the table of [`status`], in the order of its header.
 fn status_cells(inbox: &InboxView) -> [String; 7] {
     let runway = match inbox.runway_seconds {
         None => "-".into(),
@@ -153,7 +158,7 @@ fn status_cells(inbox: &InboxView) -> [String; 7] {
 }
 
 pub(super) fn policies(policies: &[InboxPolicy]) -> String {
-    let sections: Vec<String> = policies.iter().map(policy).collect();
+    let sections: Vec<String> = policies.iter().map(policy_section).collect();
     sections.join("\n")
 }
 
@@ -184,7 +189,7 @@ fn policy_rows(shown: &InboxPolicy) -> [(&'static str, String); 8] {
     ]
 }
 
-fn policy(shown: &InboxPolicy) -> String {
+fn policy_section(shown: &InboxPolicy) -> String {
     let mut text = match &shown.change {
         Some(change) => format!("{}: {change}\n", shown.inbox),
         None => format!("{}\n", shown.inbox),
@@ -206,11 +211,12 @@ fn policy(shown: &InboxPolicy) -> String {
     text
 }
 
+/// Formats the events, which arrive newest first, with the oldest at the top.
 pub(super) fn history(events: &[Event]) -> String {
     if events.is_empty() {
         return "No events.".into();
     }
-    let text: String = events.iter().rev().map(event).collect();
+    let text: String = events.iter().rev().map(event_lines).collect();
     // Keys and reasons are untrusted, so remove terminal escape codes and other controls.
     text.replace(
         |character: char| character.is_control() && character != '\n',
@@ -218,7 +224,7 @@ pub(super) fn history(events: &[Event]) -> String {
     )
 }
 
-fn event(event: &Event) -> String {
+fn event_lines(event: &Event) -> String {
     let at = format::timestamp(event.at);
     let mut text = format!("{at}  {:7}  {}", event.level, event.description);
     if let Some(by) = event.attribution() {
@@ -238,8 +244,8 @@ fn indented(text: &str, indent: &str) -> String {
 }
 
 /// Formats a health report: the problems, then `inboxes`, then advice and other notes.
-fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
-    let mut text: String = snapshot.problems.iter().map(problem).collect();
+fn health_report(snapshot: &Snapshot, inboxes: &str) -> String {
+    let mut text: String = snapshot.problems.iter().map(problem_paragraph).collect();
     text += inboxes;
     for advice in &snapshot.advice {
         text += &format!("Advice: {}\n", advice.text);
@@ -258,13 +264,13 @@ fn verdict(snapshot: &Snapshot, inboxes: &str) -> String {
     text
 }
 
-fn problem(problem: &Problem) -> String {
+fn problem_paragraph(problem: &Problem) -> String {
     let severity = problem.severity.to_string().to_uppercase();
     let details = indented(&problem.explanation(), "  ");
     format!("{severity} {}\n{details}\n", problem.title)
 }
 
-fn inbox(inbox: &InboxView, now: DateTime<Utc>) -> String {
+fn inbox_summary(inbox: &InboxView, now: DateTime<Utc>) -> String {
     let status = match inbox.status {
         Status::Healthy => "is healthy",
         Status::Warning => "has a warning",
@@ -286,6 +292,7 @@ fn inbox(inbox: &InboxView, now: DateTime<Utc>) -> String {
     format!("{} {status}. It has {partitions}.\n", inbox.name)
 }
 
+/// Formats the planned steps under a heading for each day.
 pub(super) fn plan(steps: &[PlannedStep]) -> String {
     if steps.is_empty() {
         return "Nothing to do.".into();
@@ -293,12 +300,12 @@ pub(super) fn plan(steps: &[PlannedStep]) -> String {
     let mut text = String::new();
     for steps_of_day in steps.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
         text += &format!("{}\n", date(steps_of_day[0].at));
-        text.extend(steps_of_day.iter().map(planned_step));
+        text.extend(steps_of_day.iter().map(planned_step_lines));
     }
     text
 }
 
-fn planned_step(planned: &PlannedStep) -> String {
+fn planned_step_lines(planned: &PlannedStep) -> String {
     let step = &planned.step;
     if planned.is_kept {
         return format!("  {} {KEPT}\n", step.table());
@@ -311,6 +318,7 @@ fn planned_step(planned: &PlannedStep) -> String {
     text
 }
 
+/// Formats a stored message: its partition, and then a line for each column.
 pub(super) fn message(message: &Message) -> String {
     let mut text = format!(
         "{} has the message, in {}.\n",

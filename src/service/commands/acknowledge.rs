@@ -15,6 +15,7 @@ use crate::service::{
 };
 
 /// Accepts the loss of these days, and returns the inbox's name. Detached ones become plain tables.
+/// If one of the days is not lost, it fails and changes nothing.
 pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
@@ -22,14 +23,14 @@ pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<Qualifi
 
     let mut statements = Vec::new();
     for day in days {
-        if !inbox.lost(now).any(|lost| has_day(lost, *day)) {
+        if !inbox.lost(now).any(|lost| overlaps_day(lost, *day)) {
             return Err(Error::not_found(format!("{day} of {name} is not lost")));
         }
-        statements.push(context.event(Some(name), format!("acknowledge {name} {day}")));
+        statements.push(context.event_statement(Some(name), format!("acknowledge {name} {day}")));
     }
     for lost in inbox.lost(now) {
-        if days.iter().any(|day| has_day(lost, *day)) {
-            statements.extend(forget_loss(&inbox, lost)?);
+        if days.iter().any(|day| overlaps_day(lost, *day)) {
+            statements.extend(statements_to_forget_loss(&inbox, lost)?);
         }
     }
 
@@ -40,12 +41,13 @@ pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<Qualifi
     Ok(name.clone())
 }
 
-fn has_day(partition: &Partition, day: Day) -> bool {
+fn overlaps_day(partition: &Partition, day: Day) -> bool {
     partition.range.overlaps(day.into())
 }
 
-/// The statements after which a partition no longer counts as lost.
-fn forget_loss(inbox: &Inbox, lost: &Partition) -> Result<Vec<Sql>> {
+/// The statements after which a partition no longer counts as lost. Fails for one that is being
+/// detached, because a run attaches it again.
+fn statements_to_forget_loss(inbox: &Inbox, lost: &Partition) -> Result<Vec<Sql>> {
     let delete_record = partitions::delete_lost(inbox, lost);
     match (lost.stage, lost.marker.clone()) {
         (Stage::Attached, Some(mut marker)) => {
@@ -83,7 +85,7 @@ pub(crate) async fn publication(
     stored.acknowledged_publications.insert(publication.clone());
     let statements = vec![
         comments::replace_policy(&parent, &stored),
-        context.event(
+        context.event_statement(
             Some(name),
             format!("acknowledge the publication {publication} of {name}"),
         ),
@@ -104,12 +106,13 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
     if inbox.doubled.messages > 0 {
         let messages = format::count(inbox.doubled.messages, "doubled message");
         statements.push(doubled::acknowledge(&inbox));
-        statements.push(context.event(Some(name), format!("acknowledge {messages} of {name}")));
+        statements
+            .push(context.event_statement(Some(name), format!("acknowledge {messages} of {name}")));
     }
     if last_run.is_some_and(|run| run.error_of_count(&inbox).is_some()) {
         let text = format!("acknowledge that the doubled messages of {name} were not counted");
         statements.push(doubled::cancel_count(&inbox));
-        statements.push(context.event(Some(name), text));
+        statements.push(context.event_statement(Some(name), text));
     }
     if statements.is_empty() {
         let text = format!("{name} has no warning about doubled messages");

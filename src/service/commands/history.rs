@@ -36,5 +36,10 @@ pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
 /// Writes a history event for a command that makes no other change in the database.
 pub(crate) async fn record(context: &Context, description: String) -> Result<()> {
     let mut session = context.database.connect().await?;
-    store::write(&mut session, vec![context.event(None, description)]).await
+    // The event names no inbox, because it concerns the whole database.
+    store::write(
+        &mut session,
+        vec![context.event_statement(None, description)],
+    )
+    .await
 }

@@ -20,7 +20,7 @@ pub(crate) struct Hold {
     pub(crate) adopted_table: Option<QualifiedName>,
 }
 
-/// Keeps a day until it is released.
+/// Keeps a day until it is released. Fails if the day has no partition that inboxd would remove.
 pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
@@ -28,13 +28,14 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let mut statements = Vec::new();
     let mut adopted_table = None;
     for (partition, mut marker) in markers_of(&inbox, day) {
+        // Only an adopted table has no lower bound.
         let is_adopted = partition.range.from == Bound::Min;
         if is_adopted {
-            check_age(partition, day)?;
+            require_plausible_day(partition, day)?;
             adopted_table = Some(partition.name.clone());
         }
         marker.holds.insert(day, context.audit.reason.clone());
-        statements.extend(replace_marker(&inbox, partition, &marker));
+        statements.extend(hold_change_statements(&inbox, partition, &marker));
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!(
@@ -42,7 +43,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
         )));
     }
 
-    statements.push(context.event(Some(name), format!("hold {name} {day}")));
+    statements.push(context.event_statement(Some(name), format!("hold {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(Hold {
         inbox: name.clone(),
@@ -58,20 +59,20 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
     let mut statements = Vec::new();
     for (partition, mut marker) in markers_of(&inbox, day) {
         if marker.holds.remove(&day).is_some() {
-            statements.extend(replace_marker(&inbox, partition, &marker));
+            statements.extend(hold_change_statements(&inbox, partition, &marker));
         }
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!("{day} of {name} is not on hold")));
     }
 
-    statements.push(context.event(Some(name), format!("release {name} {day}")));
+    statements.push(context.event_statement(Some(name), format!("release {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(name.clone())
 }
 
 /// Refuses a day that is too old to be in the adopted table.
-fn check_age(adopted: &Partition, day: Day) -> Result<()> {
+fn require_plausible_day(adopted: &Partition, day: Day) -> Result<()> {
     if let Some(last_day) = adopted.range.day()
         && day < last_day.plus(-MAX_AGE_DAYS)
     {
@@ -92,7 +93,13 @@ fn markers_of(inbox: &Inbox, day: Day) -> impl Iterator<Item = (&Partition, Part
         .filter_map(|partition| Some((partition, partition.marker.clone()?)))
 }
 
-fn replace_marker(inbox: &Inbox, partition: &Partition, marker: &PartitionMarker) -> [Sql; 2] {
+/// The statements that store a marker whose holds have changed, and restart the partition's
+/// `removal_delay`, so that a released day is not removed at once.
+fn hold_change_statements(
+    inbox: &Inbox,
+    partition: &Partition,
+    marker: &PartitionMarker,
+) -> [Sql; 2] {
     [
         comments::replace_marker(partition, marker),
         partitions::restart_removal_delay(inbox, &partition.name),

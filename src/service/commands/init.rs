@@ -37,7 +37,8 @@ pub(crate) struct Setup {
 }
 
 /// Sets up the inboxes and returns the new ones. The caller must then start a run, which creates
-/// the future days, and stores the settings of existing inboxes.
+/// the future days, and stores the settings of existing inboxes. After a stop, it returns only the
+/// inboxes that it has created so far.
 pub(crate) async fn init(context: &Context) -> Result<Vec<Inbox>> {
     let mut session = context.database.connect().await?;
     if !advisory_locks::acquire_run_lock_unless(&mut session, &context.stop).await? {
@@ -52,7 +53,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<Inbox>> {
         if context.stop.is_cancelled() {
             break;
         }
-        apply(&mut session, context, setup).await?;
+        apply_setup(&mut session, context, setup).await?;
         if setup.is_new {
             created.push(setup.inbox.clone());
         }
@@ -60,7 +61,7 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<Inbox>> {
     Ok(created)
 }
 
-async fn apply(session: &mut Session, context: &Context, setup: &Setup) -> Result<()> {
+async fn apply_setup(session: &mut Session, context: &Context, setup: &Setup) -> Result<()> {
     let inbox = &setup.inbox;
     let name = inbox.name();
     for script in &setup.scripts {
@@ -69,7 +70,7 @@ async fn apply(session: &mut Session, context: &Context, setup: &Setup) -> Resul
             .map_err(|error| error.context(format!("set up {name}")))?;
     }
     if setup.is_new {
-        let event = context.event(Some(name), format!("init {name}"));
+        let event = context.event_statement(Some(name), format!("init {name}"));
         store::write(session, vec![inboxes::save(&inbox.stored), event]).await?;
     }
     Ok(())
@@ -93,12 +94,14 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
             setups.push(plan_update(session, inbox, scope, today).await?);
         }
     }
+    // A configured table that does not exist yet is among the unusable ones.
     for table in &found.unusable_tables {
         if scope.named_tables().contains(&table.name) {
             require_missing(table)?;
             let settings = scope.settings_for(&table.name);
-            let mut inbox = describe_new(session, &table.name, &settings, &found, today).await?;
-            schemas::choose(session, &mut inbox, &settings, &prefixes(&setups)).await?;
+            let mut inbox =
+                describe_new_inbox(session, &table.name, &settings, &found, today).await?;
+            schemas::choose(session, &mut inbox, &settings, &partition_prefixes(&setups)).await?;
             setups.push(plan_creation(session, inbox, &settings, today).await?);
         }
     }
@@ -123,7 +126,8 @@ async fn find_inboxes(
     context: &Context,
     own_inboxes: Vec<Parent>,
 ) -> Result<Discovered> {
-    let context = context.clone().limited_to(None);
+    let all_inboxes = None;
+    let context = context.clone().limited_to(all_inboxes);
     match context.observe(session).await {
         Ok(observation) => Ok(Discovered {
             inboxes: observation.inboxes,
@@ -134,7 +138,8 @@ async fn find_inboxes(
             names.extend(own_inboxes.into_iter().map(|table| table.name));
             let now = catalog::server_state(session).await?.now;
             let candidates = catalog::tables(session, &names).await?;
-            Ok(discover(candidates, Remembered::default(), &names, now))
+            let nothing_stored = Remembered::default();
+            Ok(discover(candidates, nothing_stored, &names, now))
         }
         Err(error) => Err(error),
     }
@@ -149,6 +154,8 @@ fn needs_update(inbox: &Inbox, scope: &Scope) -> bool {
     scope.includes(inbox.name()) || is_renamed
 }
 
+/// Plans the setup of an existing inbox: a missing schema, the guard after a rename, and the
+/// consumers' grants. A change of the policy is only described, because the next run stores it.
 async fn plan_update(
     session: &mut Session,
     inbox: &Inbox,
@@ -156,6 +163,7 @@ async fn plan_update(
     today: Day,
 ) -> Result<Setup> {
     let mut policy_change = None;
+    // A renamed inbox can be outside the scope, and the settings do not apply to it then.
     if scope.includes(inbox.name()) {
         let settings = scope.settings_for(inbox.name());
         change_policy::check_fixed_settings(inbox, &settings)?;
@@ -166,6 +174,7 @@ async fn plan_update(
 
     let mut scripts = Vec::new();
     scripts.extend(schemas::create_for(session, inbox).await?);
+    // Any other defect of the guard is left to the run that follows.
     let is_only_renamed = inbox.guard_defects().eq([&GuardDefect::Renamed]);
     if is_only_renamed {
         scripts.push(steps::guard_repair_script(inbox, today));
@@ -208,7 +217,7 @@ fn require_missing(table: &UnusableTable) -> Result<()> {
 }
 
 /// The prefixes of the partitions' names that these setups use.
-fn prefixes(setups: &[Setup]) -> Vec<QualifiedName> {
+fn partition_prefixes(setups: &[Setup]) -> Vec<QualifiedName> {
     setups
         .iter()
         .map(|setup| setup.inbox.object_names().prefix)
@@ -217,7 +226,7 @@ fn prefixes(setups: &[Setup]) -> Vec<QualifiedName> {
 
 /// Describes an inbox to create. One that was dropped gets its old policy back, and today counts
 /// as lost.
-async fn describe_new(
+async fn describe_new_inbox(
     session: &mut Session,
     name: &QualifiedName,
     settings: &Settings,
@@ -249,6 +258,7 @@ async fn policy_of_dropped(
     name: &QualifiedName,
     existing: &[Inbox],
 ) -> Result<Option<StoredPolicy>> {
+    // The first `init` finds no schema `inboxd`, and so no copies.
     let Ok(mut store) = Store::open(session).await else {
         return Ok(None);
     };

@@ -16,14 +16,15 @@ use crate::service::{
 /// Returns the message from each inbox that contains it. Fails if no inbox does.
 pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>> {
     let mut session = context.database.connect().await?;
-    let found = locate(&mut session, context, key).await?;
+    let found = search_inboxes(&mut session, context, key).await?;
     Ok(found.into_iter().map(|(_, message)| message).collect())
 }
 
-/// Deletes the message, and returns the name of the inbox that contained it.
+/// Deletes the message, and returns the name of the inbox that contained it. Fails unless exactly
+/// one inbox has the message, or if a transaction is processing it.
 pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<QualifiedName> {
     let mut session = context.database.connect().await?;
-    let found = locate(&mut session, context, key).await?;
+    let found = search_inboxes(&mut session, context, key).await?;
     let [(inbox, _)] = &found[..] else {
         let names: Vec<_> = found.iter().map(|(inbox, _)| inbox.name()).collect();
         return Err(Error::invalid(format!(
@@ -33,10 +34,11 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     };
 
     let name = inbox.name();
-    let event = context.event(Some(name), format!("forget {name} {}", format::tuple(key)));
+    let event =
+        context.event_statement(Some(name), format!("forget {name} {}", format::tuple(key)));
     match messages::delete(&mut session, inbox, key, event).await? {
         Deletion::Deleted => Ok(name.clone()),
-        Deletion::NotFound => Err(unknown_message()),
+        Deletion::NotFound => Err(unknown_message_error()),
         Deletion::InProgress => Err(Error::new(
             ErrorKind::InProgress,
             "a transaction is processing this message: try again later",
@@ -44,8 +46,10 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     }
 }
 
-/// Searches the inboxes whose key can have these values. Fails if none has the message.
-async fn locate(
+/// Searches the inboxes whose key can have these values. Returns each inbox that has the message,
+/// with that message. Fails as invalid if the values fit no inbox's key, and as not found if no
+/// inbox has the message.
+async fn search_inboxes(
     session: &mut Session,
     context: &Context,
     key: &[String],
@@ -60,7 +64,7 @@ async fn locate(
     let mut found = Vec::new();
     let mut other_keys = Vec::new();
     for inbox in inboxes {
-        match search(session, &inbox, key).await? {
+        match search_inbox(session, &inbox, key).await? {
             Search::Found(message) => found.push((inbox, message)),
             Search::NotFound => {}
             Search::OtherKey => {
@@ -76,7 +80,7 @@ async fn locate(
         )));
     }
     if found.is_empty() {
-        return Err(unknown_message());
+        return Err(unknown_message_error());
     }
     Ok(found)
 }
@@ -88,18 +92,19 @@ enum Search {
     OtherKey,
 }
 
-async fn search(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<Search> {
+async fn search_inbox(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<Search> {
     if inbox.key.columns.len() != key.len() {
         return Ok(Search::OtherKey);
     }
     match messages::find(session, inbox, key).await {
         Ok(Some(message)) => Ok(Search::Found(message)),
         Ok(None) => Ok(Search::NotFound),
+        // The server could not convert a value to the type of its key column.
         Err(error) if error.kind == ErrorKind::InvalidData => Ok(Search::OtherKey),
         Err(error) => Err(error),
     }
 }
 
-fn unknown_message() -> Error {
+fn unknown_message_error() -> Error {
     Error::not_found("this message is unknown: its next delivery will be processed")
 }

@@ -15,21 +15,23 @@ use crate::service::{
 
 const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
 
-/// Pauses maintenance. The callback `end` computes the end of the pause from the database's time.
+/// Pauses maintenance, and returns when the pause ends. `end_from_now` computes that from the
+/// database's time.
 pub(crate) async fn pause(
     context: &Context,
-    end: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
+    end_from_now: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
 ) -> Result<DateTime<Utc>> {
     let mut session = context.database.connect().await?;
     let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
-    let until = end(now);
+    let until = end_from_now(now);
 
-    check_end(until, &inboxes, now)?;
+    check_pause_end(until, &inboxes, now)?;
 
     let reason = context.audit.reason.clone();
     let statements = vec![
         pause::save(&Pause { until, reason }),
-        context.event(None, format!("pause until {}", format::time(until))),
+        // The event names no inbox, because a pause applies to the whole database.
+        context.event_statement(None, format!("pause until {}", format::time(until))),
     ];
     store::write(&mut session, statements).await?;
     Ok(until)
@@ -40,16 +42,18 @@ pub(crate) async fn resume(context: &Context) -> Result<bool> {
     let mut session = context.database.connect().await?;
     let mut store = Store::open(&mut session).await?;
     let was_paused = store.pause().await?.is_some();
+    // The row is deleted in any case, but only the end of a real pause is an event.
     let mut statements = vec![pause::delete()];
     if was_paused {
-        statements.push(context.event(None, "resume".into()));
+        // The event names no inbox, because a pause applies to the whole database.
+        statements.push(context.event_statement(None, "resume".into()));
     }
     store.write(statements).await?;
     Ok(was_paused)
 }
 
 /// Fails if a pause would outlast the partitions of a UUIDv7 inbox, or has an invalid length.
-fn check_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>) -> Result<()> {
+fn check_pause_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>) -> Result<()> {
     let runway_end = inboxes
         .iter()
         .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)

@@ -29,6 +29,7 @@ pub(crate) struct InboxPolicy {
 }
 
 impl InboxPolicy {
+    /// `inbox` is as it was read before the command, and `policy` is its policy afterwards.
     fn new(context: &Context, inbox: &Inbox, policy: Policy, change: Option<String>) -> Self {
         let configured = context.scope.settings_for(inbox.name());
         Self {
@@ -48,7 +49,10 @@ pub(crate) async fn show(context: &Context) -> Result<Vec<InboxPolicy>> {
     let inboxes = readable_inboxes(&mut session, context).await?;
     let policies = inboxes
         .iter()
-        .map(|inbox| InboxPolicy::new(context, inbox, inbox.policy().clone(), None))
+        .map(|inbox| {
+            let no_change = None;
+            InboxPolicy::new(context, inbox, inbox.policy().clone(), no_change)
+        })
         .collect();
     Ok(policies)
 }
@@ -66,7 +70,7 @@ pub(crate) async fn change_one(context: &Context, settings: &Settings) -> Result
         )));
     };
     change_policy::check_fixed_settings(inbox, settings)?;
-    change(&mut session, context, inbox, settings).await
+    change_inbox(&mut session, context, inbox, settings).await
 }
 
 /// Changes the policy of each inbox. After an error, repeating the command changes the rest.
@@ -74,13 +78,14 @@ pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result
     require_valid(settings)?;
     let mut session = context.database.connect().await?;
     let inboxes = readable_inboxes(&mut session, context).await?;
+    // Check all inboxes first, so that a fixed setting fails the command before any change.
     for inbox in &inboxes {
         change_policy::check_fixed_settings(inbox, settings)?;
     }
 
     let mut policies = Vec::new();
     for inbox in &inboxes {
-        match change(&mut session, context, inbox, settings).await {
+        match change_inbox(&mut session, context, inbox, settings).await {
             Ok(policy) => policies.push(policy),
             Err(error) => {
                 let attempt = format!("change {} and the inboxes after it", inbox.name());
@@ -110,7 +115,7 @@ fn require_valid(settings: &Settings) -> Result<()> {
     }
 }
 
-async fn change(
+async fn change_inbox(
     session: &mut Session,
     context: &Context,
     inbox: &Inbox,

@@ -42,7 +42,8 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
         .map_err(Error::bug)
 }
 
-/// Applies the settings to the observed inboxes, in memory only.
+/// Applies the settings to the observed inboxes, in memory only. As in a run, a setting that is
+/// fixed for an inbox is logged and ignored.
 fn preview_settings(observation: &mut Observation, scope: &Scope) {
     for inbox in &mut observation.inboxes {
         let settings = scope.settings_for(inbox.name());
@@ -51,6 +52,7 @@ fn preview_settings(observation: &mut Observation, scope: &Scope) {
         }
         *inbox = change_policy::preview(inbox, &settings, observation.now);
     }
+    // A new retention changes which days are due for removal.
     observation.advance_removed_until();
 }
 
@@ -71,6 +73,8 @@ async fn days_with_unfinished_work(
     Ok(kept)
 }
 
+/// Forecasts the steps of all inboxes, in the order in which runs would apply them. `kept` has the
+/// partitions that `keep_while` keeps at present.
 fn forecast_all(observation: &Observation, days: u16, kept: &[QualifiedName]) -> Vec<PlannedStep> {
     let conditions = observation.conditions_without_pause();
     let mut planned = Vec::new();

@@ -27,13 +27,14 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
                 .await
                 .map_err(|error| error.context(format!("repair the guard of {name}")))?;
         }
-        let event = context.event(Some(name), format!("repair {name}"));
+        let event = context.event_statement(Some(name), format!("repair {name}"));
         store::write(&mut session, vec![event]).await?;
     }
     Ok(())
 }
 
 async fn repair_guard(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    // This comes first, because the repair discards a filter that may be intact.
     steps::require_room_for_filter(session, inbox).await?;
     steps::apply(session, &Action::RepairGuard, inbox).await?;
     steps::request_filter(session, inbox.name()).await

@@ -18,11 +18,12 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     advisory_locks::acquire_run_lock(&mut session).await?;
     let observation = context.observe(&mut session).await?;
 
+    // The table is gone or has lost inboxd's comment, so only its record is left to delete.
     if let Some(name) = &context.scope.only
         && !observation.unusable_tables.is_empty()
-        && !has_our_comments(&mut session, name).await?
+        && !is_marked_as_managed(&mut session, name).await?
     {
-        store::write(&mut session, unregister(context, name)).await?;
+        store::write(&mut session, unregister_statements(context, name)).await?;
         return Ok(name.clone());
     }
 
@@ -41,20 +42,20 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
         .map(|day| comments::unmark(&day.name))
         .collect();
     statements.push(comments::remove_policy(&inbox.parent));
-    statements.extend(unregister(context, inbox.name()));
+    statements.extend(unregister_statements(context, inbox.name()));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(inbox.name().clone())
 }
 
-async fn has_our_comments(session: &mut Session, name: &QualifiedName) -> Result<bool> {
+async fn is_marked_as_managed(session: &mut Session, name: &QualifiedName) -> Result<bool> {
     let table = catalog::find_table(session, name).await?;
     Ok(table.is_some_and(|table| table.is_managed()))
 }
 
 /// The statements that delete the inbox from the schema `inboxd`, and record that in the history.
-fn unregister(context: &Context, name: &QualifiedName) -> Vec<Sql> {
+fn unregister_statements(context: &Context, name: &QualifiedName) -> Vec<Sql> {
     vec![
         inboxes::delete(name),
-        context.event(Some(name), format!("unmanage {name}")),
+        context.event_statement(Some(name), format!("unmanage {name}")),
     ]
 }

@@ -39,6 +39,7 @@ impl TryFrom<String> for Cron {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
+        // With `dom_and_dow`, a day must match both the day of the month and the weekday.
         let parser = CronParser::builder()
             .seconds(Seconds::Required)
             .dom_and_dow(true)
@@ -68,6 +69,7 @@ impl fmt::Display for Cron {
     }
 }
 
+/// Puts a field for second 0 before a pattern of five fields. Any other pattern stays as it is.
 fn with_seconds(pattern: &str) -> String {
     if pattern.split_whitespace().count() == FIELDS_WITHOUT_SECONDS {
         format!("0 {pattern}")

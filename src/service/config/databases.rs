@@ -128,9 +128,10 @@ impl Sources<'_> {
             .values()
             .any(|section| section.variable.as_deref() == Some(URL_VARIABLE));
         let variable = self.variables.get(URL_VARIABLE);
+        // The variable outranks `[database]`, unless a named database has claimed it as its own.
         let (key, url) = match (variable, &self.database.url, &self.database.file) {
-            (Some(url), _, _) if !belongs_to_section => (URL_VARIABLE, self.fixed_url(url)),
-            (_, Some(url), None) => ("database.url", self.fixed_url(url.expose_secret())),
+            (Some(url), _, _) if !belongs_to_section => (URL_VARIABLE, self.parse_url(url)),
+            (_, Some(url), None) => ("database.url", self.parse_url(url.expose_secret())),
             (_, None, Some(file)) => ("database.file", Ok(self.url_in_file("database", file))),
             (_, Some(_), Some(_)) => bail!("database: set either url or file"),
             (_, None, None) => return Ok(None),
@@ -140,12 +141,14 @@ impl Sources<'_> {
             self.databases.is_empty(),
             "{key} and [databases] are both set: remove one of them"
         );
+        let name = None;
         Ok(Some(Target {
-            database: Database::new(None, url.context(key)?),
+            database: Database::new(name, url.context(key)?),
             scope: self.scope(Vec::new()),
         }))
     }
 
+    /// The database of a section `[databases.NAME]`. `own_sections` has its `inbox` settings.
     fn named_target(
         &self,
         name: &str,
@@ -155,7 +158,7 @@ impl Sources<'_> {
         check_name(name)?;
         let key = format!("databases.{name}");
         let url = match (&section.url, &section.file, &section.variable) {
-            (Some(url), None, None) => self.fixed_url(url.expose_secret())?,
+            (Some(url), None, None) => self.parse_url(url.expose_secret())?,
             (None, Some(file), None) => self.url_in_file(&key, file),
             (None, None, Some(variable)) => self.url_in_variable(&key, variable),
             _ => bail!("set exactly one of url, variable and file"),
@@ -166,7 +169,8 @@ impl Sources<'_> {
         })
     }
 
-    fn fixed_url(&self, url: &str) -> Result<UrlSource> {
+    /// Parses a URL once, now. Environment variables such as `PGUSER` fill in what it omits.
+    fn parse_url(&self, url: &str) -> Result<UrlSource> {
         match ConnectionString::parse(url, |name| self.variables.get(name).cloned()) {
             Ok(url) => Ok(url.into()),
             Err(cause) => bail!(cause),
@@ -185,7 +189,7 @@ impl Sources<'_> {
         let Some(url) = self.variables.get(variable) else {
             return UrlSource::unusable(&setting, "the environment variable is not set");
         };
-        match self.fixed_url(url.trim()) {
+        match self.parse_url(url.trim()) {
             Ok(url) => url,
             Err(cause) => UrlSource::unusable(&setting, &cause.to_string()),
         }

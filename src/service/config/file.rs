@@ -27,6 +27,7 @@ pub(super) struct File {
 impl File {
     pub(super) fn read(path: Option<&Path>, variables: &Variables) -> Result<Self> {
         let tree = input::read_tree(path, variables)?;
+        // `[inbox]` in single brackets is an easy mistake, and gets an error that names the fix.
         ensure!(
             tree.get("inbox").is_none_or(Value::is_array),
             "inbox: begin each inbox with [[inbox]], in double brackets"

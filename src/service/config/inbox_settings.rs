@@ -29,6 +29,7 @@ fn variable_name(key: &str) -> String {
 }
 
 /// Parses the sections `[[inbox]]` at `path`. A section without `table` applies to `public.inbox`.
+/// Each invalid setting and each repeated table is added to `errors`.
 pub(super) fn from_sections(
     path: &str,
     sections: &[Map<String, Value>],
@@ -38,7 +39,7 @@ pub(super) fn from_sections(
     for (index, section) in sections.iter().enumerate() {
         let mut settings = Settings::default();
         for (key, value) in section {
-            match parse(key, value.clone()) {
+            match parse_setting(key, value.clone()) {
                 Ok(parsed) => settings = settings.or(parsed),
                 Err(error) => errors.push(format!("{path}[{index}].{error}")),
             }
@@ -59,6 +60,7 @@ pub(super) fn from_sections(
 }
 
 /// Combines the flags of a command with the environment variables. A flag outranks its variable.
+/// Each invalid setting is added to `errors`.
 pub(super) fn from_flags_and_variables(
     flags: Settings,
     variables: &Variables,
@@ -70,7 +72,7 @@ pub(super) fn from_flags_and_variables(
         let Some(text) = variables.get(&name) else {
             continue;
         };
-        match parse(key, value_of_variable(key, text)) {
+        match parse_setting(key, value_of_variable(key, text)) {
             Ok(parsed) => settings = settings.or(parsed),
             Err(error) => errors.push(format!("{name}: {}", error.problem)),
         }
@@ -89,13 +91,15 @@ pub(super) fn from_flags_and_variables(
 /// Converts the text of a variable into the value that the file would have.
 fn value_of_variable(key: &str, text: &str) -> Value {
     match key {
+        // Text that is not a number is passed on, so that the parser reports it.
         "ahead" => text.parse::<i64>().map_or(text.into(), Value::from),
         "consumer_roles" => text.split(',').collect(),
         _ => text.into(),
     }
 }
 
-fn parse(key: &str, value: Value) -> Result<Settings, input::Invalid> {
+/// Parses a single setting, as if it were the only one in a section.
+fn parse_setting(key: &str, value: Value) -> Result<Settings, input::Invalid> {
     let mut section = Map::new();
     section.insert(key.into(), value);
     input::deserialize(section)

@@ -82,6 +82,7 @@ impl Config {
     }
 }
 
+/// The names of the environment variables that hold inbox settings, URLs or tokens.
 fn known_variables(file: &File) -> Vec<String> {
     let sections = file.databases.values();
     let of_urls = sections.filter_map(|section| section.variable.clone());

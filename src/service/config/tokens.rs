@@ -110,6 +110,7 @@ impl Http {
                     may_change,
                     secret: Secret::Fixed(text.as_str().into()),
                 };
+                // Read the secret once, so that a bad one fails at startup and not in a request.
                 token.secret().context(variable)?;
                 tokens.push(token);
             }
@@ -128,6 +129,7 @@ impl Http {
         Ok(tokens)
     }
 
+    /// The names of the environment variables that may hold a token.
     pub(super) fn token_variables(&self) -> impl Iterator<Item = &str> {
         let sources = self.read_tokens.iter().chain(&self.admin_tokens);
         sources

@@ -66,13 +66,15 @@ struct Version {
 pub(crate) async fn check_once(context: &Context) -> Snapshot {
     match connect_and_check(context).await {
         Ok(checked) => checked.snapshot,
-        Err(error) => unreadable(Snapshot::default(), &error),
+        Err(error) => mark_unreadable(Snapshot::default(), &error),
     }
 }
 
 async fn connect_and_check(context: &Context) -> Result<Checked> {
     let session = context.database.connect().await?;
-    Checker::new(session, Duration::MAX).check(context).await
+    // No later check follows, so this one has to test every inbox.
+    let time_for_tests = Duration::MAX;
+    Checker::new(session, time_for_tests).check(context).await
 }
 
 impl Checker {
@@ -88,9 +90,15 @@ impl Checker {
         }
     }
 
+    /// Runs one health check. A failed test insert becomes a problem in the snapshot. An error
+    /// means that the database could not be read.
     pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked> {
         let mut store = Store::open(&mut self.session).await?;
-        let events = store.events(None, None, Snapshot::EVENTS.into()).await?;
+        let any_inbox = None;
+        let before_event = None;
+        let events = store
+            .events(any_inbox, before_event, Snapshot::EVENTS.into())
+            .await?;
         let last_run = store.last_finished_run().await?;
         let open_problems = store.open_problems().await?;
 
@@ -128,6 +136,7 @@ impl Checker {
     }
 
     /// Reads the inboxes and their statistics. The metadata comes from the cache if it is current.
+    /// Stores the statistics in `self`, and notes the exposures in `context`.
     async fn observe(
         &mut self,
         context: &Context,
@@ -142,11 +151,12 @@ impl Checker {
             last_run,
             last_event,
         };
+        // Compare first: `load_metadata` replaces the cached version.
         let has_changed = self
             .cache
             .as_ref()
             .is_none_or(|cache| cache.version != version);
-        let metadata = self.metadata(version, scope).await?;
+        let metadata = self.load_metadata(version, scope).await?;
 
         let observation = metadata.observe(&mut self.session, scope, server).await?;
         context.note_exposures(&observation);
@@ -163,7 +173,7 @@ impl Checker {
 
     /// Returns the cached metadata if it has this version. Otherwise reads it, and makes the test
     /// inserts due again if the change can affect them.
-    async fn metadata(&mut self, version: Version, scope: &Scope) -> Result<Metadata> {
+    async fn load_metadata(&mut self, version: Version, scope: &Scope) -> Result<Metadata> {
         if let Some(cache) = &self.cache
             && cache.version == version
         {
@@ -172,7 +182,7 @@ impl Checker {
 
         let previous = self.cache.as_ref().map(|cache| &cache.version);
         if previous.is_none_or(|previous| version.affects_inserts(previous)) {
-            self.test_inserts.repeat_all();
+            self.test_inserts.make_all_due();
         }
 
         self.has_large_backend = true;
@@ -202,11 +212,12 @@ impl Checker {
 
         Ok(Evidence {
             observation,
+            // `test_and_judge` fills this in.
             failed_inserts: HashMap::new(),
             blockers,
             stalls,
             last_run,
-            shortage: connections::shortage(&in_use, open_problems),
+            shortage: connections::shortage_problem(&in_use, open_problems),
         })
     }
 
@@ -218,7 +229,7 @@ impl Checker {
     ) -> Result<Vec<Problem>> {
         let problems = judge(evidence, inboxd);
         self.test_inserts
-            .send(&mut self.session, &evidence.observation, &problems)
+            .send_due(&mut self.session, &evidence.observation, &problems)
             .await?;
         if self.test_inserts.failed.is_empty() {
             return Ok(problems);
@@ -246,13 +257,13 @@ impl Version {
 }
 
 /// Marks the last snapshot as stale and failing, because the database could not be read.
-pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
-    let mut problem = connections::unreadable(error);
+pub(crate) fn mark_unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
+    let mut problem = connections::unreadable_database_problem(error);
     problem.since = clock::now();
 
     for inbox in &mut last.inboxes {
         inbox.status = Status::Failing;
-        inbox.forget_rates("The database cannot be read.");
+        inbox.mark_rates_unknown("The database cannot be read.");
     }
     Snapshot {
         stale: true,
@@ -263,7 +274,7 @@ pub(crate) fn unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
 }
 
 /// The snapshot of a database whose first health check has not ended.
-pub(crate) fn unchecked() -> Snapshot {
+pub(crate) fn unchecked_snapshot() -> Snapshot {
     let mut problem = Problem::warning(ProblemKind::Database, "The first check has not ended");
     problem.since = clock::now();
     Snapshot {

@@ -14,7 +14,7 @@ const MIN_FREE_PERCENT: u64 = 5;
 
 /// Warns if the server has few free connections. The warning ends only once twice as many are free,
 /// so that it does not come and go with every session.
-pub(super) fn shortage(connections: &Connections, open: &[OpenProblem]) -> Option<Problem> {
+pub(super) fn shortage_problem(connections: &Connections, open: &[OpenProblem]) -> Option<Problem> {
     let Connections {
         allowed,
         used,
@@ -44,7 +44,7 @@ pub(super) fn shortage(connections: &Connections, open: &[OpenProblem]) -> Optio
 
 /// The problem of a database that a health check cannot read. Each cause has a title of its own,
 /// because the webhook posts when a title changes, and `/healthz` shows nothing else.
-pub(super) fn unreadable(error: &Error) -> Problem {
+pub(super) fn unreadable_database_problem(error: &Error) -> Problem {
     let title = match error.kind {
         ErrorKind::Unreachable => "The database cannot be reached",
         ErrorKind::NoUrl => "The URL of the database cannot be read",
@@ -61,20 +61,20 @@ pub(super) fn unreadable(error: &Error) -> Problem {
             "Consumers probably cannot reach it either. Their messages stay at the broker.",
         );
     }
-    problem.caused_by(error).remedy(remedy(error))
+    problem.caused_by(error).remedy(remedy_for(error))
 }
 
 /// Reports that runs fail before they are recorded in the history. Health checks can still pass
 /// meanwhile, because they keep their connection.
-pub(crate) fn runs_cannot_start(error: &Error) -> Problem {
+pub(crate) fn failed_start_problem(error: &Error) -> Problem {
     Problem::warning(ProblemKind::RunFailed, "Maintenance runs cannot start")
         .detail("No day is created or removed, and nothing is repaired.")
         .caused_by(error)
-        .remedy(remedy(error))
+        .remedy(remedy_for(error))
 }
 
 /// Returns the remedy for a failed connection, or a general one for any other error.
-fn remedy(error: &Error) -> &'static str {
+fn remedy_for(error: &Error) -> &'static str {
     match error.kind {
         ErrorKind::Unreachable => "Check that the server runs, and that its address is right.",
         ErrorKind::NoUrl => {

@@ -19,7 +19,7 @@ pub(super) fn problems(
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
     if inbox.doubled.messages > 0 {
-        problems.push(counted_problem(inbox, inboxd));
+        problems.push(doubled_messages_problem(inbox, inboxd));
     }
     if let Some(error) = last_run.and_then(|run| run.error_of_count(inbox)) {
         problems.push(failed_count_problem(inbox, error, inboxd));
@@ -27,7 +27,7 @@ pub(super) fn problems(
     problems
 }
 
-fn counted_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
+fn doubled_messages_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
     let summary = match inbox.doubled.messages {
         1 => "1 message was accepted twice".to_owned(),
         count => format!("{} were accepted twice", format::count(count, "message")),

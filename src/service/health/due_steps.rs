@@ -46,6 +46,7 @@ impl<'a> DueSteps<'a> {
         }
     }
 
+    /// Returns at most one problem each for partitions, configuration, removals and the filter.
     pub(super) fn problems(&self) -> Vec<Problem> {
         let problems = [
             self.missing_partitions()
@@ -55,20 +56,20 @@ impl<'a> DueSteps<'a> {
             self.postponed_removals()
                 .or_else(|| self.blocked_removal())
                 .or_else(|| self.blocked_filter_removal()),
-            self.old_filter(),
+            self.outdated_filter(),
         ];
         problems.into_iter().flatten().collect()
     }
 
     /// Adds to a problem why maintenance has not fixed it (a pause or an error), and the remedy.
-    pub(super) fn with_cause(&self, phase: Phase, problem: Problem) -> Problem {
+    pub(super) fn with_cause_and_remedy(&self, phase: Phase, problem: Problem) -> Problem {
         if let Some(pause) = &self.observation.pause {
             return problem
                 .detail(format!("Maintenance is paused: {}", pause.reason))
                 .remedy(format!("Run {}.", self.inboxd.with("resume")));
         }
 
-        let step_error = self.failures(phase).first().copied();
+        let step_error = self.errors_of_due_steps(phase).first().copied();
         let run_error = self.last_run.and_then(|run| run.error.as_ref());
         match step_error.or(run_error) {
             Some(error) => problem.caused_by(error).remedy(self.remedy_for_error()),
@@ -77,43 +78,47 @@ impl<'a> DueSteps<'a> {
     }
 
     pub(super) fn has_failed(&self, phase: Phase) -> bool {
-        !self.failures(phase).is_empty()
+        !self.errors_of_due_steps(phase).is_empty()
     }
 
+    /// Reports the days that need a partition. The inbox is failing only if it accepts no messages.
     fn missing_partitions(&self) -> Option<Problem> {
         let now = self.observation.now;
         let days = self.missing_days();
-        let first = days.iter().min()?.start();
-        if self.is_just_due(&days) && !self.has_failed(Phase::Provide) {
+        let first_start = days.iter().min()?.start();
+        if self.has_just_become_due(&days) && !self.has_failed(Phase::Provide) {
             return None;
         }
 
         let kind = ProblemKind::MissingPartition;
         let summary = match days.len() {
-            1 => format!("no partition for {}", date(first)),
+            1 => format!("no partition for {}", date(first_start)),
             count => format!(
                 "no partition for {count} days, the first is {}",
-                date(first)
+                date(first_start)
             ),
         };
         let last_open_day = self.inbox.last_open_day();
         let problem = if !self.inbox.accepts_messages(now) {
             Problem::failing(kind, NONE_FOR_TODAY).detail("Inserts fail.")
-        } else if last_open_day.is_some_and(|last| last.end() <= first) {
+        } else if last_open_day.is_some_and(|last| last.end() <= first_start) {
             Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
-        } else if first > now {
-            let detail = format!("Inserts fail from then on, in {}.", rounded(first - now));
+        } else if first_start > now {
+            let detail = format!(
+                "Inserts fail from then on, in {}.",
+                rounded(first_start - now)
+            );
             Problem::warning(kind, summary).detail(detail)
         } else {
             Problem::warning(kind, summary).detail("Messages of that day are not recognised.")
         };
-        Some(self.with_cause(Phase::Provide, problem))
+        Some(self.with_cause_and_remedy(Phase::Provide, problem))
     }
 
     /// The days that need a partition, except those detached by hand: `lost_days` reports them.
     fn missing_days(&self) -> Vec<Day> {
         let mut days: Vec<Day> = self
-            .due(Phase::Provide)
+            .due_steps(Phase::Provide)
             .filter_map(Step::target)
             .filter(|target| !self.is_detached_by_hand(target))
             .filter_map(|target| target.range.day())
@@ -129,7 +134,7 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Whether the only missing day became due at midnight, so that no run has had time for it yet.
-    fn is_just_due(&self, missing_days: &[Day]) -> bool {
+    fn has_just_become_due(&self, missing_days: &[Day]) -> bool {
         let now = self.observation.now;
         let today = Day::containing(now);
         let newest_day = today.plus(self.inbox.policy().ahead.into());
@@ -139,7 +144,7 @@ impl<'a> DueSteps<'a> {
     /// Warns if partitions exist but are not yet open for inserts. One such day in the future is
     /// normal, because opening a day waits for long transactions.
     fn unopened_days(&self) -> Option<Problem> {
-        let Action::Open(planned) = &self.due(Phase::Open).next()?.action else {
+        let Action::Open(planned) = &self.due_steps(Phase::Open).next()?.action else {
             return None;
         };
         let last_open = self.inbox.last_open_day()?;
@@ -151,13 +156,14 @@ impl<'a> DueSteps<'a> {
         let summary = format!("the days after {} are not open", date(last_open.start()));
         let problem =
             Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_DAY_GROWS);
-        Some(self.with_cause(Phase::Open, problem))
+        Some(self.with_cause_and_remedy(Phase::Open, problem))
     }
 
     /// Reports that inboxd itself has removed today's partition. That happens if the clocks of both
     /// host and database were far ahead for longer than the removal delay.
     fn removed_today(&self) -> Option<Problem> {
-        let will_be_provided = self.due(Phase::Provide).next().is_some();
+        let will_be_provided = self.due_steps(Phase::Provide).next().is_some();
+        // `lost_days` reports a partition that somebody has detached.
         let is_detached = self
             .inbox
             .partitions
@@ -181,7 +187,7 @@ impl<'a> DueSteps<'a> {
         // A missing change trigger belongs to the same phase, and is reported as a defect.
         let is_reported = self.inbox.days_without_change_trigger().is_some();
         if self.has_failed(Phase::Configure) && !is_reported {
-            return Some(self.with_cause(Phase::Configure, problem));
+            return Some(self.with_cause_and_remedy(Phase::Configure, problem));
         }
 
         let error = self.error_of_settings()?;
@@ -202,6 +208,7 @@ impl<'a> DueSteps<'a> {
             .find_map(StepRecord::error)
     }
 
+    /// Warns if removals have waited for a standby for [`standbys::WARN_AFTER`] or longer.
     fn postponed_removals(&self) -> Option<Problem> {
         let waited = self.observation.removals_postponed_for(self.inbox);
         let is_due = self.steps.iter().any(|step| step.phase.removes());
@@ -228,7 +235,7 @@ impl<'a> DueSteps<'a> {
     /// Warns if an old filter cannot be dropped. A lock on it, such as that of a dump, causes no
     /// warning, because the table is small.
     fn blocked_filter_removal(&self) -> Option<Problem> {
-        let errors = self.failures(Phase::RemoveFilter);
+        let errors = self.errors_of_due_steps(Phase::RemoveFilter);
         let error = errors
             .into_iter()
             .find(|error| error.kind != ErrorKind::Busy)?;
@@ -240,8 +247,9 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
+    /// Warns if the last run could not remove expired days. The first error decides the remedy.
     fn blocked_removal(&self) -> Option<Problem> {
-        let errors = self.failures(Phase::Remove);
+        let errors = self.errors_of_due_steps(Phase::Remove);
         let remedy = match errors.first()?.kind {
             ErrorKind::Busy => "Removal goes on by itself once that transaction ends.",
             ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
@@ -262,7 +270,8 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
-    fn old_filter(&self) -> Option<Problem> {
+    /// Warns if the last run could not close days, which is the step that updates the filter.
+    fn outdated_filter(&self) -> Option<Problem> {
         if !self.has_failed(Phase::Close) {
             return None;
         }
@@ -271,7 +280,8 @@ impl<'a> DueSteps<'a> {
         let problem = Problem::warning(ProblemKind::Filter, summary).detail(
             "Duplicates are still detected, but inserts are slower and open days do not expire.",
         );
-        let mut problem = self.with_cause(Phase::Close, problem);
+        let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
+        // During a pause nothing is retried, so the remedy to resume stays.
         if let Some(retry) = self.next_retry()
             && self.observation.pause.is_none()
         {
@@ -292,21 +302,24 @@ impl<'a> DueSteps<'a> {
             format!("Run inboxd as {owner}, or as a member of that role.")
         } else if !parent.owner_may_create {
             let schema = self.inbox.object_names().prefix.schema;
-            remedies::run_sql([remedy_sql::grant_create(&schema, owner)])
+            remedies::sql_remedy([remedy_sql::grant_create(&schema, owner)])
         } else {
             REMOVE_CAUSE.into()
         }
     }
 
-    fn due(&self, phase: Phase) -> impl Iterator<Item = &Step> {
+    fn due_steps(&self, phase: Phase) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(move |step| step.phase == phase)
     }
 
     /// Returns the errors of the steps that failed in the last run and still need to be done.
-    fn failures(&self, phase: Phase) -> Vec<&'a Error> {
+    fn errors_of_due_steps(&self, phase: Phase) -> Vec<&'a Error> {
         self.steps_of_last_run()
             .iter()
-            .filter(|record| self.due(phase).any(|step| step.belongs_with(&record.step)))
+            .filter(|record| {
+                self.due_steps(phase)
+                    .any(|step| step.belongs_with(&record.step))
+            })
             .filter_map(StepRecord::error)
             .collect()
     }

@@ -84,6 +84,7 @@ pub(crate) struct InboxView {
 
 impl InboxView {
     /// Returns the views of all inboxes, and of the tables that should be inboxes but are not.
+    /// The inboxes come first and keep their order, because the service pairs them by position.
     pub(super) fn all(
         observation: &Observation,
         statistics: &StatisticsByTable,
@@ -134,11 +135,12 @@ impl InboxView {
             partitions: attached,
             ..Self::default()
         };
-        view.explain_unknown(observation);
+        view.explain_unknown_measures(observation);
         view.add_absent_partitions(inbox, statistics, observation);
         view
     }
 
+    /// The view of a table that should be an inbox but is not. All of its numbers are unknown.
     fn unusable(name: &QualifiedName) -> Self {
         let unknown = Measure::VARIANTS
             .iter()
@@ -151,7 +153,9 @@ impl InboxView {
         }
     }
 
-    fn explain_unknown(&mut self, observation: &Observation) {
+    /// Stores a reason for each number that is unknown. The rates always are at this point: they
+    /// take two checks, so the service fills them in later.
+    fn explain_unknown_measures(&mut self, observation: &Observation) {
         if self.bytes.is_none() {
             self.unknown.insert(Measure::Bytes, NOT_MEASURED);
         }
@@ -164,7 +168,7 @@ impl InboxView {
             self.unknown.insert(Measure::DeadRows, reason);
             self.unknown.insert(Measure::Vacuums, reason);
         }
-        self.forget_rates("Only `inboxd serve` counts messages.");
+        self.mark_rates_unknown("Only `inboxd serve` counts messages.");
     }
 
     /// Adds the partitions that are lost, and those that the next run would create or attach.
@@ -176,6 +180,7 @@ impl InboxView {
     ) {
         let now = observation.now;
         for day in inbox.lost(now) {
+            // A truncated partition is lost but still attached, so it is listed already.
             if day.stage != Stage::Attached {
                 self.partitions
                     .push(PartitionView::new(day, inbox, statistics, observation));
@@ -201,7 +206,7 @@ impl InboxView {
     }
 
     /// Marks the new messages and the duplicates per minute as unknown, for this reason.
-    pub(crate) fn forget_rates(&mut self, reason: &'static str) {
+    pub(crate) fn mark_rates_unknown(&mut self, reason: &'static str) {
         self.set_rates(Err(reason), Err(reason));
     }
 

@@ -6,14 +6,15 @@ use crate::service::{
     postgres::{catalog::ServerState, lock_table::LockShortage},
 };
 
-pub(super) fn problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
+/// Warns if a search of all partitions needs too much of the server's lock table.
+pub(super) fn shortage_problem(inbox: &Inbox, server: &ServerState) -> Option<Problem> {
     // Only the guard searches all partitions.
     if !inbox.parent.is_guarded() {
         return None;
     }
 
-    let indexes = inbox.parent.attached().map(|day| day.index_count).max()?;
-    let shortage = LockShortage::find(server, inbox.policy(), indexes)?;
+    let max_indexes_per_day = inbox.parent.attached().map(|day| day.index_count).max()?;
+    let shortage = LockShortage::find(server, inbox.policy(), max_indexes_per_day)?;
     let problem = Problem::warning(ProblemKind::LockTable, LockShortage::SUMMARY)
         .detail(format!("{}.", shortage.effect()))
         .remedy(format!("{}.", shortage.remedy()));

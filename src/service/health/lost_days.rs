@@ -10,6 +10,8 @@ use crate::service::{
     run::{Observation, command::Command},
 };
 
+/// Returns up to two problems: one for the days whose messages are gone, and one for the days that
+/// are only detached.
 pub(super) fn problems(
     inbox: &Inbox,
     observation: &Observation,
@@ -70,7 +72,7 @@ fn detached_days_problem(
         "Inserts fail."
     };
     let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(effect);
-    let problem = due.with_cause(Phase::Provide, problem);
+    let problem = due.with_cause_and_remedy(Phase::Provide, problem);
 
     match remedy_for_detached(inbox, detached, due, inboxd) {
         Some(remedy) => Some(problem.remedy(remedy)),
@@ -88,6 +90,7 @@ fn remedy_for_detached(
     let run = inboxd.with("run");
     let acknowledge = acknowledge_command(inbox, detached, inboxd);
 
+    // A run does not attach a table that has lost inboxd's comment.
     let markers: Vec<Sql> = detached
         .iter()
         .filter(|day| day.marker.is_none())
@@ -97,7 +100,7 @@ fn remedy_for_detached(
         return Some(format!(
             "{} The next run then attaches the table, and it expires like any day. If you have \
              emptied it or want to keep it, run {acknowledge} instead.",
-            remedies::run_sql(markers)
+            remedies::sql_remedy(markers)
         ));
     }
 
@@ -106,7 +109,7 @@ fn remedy_for_detached(
         .flat_map(|day| remedy_sql::add_missing_columns(inbox, day))
         .collect();
     if !columns.is_empty() {
-        return Some(format!("{} Then run {run}.", remedies::run_sql(columns)));
+        return Some(format!("{} Then run {run}.", remedies::sql_remedy(columns)));
     }
 
     due.has_failed(Phase::Provide)
@@ -123,7 +126,7 @@ fn effect_of_loss(inbox: &Inbox) -> &'static str {
     }
 }
 
-fn days(lost: &[&Partition]) -> Vec<Day> {
+fn distinct_days(lost: &[&Partition]) -> Vec<Day> {
     let mut days: Vec<Day> = lost.iter().filter_map(|day| day.range.day()).collect();
     days.dedup();
     days
@@ -131,8 +134,9 @@ fn days(lost: &[&Partition]) -> Vec<Day> {
 
 /// Formats the lost days, such as `Fri 25 Dec and 2 more days`. Returns `None` if there are none.
 fn describe_days(lost: &[&Partition]) -> Option<String> {
-    let days = days(lost);
+    let days = distinct_days(lost);
     let first_day = format::date(days.first()?.start());
+    // A partition without a lower bound is named after its last day.
     let has_lower_bound = lost.first()?.range.from.instant().is_some();
 
     let mut text = if has_lower_bound {
@@ -148,7 +152,7 @@ fn describe_days(lost: &[&Partition]) -> Option<String> {
 
 fn acknowledge_command(inbox: &Inbox, lost: &[&Partition], inboxd: &Command) -> Command {
     let mut command = inboxd.with("acknowledge");
-    for day in days(lost) {
+    for day in distinct_days(lost) {
         command = command.with(day);
     }
     command.with_inbox(inbox.name())

@@ -63,6 +63,7 @@ pub(crate) enum PartitionState {
 }
 
 impl PartitionState {
+    /// A loss or a hold takes precedence over the states that follow from the time.
     fn of(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> Self {
         if inbox.is_lost(partition, now) {
             Self::Lost
@@ -88,6 +89,7 @@ impl PartitionView {
         observation: &Observation,
     ) -> Self {
         let measured = statistics.get(&partition.oid);
+        // With track_counts off, the row counts mean nothing. The size is still valid.
         let counted = if observation.server.counts_rows {
             measured
         } else {
@@ -102,10 +104,13 @@ impl PartitionView {
             bytes: measured.and_then(|table| table.bytes),
             removal_at: removal_at(partition, inbox, observation.now),
             hold: reasons_for_hold(partition),
+            // Supplies only the day, the table and the range.
             ..Self::missing(partition.into())
         }
     }
 
+    /// The view of a partition that should exist. Its state is [`PartitionState::Missing`], which
+    /// is the default, and it has no statistics.
     pub(super) fn missing(target: Target) -> Self {
         Self {
             day: target.range.day(),

@@ -134,6 +134,8 @@ impl Status {
 }
 
 impl Problem {
+    /// Creates a problem of the whole database. [`Problem::add_to`] assigns it to an inbox. `since`
+    /// is a placeholder until the caller sets the time of the check.
     pub(super) fn new(kind: ProblemKind, severity: Status, summary: impl ToString) -> Self {
         Self {
             id: kind.to_string(),
@@ -163,6 +165,7 @@ impl Problem {
         self
     }
 
+    /// Sets the remedy, and replaces an earlier one.
     pub(crate) fn remedy(self, text: impl Into<String>) -> Self {
         Self {
             remedy: Some(text.into()),
@@ -170,6 +173,7 @@ impl Problem {
         }
     }
 
+    /// Stores the error as a cause, and adds its text to the detail.
     pub(crate) fn caused_by(mut self, error: &Error) -> Self {
         self.errors.push(error.clone());
         self.detail(error.to_string())
@@ -184,7 +188,8 @@ impl Problem {
         self.errors.contains(error)
     }
 
-    /// Adds this problem to the list. If a listed problem has the same cause, the two are merged.
+    /// Assigns this problem to `inbox`, and adds it to the list. If a listed problem has the same
+    /// cause, the two are merged.
     pub(super) fn add_to(mut self, problems: &mut Vec<Self>, inbox: &QualifiedName) {
         self.inboxes.push(inbox.clone());
         match problems
@@ -241,6 +246,7 @@ impl Problem {
         }
     }
 
+    /// Adds the inboxes, errors and texts of a problem that has the same cause.
     fn merge(&mut self, other: Self) {
         self.inboxes.extend(other.inboxes);
         self.inboxes.dedup();
@@ -257,10 +263,10 @@ impl Problem {
         self.kind == other.kind
             && self.severity == other.severity
             && self.summary == other.summary
-            && self.sqlstate() == other.sqlstate()
+            && self.last_sqlstate() == other.last_sqlstate()
     }
 
-    fn sqlstate(&self) -> Option<&str> {
+    fn last_sqlstate(&self) -> Option<&str> {
         self.errors.last()?.sqlstate.as_deref()
     }
 }

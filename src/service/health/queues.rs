@@ -55,6 +55,7 @@ impl Queues {
                 waits.entry(writer.inbox).or_default().push(wait.clone());
             }
         }
+        // Set this after the loop, in which `reported_wait` needs the time of the previous poll.
         self.last_poll = Some(now);
 
         for (head, waiting) in &self.heads {
@@ -66,6 +67,8 @@ impl Queues {
         waits
     }
 
+    /// Extends the time for which `head` has held up consumers. The time since the last wait counts
+    /// too, so that a retry does not start it again.
     fn note_wait(&mut self, waiter: &Writer, head: &Writer, now: Instant) {
         let reported = self.reported_wait(waiter, head, now);
         let head = Head {
@@ -85,6 +88,7 @@ impl Queues {
     /// Returns how long `waiter` has waited for `head`, as the server reports it. The result is at
     /// most the time since the last poll, so that a jump of the clock raises no alarm.
     fn reported_wait(&self, waiter: &Writer, head: &Writer, now: Instant) -> Duration {
+        // The head of a longer queue may have changed while this writer has waited further back.
         if !waiter.blockers.contains(&head.pid) {
             return Duration::ZERO;
         }
@@ -120,6 +124,7 @@ fn heads_of_queue<'a>(waiter: &Writer, writers: &'a [Writer]) -> Vec<&'a Writer>
     let mut visited = BTreeSet::new();
     let mut pending = waiter.blockers.clone();
     while let Some(pid) = pending.pop() {
+        // The blockers form a cycle in a deadlock.
         if !visited.insert(pid) {
             continue;
         }

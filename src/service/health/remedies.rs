@@ -18,14 +18,14 @@ const IN_CONSUMER: &str = "Move its logic into the consumer";
 const USE_NEWEST: &str = "Use the newest inboxd that has worked on this database.";
 
 /// Returns the problem that reports a defect. Its remedy has the SQL first, and then the advice.
-pub(super) fn explain(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
-    let (severity, kind) = classify(defect);
+pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
+    let (severity, kind) = severity_and_kind(defect);
     let problem = Problem::new(kind, severity, defect).detail(consequence(defect));
 
     let mut sentences = Vec::new();
     let statements = remedy_sql::cure(defect, inbox);
     if !statements.is_empty() {
-        sentences.push(run_sql(statements));
+        sentences.push(sql_remedy(statements));
     }
     sentences.extend(advice(defect, inbox, inboxd));
 
@@ -36,7 +36,7 @@ pub(super) fn explain(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) 
     }
 }
 
-fn classify(defect: &Defect) -> (Status, Kind) {
+fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
     use Status::{Failing, Warning};
 
     match defect {
@@ -70,6 +70,7 @@ fn classify(defect: &Defect) -> (Status, Kind) {
     }
 }
 
+/// Returns what the defect means for messages or maintenance. It becomes the detail of the problem.
 fn consequence(defect: &Defect) -> String {
     let text = match defect {
         Defect::NoTable | Defect::RenamedDayColumn(_) | Defect::ExhaustedSequences(_) => {
@@ -158,14 +159,14 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             "This keeps one row of each message, and blocks inserts while it runs.".into()
         }
         Defect::OtherUniqueIndexes(indexes) => {
-            ask_owner("index", indexes, "Only the key of an inbox can be unique")
+            advice_on_foreign_objects("index", indexes, "Only the key of an inbox can be unique")
         }
         Defect::BeforeTriggers(triggers) | Defect::AfterTriggers(triggers) => {
-            ask_owner("trigger", triggers, IN_CONSUMER)
+            advice_on_foreign_objects("trigger", triggers, IN_CONSUMER)
         }
-        Defect::Rules(rules) => ask_owner("rule", rules, IN_CONSUMER),
+        Defect::Rules(rules) => advice_on_foreign_objects("rule", rules, IN_CONSUMER),
         Defect::DayConstraints(constraints) => {
-            ask_owner("constraint", constraints, "Define it on the parent table")
+            advice_on_foreign_objects("constraint", constraints, "Define it on the parent table")
         }
         Defect::ExhaustedSequences(names) => {
             format!("Change {} and its column to bigint.", format::list(names))
@@ -216,7 +217,7 @@ fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
 
 /// Returns the advice for objects that inboxd did not create. `noun` is their kind, such as
 /// `index`.
-fn ask_owner(noun: &str, objects: &[TableObject], advice: &str) -> String {
+fn advice_on_foreign_objects(noun: &str, objects: &[TableObject], advice: &str) -> String {
     let names: Vec<String> = objects
         .iter()
         .map(|object| format!("{} on {}", object.name, object.table))
@@ -228,7 +229,7 @@ fn ask_owner(noun: &str, objects: &[TableObject], advice: &str) -> String {
     )
 }
 
-pub(super) fn of_unfinished_undo(inbox: &Inbox, inboxd: &Command) -> Problem {
+pub(super) fn unfinished_undo_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
     let undo = inboxd.with("adopt --undo").with_inbox(inbox.name());
     let cancel = undo.with("--cancel");
     Problem::warning(Kind::UnfinishedUndo, "an undo is not complete")
@@ -239,7 +240,7 @@ pub(super) fn of_unfinished_undo(inbox: &Inbox, inboxd: &Command) -> Problem {
         ))
 }
 
-pub(super) fn of_publication(
+pub(super) fn publication_problem(
     inbox: &Inbox,
     name: &Identifier,
     risk: SubscriberRisk,
@@ -264,6 +265,6 @@ pub(super) fn of_publication(
 }
 
 /// Formats the sentence of a remedy that asks the operator to run these statements.
-pub(super) fn run_sql(statements: impl IntoIterator<Item = Sql>) -> String {
+pub(super) fn sql_remedy(statements: impl IntoIterator<Item = Sql>) -> String {
     format!("Run `{}`.", Sql::join(statements, "; "))
 }

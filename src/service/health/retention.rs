@@ -19,7 +19,7 @@ struct EarlyRemoval {
 }
 
 /// Warns if no retention is stored. An unreadable policy is reported as a defect instead.
-pub(super) fn unknown(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
+pub(super) fn unknown_retention_problem(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
     if inbox.policy().retention.is_some() || inbox.parent.has_unreadable_policy() {
         return None;
     }
@@ -36,7 +36,11 @@ pub(super) fn unknown(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
 
 /// Warns that the retention was shortened. The warning lasts for the removal delay, and after that
 /// while any partition that the old retention would have kept is still attached.
-pub(super) fn shortened(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Option<Problem> {
+pub(super) fn shortened_retention_problem(
+    inbox: &Inbox,
+    now: DateTime<Utc>,
+    inboxd: &Command,
+) -> Option<Problem> {
     let policy = inbox.policy();
     let change = inbox.stored.shortened?;
     let removals = early_removals(inbox, change.from, change.at, now);

@@ -48,6 +48,7 @@ impl Snapshot {
     /// were checked, so that problems of other inboxes are not recorded as ended.
     pub(crate) fn seen_problems(&self, scope: Scope) -> SeenProblems {
         let problems = self.problems.iter().flat_map(Problem::rows).collect();
+        // The database was not read, so no problem may be recorded as ended.
         if self.stale {
             return SeenProblems {
                 at: clock::now(),
@@ -72,6 +73,7 @@ impl Snapshot {
 
     /// Adds a problem that was found outside the health check, and updates the overall status.
     pub(crate) fn add(&mut self, problem: Problem) {
+        // The sort is stable, so the new problem comes first among those of its severity.
         self.problems.insert(0, problem);
         self.problems
             .sort_by_key(|problem| Reverse(problem.severity));

@@ -38,12 +38,14 @@ impl TestInserts {
     }
 
     /// Makes the test of every inbox due again.
-    pub(super) fn repeat_all(&mut self) {
+    pub(super) fn make_all_due(&mut self) {
         self.passed.clear();
     }
 
     /// Sends the tests that are due. An inbox that is failing for another reason gets none.
-    pub(super) async fn send(
+    ///
+    /// A failed test is stored in `failed`. Only an unreachable database is returned as an error.
+    pub(super) async fn send_due(
         &mut self,
         session: &mut Session,
         observation: &Observation,
@@ -64,7 +66,7 @@ impl TestInserts {
             if start.elapsed() >= self.budget {
                 break;
             }
-            match self.test(session, inbox, observation.now).await {
+            match self.test_inbox(session, inbox, observation.now).await {
                 Ok(TestOutcome::Skipped) => {}
                 Ok(TestOutcome::Passed) => {
                     self.failed.remove(inbox.name());
@@ -80,7 +82,8 @@ impl TestInserts {
     }
 
     /// Checks that the inbox's shards can be reached, and sends a test insert if one is due.
-    async fn test(
+    /// If none is due, or this session may not send one, reachable shards count as a pass.
+    async fn test_inbox(
         &self,
         session: &mut Session,
         inbox: &Inbox,

@@ -51,7 +51,8 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
     for table in &observation.unusable_tables {
-        remedies::explain(&table.defect, &table.name, inboxd).add_to(&mut problems, &table.name);
+        remedies::defect_problem(&table.defect, &table.name, inboxd)
+            .add_to(&mut problems, &table.name);
     }
     for inbox in &observation.inboxes {
         for problem in problems_of_inbox(inbox, evidence, inboxd) {
@@ -59,9 +60,9 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
         }
     }
 
-    problems.extend(failed_run(evidence, &problems));
-    problems.extend(no_inbox(observation, inboxd));
-    problems.extend(wrong_clock(observation));
+    problems.extend(failed_run_problem(evidence, &problems));
+    problems.extend(no_inbox_problem(observation, inboxd));
+    problems.extend(wrong_clock_problem(observation));
     problems.extend(evidence.shortage.clone());
 
     for problem in &mut problems {
@@ -81,20 +82,25 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     problems.extend(due.problems());
     problems.extend(lost_days::problems(inbox, observation, &due, inboxd));
     problems.extend(doubled::problems(inbox, last_run, inboxd));
-    problems.extend(waiting_consumers(inbox, evidence));
+    problems.extend(waiting_consumers_problem(inbox, evidence));
     for (name, risk) in risky_publications(inbox) {
-        problems.push(remedies::of_publication(inbox, name, risk, inboxd));
+        problems.push(remedies::publication_problem(inbox, name, risk, inboxd));
     }
-    problems.extend(read_only(observation, &problems));
+    problems.extend(read_only_problem(observation, &problems));
     if let Some(error) = evidence.failed_inserts.get(inbox.name()) {
-        problems.push(failed_insert(inbox, error, inboxd));
+        problems.push(failed_insert_problem(inbox, error, inboxd));
     }
+    // An inbox is pinned from the start of an undo until that is completed or cancelled.
     if inbox.is_pinned() {
-        problems.push(remedies::of_unfinished_undo(inbox, inboxd));
+        problems.push(remedies::unfinished_undo_problem(inbox, inboxd));
     }
-    problems.extend(lock_table::problem(inbox, &observation.server));
-    problems.extend(retention::unknown(inbox, inboxd));
-    problems.extend(retention::shortened(inbox, observation.now, inboxd));
+    problems.extend(lock_table::shortage_problem(inbox, &observation.server));
+    problems.extend(retention::unknown_retention_problem(inbox, inboxd));
+    problems.extend(retention::shortened_retention_problem(
+        inbox,
+        observation.now,
+        inboxd,
+    ));
     problems
 }
 
@@ -108,9 +114,9 @@ fn problems_of_defects(inbox: &Inbox, due: &DueSteps, inboxd: &Command) -> Vec<P
             continue;
         }
 
-        let problem = remedies::explain(defect, inbox.name(), inboxd);
+        let problem = remedies::defect_problem(defect, inbox.name(), inboxd);
         match phase_of_repair(defect) {
-            Some(phase) => problems.push(due.with_cause(phase, problem)),
+            Some(phase) => problems.push(due.with_cause_and_remedy(phase, problem)),
             None => problems.push(problem),
         }
     }
@@ -125,13 +131,13 @@ fn phase_of_repair(defect: &Defect) -> Option<Phase> {
         Defect::MissingCtidCheck | Defect::UnprotectedDays(_) | Defect::WrongIdentity(_) => {
             Some(Phase::Adjust)
         }
-        // `remedies::explain` has the remedy for every other defect.
+        // `remedies::defect_problem` has the remedy for every other defect.
         _ => None,
     }
 }
 
 /// Reports a lock that blocks inserts, or else a stall. The lock would explain a stall too.
-fn waiting_consumers(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
+fn waiting_consumers_problem(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
     let blocker = evidence
         .blockers
         .iter()
@@ -147,7 +153,7 @@ fn waiting_consumers(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
 }
 
 /// Reports a read-only database, unless a known problem names the setting that causes it.
-fn read_only(observation: &Observation, known: &[Problem]) -> Option<Problem> {
+fn read_only_problem(observation: &Observation, known: &[Problem]) -> Option<Problem> {
     let is_explained = known
         .iter()
         .any(|problem| problem.kind == ProblemKind::Setting);
@@ -161,7 +167,7 @@ fn read_only(observation: &Observation, known: &[Problem]) -> Option<Problem> {
     Some(problem)
 }
 
-fn failed_insert(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
+fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
     if error.kind == ErrorKind::AcceptedTwice {
         let repair = inboxd.with("repair").with_inbox(inbox.name());
         return Problem::failing(ProblemKind::TestInsert, "duplicates are not recognised")
@@ -182,7 +188,7 @@ fn failed_insert(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
 }
 
 /// Reports the error that ended the last run, unless a known problem quotes it already.
-fn failed_run(evidence: &Evidence, known: &[Problem]) -> Option<Problem> {
+fn failed_run_problem(evidence: &Evidence, known: &[Problem]) -> Option<Problem> {
     let error = evidence.last_run.as_ref()?.error.as_ref()?;
     if known.iter().any(|problem| problem.is_caused_by(error)) {
         return None;
@@ -192,7 +198,7 @@ fn failed_run(evidence: &Evidence, known: &[Problem]) -> Option<Problem> {
     Some(problem.caused_by(error))
 }
 
-fn no_inbox(observation: &Observation, inboxd: &Command) -> Option<Problem> {
+fn no_inbox_problem(observation: &Observation, inboxd: &Command) -> Option<Problem> {
     if !observation.inboxes.is_empty() || !observation.unusable_tables.is_empty() {
         return None;
     }
@@ -201,7 +207,7 @@ fn no_inbox(observation: &Observation, inboxd: &Command) -> Option<Problem> {
     Some(Problem::warning(ProblemKind::NoInbox, "This database has no inbox").remedy(remedy))
 }
 
-fn wrong_clock(observation: &Observation) -> Option<Problem> {
+fn wrong_clock_problem(observation: &Observation) -> Option<Problem> {
     let difference = format::rounded(observation.clock_difference()?);
     let summary = format!("The clocks of database and host differ by {difference}");
     let problem = Problem::warning(ProblemKind::Clock, summary)

@@ -51,10 +51,11 @@ impl SeenProblems {
 
     /// Returns the open problems that have ended, and then the problems that are new.
     pub(crate) fn changes(&self, open: &[OpenProblem]) -> Vec<Change> {
-        let mut ended = without(open, &self.problems);
+        let mut ended = rows_missing_from(open, &self.problems);
         ended.retain(|problem| self.coverage.includes(problem));
-        let begun = without(&self.problems, open);
+        let begun = rows_missing_from(&self.problems, open);
 
+        // Adjacent rows with the same cause are one problem of several inboxes, with one event.
         let mut changes = Vec::new();
         for rows in ended.chunk_by(OpenProblem::has_same_cause) {
             changes.push(Change::new(Transition::Ended, rows, self.at));
@@ -73,6 +74,7 @@ impl Coverage {
             Self::Problems { scope, except } => {
                 let inbox = problem.inbox.as_ref();
                 let is_in_scope = inbox.is_none_or(|inbox| scope.includes(inbox));
+                // Only a run ends an exposure, so a health check leaves it open.
                 is_in_scope && !problem.is_exposure() && !except.contains(&problem.key)
             }
             Self::Exposures { keys } => keys.contains(&problem.key),
@@ -85,7 +87,7 @@ impl Change {
         Self {
             transition,
             rows: rows.to_vec(),
-            event: event(transition, rows, at),
+            event: event_of_change(transition, rows, at),
         }
     }
 
@@ -97,16 +99,21 @@ impl Change {
     }
 }
 
-/// Returns the one event for all rows of a change, which have the same cause.
-fn event(transition: Transition, rows: &[OpenProblem], at: DateTime<Utc>) -> Option<Event> {
+/// Returns the one event for all rows of a change, which have the same cause. `None` when an
+/// exposure begins, because the event at its end reports the whole period.
+fn event_of_change(
+    transition: Transition,
+    rows: &[OpenProblem],
+    at: DateTime<Utc>,
+) -> Option<Event> {
     let first = rows.first()?;
     let inboxes: Vec<QualifiedName> = rows.iter().filter_map(|row| row.inbox.clone()).collect();
 
     let event = match transition {
         Transition::Began if first.is_exposure() => return None,
-        Transition::Began => problems::began(first, &inboxes),
-        Transition::Ended if first.is_exposure() => exposures::ended(first, &inboxes, at),
-        Transition::Ended => problems::ended(first, &inboxes, at),
+        Transition::Began => problems::began_event(first, &inboxes),
+        Transition::Ended if first.is_exposure() => exposures::ended_event(first, &inboxes, at),
+        Transition::Ended => problems::ended_event(first, &inboxes, at),
     };
     Some(Event {
         at,
@@ -116,7 +123,7 @@ fn event(transition: Transition, rows: &[OpenProblem], at: DateTime<Utc>) -> Opt
 }
 
 /// Returns the rows whose key is not among `others`.
-fn without(rows: &[OpenProblem], others: &[OpenProblem]) -> Vec<OpenProblem> {
+fn rows_missing_from(rows: &[OpenProblem], others: &[OpenProblem]) -> Vec<OpenProblem> {
     rows.iter()
         .filter(|row| others.iter().all(|other| other.key != row.key))
         .cloned()

@@ -43,7 +43,11 @@ pub(crate) fn find(
 }
 
 /// Returns the event that reports the period of an exposure, and its cause.
-pub(super) fn ended(exposure: &OpenProblem, inboxes: &[QualifiedName], at: DateTime<Utc>) -> Event {
+pub(super) fn ended_event(
+    exposure: &OpenProblem,
+    inboxes: &[QualifiedName],
+    at: DateTime<Utc>,
+) -> Event {
     let from = if exposure.since == UNKNOWN_TIME {
         "an unknown time".to_owned()
     } else {
@@ -57,6 +61,7 @@ pub(super) fn ended(exposure: &OpenProblem, inboxes: &[QualifiedName], at: DateT
 
     Event {
         detail: Some(format!("The cause: {}.", exposure.title)),
+        // The caller sets the event's inboxes, because there can be several.
         ..Event::new(EventKind::Exposure, None, title(inboxes, &summary))
     }
 }

@@ -9,8 +9,10 @@ use crate::service::{
     postgres::{Event, EventKind, OpenProblem},
 };
 
-pub(super) fn began(problem: &OpenProblem, inboxes: &[QualifiedName]) -> Event {
+/// Returns the event for a new problem. `inboxes` only go into its text.
+pub(super) fn began_event(problem: &OpenProblem, inboxes: &[QualifiedName]) -> Event {
     let description = title(inboxes, &problem.title);
+    // The caller sets the event's inboxes, because there can be several.
     let mut event = Event::new(EventKind::ProblemBegan, None, description);
     event.level = problem.level;
     if !problem.detail.is_empty() {
@@ -19,11 +21,17 @@ pub(super) fn began(problem: &OpenProblem, inboxes: &[QualifiedName]) -> Event {
     event
 }
 
-pub(super) fn ended(problem: &OpenProblem, inboxes: &[QualifiedName], at: DateTime<Utc>) -> Event {
+/// Returns the event that reports how long a problem has lasted. `inboxes` only go into its text.
+pub(super) fn ended_event(
+    problem: &OpenProblem,
+    inboxes: &[QualifiedName],
+    at: DateTime<Utc>,
+) -> Event {
     let description = format!(
         "Ended after {}: {}",
         format::elapsed(at - problem.since),
         title(inboxes, &problem.title)
     );
+    // The caller sets the event's inboxes, because there can be several.
     Event::new(EventKind::ProblemEnded, None, description)
 }

@@ -59,7 +59,8 @@ impl GuardState {
         }
     }
 
-    /// When the partition with this range was closed to inserts. `None` while it can get rows.
+    /// When the partition with this range was closed to inserts, which is the first closing that
+    /// covers all of it. `None` while it can get rows.
     pub(crate) fn closed_at(&self, range: Range) -> Option<DateTime<Utc>> {
         self.closings
             .iter()
@@ -118,6 +119,7 @@ impl GuardState {
     /// Makes the guard accept rows for these days, and search them for duplicates. This must come
     /// before the default of `inbox_day` may choose them.
     pub(crate) fn accept_days(&mut self, attached: &BTreeSet<Day>) {
+        // Closed days are only pruned along with a new day, so the state is otherwise unchanged.
         if !attached.is_subset(&self.known_days) {
             self.known_days.retain(|day| *day >= self.closed_before);
             self.known_days.extend(attached);

@@ -182,7 +182,7 @@ impl Inbox {
 
     /// Starts each partition's retention when it was closed to inserts. While inboxd is down, the
     /// last partition may get rows for weeks, and those must not expire early.
-    pub(crate) fn apply_closings(&mut self) {
+    pub(crate) fn set_retention_starts(&mut self) {
         if self.partition_by != PartitionBy::InboxDay {
             return;
         }
@@ -239,12 +239,14 @@ impl Inbox {
             .filter(move |day| self.is_lost(day, now))
     }
 
-    /// When the partitions created in advance run out (`now` at the earliest). `None` if never.
+    /// When the partitions created in advance run out, `now` at the earliest. `None` if they never
+    /// do, as when an undo has pinned all inserts to one day.
     pub(crate) fn runway_end(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
         if self.is_pinned() {
             return None;
         }
 
+        // The partitions are sorted, so `end` advances until the first gap between them.
         let mut end = Bound::At(self.insert_time(now));
         for partition in self.attached() {
             if partition.range.from <= end {

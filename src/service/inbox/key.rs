@@ -51,7 +51,7 @@ impl Key {
     /// alone is the last resort, because a key that is too narrow would skip new messages.
     fn of_uuid_inbox(table: &Parent) -> Option<Self> {
         let stored = Self::stored(table);
-        let indexed = Self::all_with_id(table);
+        let indexed = Self::unique_keys_with_id(table);
 
         if let Some(stored) = &stored
             && let Some(key) = indexed.iter().find(|key| key.is_same(stored))
@@ -71,7 +71,7 @@ impl Key {
 
     /// The unique keys that contain the UUIDv7 column, the shortest first. They come from the
     /// parent's indexes if it has any, or else from those of the partitions.
-    pub(crate) fn all_with_id(table: &Parent) -> Vec<Self> {
+    pub(crate) fn unique_keys_with_id(table: &Parent) -> Vec<Self> {
         let id = table.range_column.as_ref();
         let is_key_with_id =
             |index: &&Index| index.is_plain() && id.is_none_or(|id| index.columns.contains(id));
@@ -124,6 +124,7 @@ impl Key {
             .collect()
     }
 
+    /// Whether any column of the key can be null.
     pub(crate) fn is_nullable(&self) -> bool {
         self.columns.iter().any(|column| !column.is_not_null)
     }
@@ -135,6 +136,7 @@ impl Key {
             .all(|column| columns.contains(&column.name))
     }
 
+    /// Whether the partition has a valid unique index on exactly the columns of the key.
     pub(crate) fn is_unique_in(&self, partition: &Relation) -> bool {
         self.find_index(&partition.unique_indexes).is_some()
     }
@@ -246,7 +248,7 @@ mod tests {
             index_on(&["message_id"]),
         ];
         assert_eq!(
-            brief(Key::all_with_id(&table)),
+            brief(Key::unique_keys_with_id(&table)),
             "(message_id), (consumer, message_id), (message_id, consumer)"
         );
     }

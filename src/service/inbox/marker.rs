@@ -27,25 +27,26 @@ pub(crate) fn decode<T: DeserializeOwned>(comment: &str) -> Option<T> {
     if is_newer(comment) {
         return None;
     }
-    serde_json::from_str(json(comment)?).ok()
+    serde_json::from_str(find_state_json(comment)?).ok()
 }
 
 /// Whether an SQL comment has a line with inboxd's state, even one that cannot be parsed.
 pub(crate) fn has_state(comment: &str) -> bool {
-    json(comment).is_some()
+    find_state_json(comment).is_some()
 }
 
 /// Whether the JSON in an SQL comment was written by a newer version of inboxd.
 pub(crate) fn is_newer(comment: &str) -> bool {
-    version(comment).is_some_and(|version| version > u64::from(VERSION))
+    stored_version(comment).is_some_and(|version| version > u64::from(VERSION))
 }
 
-fn version(comment: &str) -> Option<u64> {
-    let state: Value = serde_json::from_str(json(comment)?).ok()?;
+fn stored_version(comment: &str) -> Option<u64> {
+    let state: Value = serde_json::from_str(find_state_json(comment)?).ok()?;
     state["version"].as_u64()
 }
 
-fn json(comment: &str) -> Option<&str> {
+/// The text after `Managed by inboxd:`, from the first line that starts with it.
+fn find_state_json(comment: &str) -> Option<&str> {
     comment
         .lines()
         .find_map(|line| line.strip_prefix(MARKER)?.strip_prefix(':'))
@@ -82,6 +83,7 @@ impl PartitionMarker {
         }
     }
 
+    /// Parses the comment of a partition. The bare marker means no holds and no damage.
     pub(crate) fn parse(comment: &str) -> Option<Self> {
         if comment == MARKER {
             Some(Self::default())

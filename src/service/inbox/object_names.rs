@@ -16,6 +16,7 @@ impl ObjectNames {
         self.prefix.with_suffix(&day.underscored())
     }
 
+    /// The name that the user's original table gets when `inboxd adopt` makes it a partition.
     pub(crate) fn adopted(&self) -> QualifiedName {
         self.prefix.with_suffix("adopted")
     }
@@ -35,6 +36,7 @@ impl ObjectNames {
         self.prefix.with_suffix(&format!("filter_{number}"))
     }
 
+    /// The trigger function that finds duplicates in other days.
     pub(crate) fn guard(&self) -> QualifiedName {
         self.prefix.with_suffix("guard")
     }

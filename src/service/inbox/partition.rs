@@ -62,6 +62,7 @@ impl Partition {
             marker: Some(PartitionMarker::default()),
             expiry: None,
             comment: None,
+            // The table does not exist yet. Oid 0 is no table in PostgreSQL.
             oid: 0,
             columns: Vec::new(),
         }

@@ -27,6 +27,7 @@ pub(crate) struct Range {
 }
 
 impl Bound {
+    /// The point in time. `None` for `MINVALUE` and `MAXVALUE`.
     pub(crate) fn instant(self) -> Option<DateTime<Utc>> {
         match self {
             Self::At(instant) => Some(instant),
@@ -85,6 +86,7 @@ impl Range {
         (self.from..self.to).contains(&Bound::At(instant))
     }
 
+    /// Whether the whole range lies before `instant`.
     pub(crate) fn ends_by(self, instant: DateTime<Utc>) -> bool {
         self.to <= Bound::At(instant)
     }
@@ -135,6 +137,7 @@ pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
     Uuid::from_u128(milliseconds << BITS_AFTER_TIME)
 }
 
+/// The time in the first 48 bits of a UUIDv7. `None` if it is out of range.
 fn time_of_uuid(id: Uuid) -> Option<DateTime<Utc>> {
     let milliseconds = i64::try_from(id.as_u128() >> BITS_AFTER_TIME).ok()?;
     DateTime::from_timestamp_millis(milliseconds)

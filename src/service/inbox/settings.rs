@@ -80,7 +80,11 @@ impl Settings {
     /// The name of each invalid setting, and its error. Values are never shown: they may be secret.
     pub(crate) fn errors(&self) -> Vec<(&'static str, &'static str)> {
         let mut errors = self.apply_to_new(&Policy::default()).out_of_range();
-        if let Some(reason) = self.table.as_ref().and_then(QualifiedName::unfit_for_inbox) {
+        if let Some(reason) = self
+            .table
+            .as_ref()
+            .and_then(QualifiedName::reason_unfit_for_inbox)
+        {
             errors.push(("table", reason));
         }
         // A connection string pasted here by mistake would leak its password in PostgreSQL's error.
@@ -136,6 +140,7 @@ impl Settings {
         if let Some(roles) = self.roles() {
             policy.consumer_roles = roles;
         }
+        // An empty condition removes the stored one.
         if self.keep_while.is_some() {
             policy.keep_while = self.condition().map(String::from);
         }
@@ -157,6 +162,7 @@ impl Scope {
         self.only.as_ref().is_none_or(|only| only == inbox)
     }
 
+    /// Combines the entries that apply to this inbox. A later entry overrides an earlier one.
     pub(crate) fn settings_for(&self, inbox: &QualifiedName) -> Settings {
         let mut combined = Settings::default();
         for settings in &self.settings {

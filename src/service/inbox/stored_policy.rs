@@ -65,6 +65,7 @@ impl StoredPolicy {
 
     /// Whether the stored values are in range. Somebody may have edited the comment by hand.
     pub(crate) fn is_valid(&self) -> bool {
+        // The retention before it was shortened must be in range too.
         let former = Policy {
             retention: self.shortened.map(|shortened| shortened.from),
             ..Policy::default()

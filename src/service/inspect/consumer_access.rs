@@ -70,6 +70,8 @@ fn missing_for_owner(table: &Parent) -> Vec<MissingAccess> {
     missing
 }
 
+/// Lists the access that a consumer role lacks. For an insert policy or a sequence, it is enough
+/// that one of its members has the access.
 fn missing_for_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
     let mut missing = Vec::new();
     if !group.may_use_schema {
@@ -96,6 +98,7 @@ fn missing_for_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
     missing
 }
 
+/// Lists what keeps the recorded member `login` from connecting and acting as `group`.
 fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> Vec<MissingAccess> {
     let Some(role) = find_role(table, login) else {
         return vec![MissingAccess::Existence];
@@ -126,6 +129,7 @@ pub(super) fn harmful_settings<'a>(
         if !role.can_log_in || !role.may_insert {
             continue;
         }
+        // Without consumer roles, every role that may insert counts as a consumer.
         let is_consumer = if groups.is_empty() {
             // The owner is left out, because inboxd overrides the settings of its own sessions.
             role.name != table.owner.name
@@ -142,11 +146,14 @@ pub(super) fn harmful_settings<'a>(
     harmful
 }
 
+/// Whether this setting makes the role's inserts fail.
 fn fails_inserts(setting: &SessionSetting, role: &RoleFacts, table: &Parent) -> bool {
     let value = setting.value.to_lowercase();
     match setting.name.0.as_str() {
         "default_transaction_read_only" => is_on(&value),
+        // With `row_security = off`, a statement that a policy applies to raises an error.
         "row_security" => role.is_under_row_security && !is_on(&value),
+        // The session starts as that other role, so its privileges count. `none` means no switch.
         "role" => {
             let assumed = find_role(table, &Identifier(setting.value.clone()));
             value != "none" && assumed.is_none_or(|assumed| !assumed.may_insert)

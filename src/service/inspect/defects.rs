@@ -11,7 +11,7 @@ use crate::service::inbox::{
 
 /// Checks that a table is partitioned and keyed as an inbox must be, and returns its key. If
 /// `wanted` is `None`, either kind of partitioning is accepted.
-pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
+pub(crate) fn check_layout(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
     let guard_comment = table
         .guard_function()
         .and_then(|guard| guard.comment.as_deref());
@@ -37,7 +37,7 @@ pub(crate) fn fit(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, De
     Key::of(table).ok_or(Defect::UnknownKey)
 }
 
-/// Lists the defects of a table that has passed the basic checks in [`fit`].
+/// Lists the defects of a table that has passed the basic checks in [`check_layout`].
 pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defect> {
     let checks = [
         other_owner(table),
@@ -52,7 +52,7 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
         after_triggers(table),
         unmarked_days(table),
         exhausted_sequences(table),
-        rules(table),
+        rewrite_rules(table),
         day_constraints(table),
         unlogged_days(table),
         forced_row_security(table),
@@ -74,13 +74,18 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
 }
 
 /// The defects that the user's triggers and rules cause. `adopt` refuses a table that has them.
-pub(crate) fn of_triggers_and_rules(table: &Parent) -> Vec<Defect> {
-    [before_triggers(table), after_triggers(table), rules(table)]
-        .into_iter()
-        .flatten()
-        .collect()
+pub(crate) fn trigger_and_rule_defects(table: &Parent) -> Vec<Defect> {
+    [
+        before_triggers(table),
+        after_triggers(table),
+        rewrite_rules(table),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
+/// Finds inboxd's tables and functions whose owner is not the owner of the inbox.
 fn other_owner(table: &Parent) -> Option<Defect> {
     let owner = &table.owner.name;
     let relations: Vec<_> = table
@@ -104,6 +109,7 @@ fn other_owner(table: &Parent) -> Option<Defect> {
     })
 }
 
+/// Finds the attached partitions that lack a unique index on the key.
 fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
     let days = days_where(table, |day| {
         // An adopted table that is itself partitioned takes no new rows, and needs no unique index.
@@ -147,6 +153,8 @@ fn missing_ctid_check(table: &Parent) -> Option<Defect> {
     is_missing.then_some(Defect::MissingCtidCheck)
 }
 
+/// Finds the partitions and filters that need row-level security and lack it. A direct read of one
+/// would bypass the inbox's policies.
 fn unprotected_days(table: &Parent) -> Option<Defect> {
     let days = adjustments(table)
         .into_iter()
@@ -222,7 +230,8 @@ fn exhausted_sequences(table: &Parent) -> Option<Defect> {
     non_empty(table.exhausted_sequences.clone()).map(Defect::ExhaustedSequences)
 }
 
-fn rules(table: &Parent) -> Option<Defect> {
+/// Finds the rules (`create rule`) on the inbox and on its attached partitions.
+fn rewrite_rules(table: &Parent) -> Option<Defect> {
     let mut rules = Vec::new();
     for day in table.attached() {
         for rule in &day.rules {
@@ -235,6 +244,8 @@ fn rules(table: &Parent) -> Option<Defect> {
     non_empty(rules).map(Defect::Rules)
 }
 
+/// Finds the constraints that only a partition has, and that can make an insert fail. The adopted
+/// table is the user's own, and is not checked.
 fn day_constraints(table: &Parent) -> Option<Defect> {
     let guard = table.guard_state();
 
@@ -255,10 +266,13 @@ fn day_constraints(table: &Parent) -> Option<Defect> {
     non_empty(constraints).map(Defect::DayConstraints)
 }
 
+/// Finds the unlogged partitions, which a crash would empty. The adopted table is the user's own,
+/// and is not checked.
 fn unlogged_days(table: &Parent) -> Option<Defect> {
     days_where(table, |day| day.is_unlogged && !day.is_adopted()).map(Defect::UnloggedDays)
 }
 
+/// The guard runs as the owner, so only forced row-level security can hide rows from it.
 fn forced_row_security(table: &Parent) -> Option<Defect> {
     let hides_rows = table.is_guarded() && table.has_row_security && table.forces_row_security;
     hides_rows.then_some(Defect::ForcedRowSecurity)
@@ -304,13 +318,16 @@ fn users_triggers(table: &Parent, matches: impl Fn(&Trigger) -> bool) -> Option<
 
     let triggers = candidates
         .into_iter()
-        .filter(|(_, trigger)| trigger.is_enabled && !is_ours(table, trigger) && matches(trigger))
+        .filter(|(_, trigger)| {
+            trigger.is_enabled && !is_our_trigger(table, trigger) && matches(trigger)
+        })
         .map(|(table, trigger)| TableObject::new(table, &trigger.name));
     non_empty(triggers)
 }
 
-fn is_ours(table: &Parent, trigger: &Trigger) -> bool {
-    trigger.has_our_name() || table.stray_triggers().any(|renamed| renamed == trigger)
+/// Whether inboxd has created the trigger, even if somebody has renamed it since.
+fn is_our_trigger(table: &Parent, trigger: &Trigger) -> bool {
+    trigger.has_our_name() || table.renamed_triggers().any(|renamed| renamed == trigger)
 }
 
 fn can_change_rows(trigger: &Trigger) -> bool {
@@ -387,7 +404,7 @@ mod tests {
         let newer = r#"Managed by inboxd: {"version": 2}"#;
         cases! {
             given facts = Facts::guarded();
-            check fit(&facts.table, None).err();
+            check check_layout(&facts.table, None).err();
 
             unchanged() => None;
             facts.function("guard").comment = Some(newer.into()) => Some(NewerVersion);
@@ -403,9 +420,9 @@ mod tests {
     #[test]
     fn a_table_must_be_partitioned_in_the_way_that_is_wanted() {
         let table = Facts::guarded().table;
-        assert!(fit(&table, Some(PartitionBy::InboxDay)).is_ok());
+        assert!(check_layout(&table, Some(PartitionBy::InboxDay)).is_ok());
         assert_eq!(
-            fit(&table, Some(PartitionBy::MessageId)),
+            check_layout(&table, Some(PartitionBy::MessageId)),
             Err(OtherPartitionKey(PartitionBy::MessageId))
         );
     }

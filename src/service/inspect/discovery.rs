@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::{consumer_access, defects, fit, partitions};
+use super::{check_layout, consumer_access, defects, partitions};
 use crate::service::inbox::{
     Defect, Doubled, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation,
     Stage, StoredPolicy,
@@ -93,6 +93,7 @@ pub(crate) fn discover(
         detached,
         ..
     } = candidates;
+    // The first table with an id keeps it, so an original must come before its copies.
     tables.sort_by_cached_key(Claim::of);
     let ordinary_tables: Vec<QualifiedName> = tables
         .iter()
@@ -109,14 +110,16 @@ pub(crate) fn discover(
             continue;
         }
 
-        let mut stored = policy_of(&table, &remembered);
+        let mut stored = choose_policy(&table, &remembered);
+        // A copy needs an id of its own. A replaced table gets one too, so that its old name stays
+        // unmatched and is reported by rule 3.
         if is_replaced(&table, &ordinary_tables) || found.has_id(stored.id) {
             stored.id = Uuid::new_v4();
         }
         remembered.inboxes.retain(|copy| copy.id != stored.id);
         let seen = remembered.partitions.remove(&stored.id).unwrap_or_default();
         let doubled = remembered.doubled.remove(&stored.id).unwrap_or_default();
-        match assemble(table, stored, &detached, seen, now) {
+        match assemble_inbox(table, stored, &detached, seen, now) {
             Ok(inbox) => found.inboxes.push(Inbox { doubled, ..inbox }),
             Err(defect) => found.unusable_tables.push(UnusableTable { name, defect }),
         }
@@ -154,8 +157,9 @@ fn is_replaced(table: &Parent, ordinary_tables: &[QualifiedName]) -> bool {
         .is_some_and(|old| old.table != table.name && ordinary_tables.contains(&old.table))
 }
 
-/// Reads the policy from the column comment, or else from its copy in the schema `inboxd`.
-fn policy_of(table: &Parent, remembered: &Remembered) -> StoredPolicy {
+/// Reads the policy from the column comment. If there is none, it uses the copy in the schema
+/// `inboxd`. If the comment is unreadable or there is no copy, nothing expires.
+fn choose_policy(table: &Parent, remembered: &Remembered) -> StoredPolicy {
     let name = table.name.clone();
     if let Some(stored) = table.stored_policy() {
         return StoredPolicy {
@@ -167,6 +171,7 @@ fn policy_of(table: &Parent, remembered: &Remembered) -> StoredPolicy {
     let copy = remembered.copy_of_policy(&name);
     if table.has_unreadable_policy() {
         // Do not use the copy: it may be outdated, and drop partitions that the policy would keep.
+        // Such a comment is never overwritten, so the id must be the same in every run.
         let id = match copy {
             Some(copy) => copy.id,
             None => Uuid::new_v5(&Uuid::nil(), name.to_string().as_bytes()),
@@ -191,14 +196,15 @@ fn without_new_access(mut copy: StoredPolicy, table: &Parent) -> StoredPolicy {
 }
 
 /// Combines the facts about a table with its policy, and with the days that earlier runs have seen.
-fn assemble(
+fn assemble_inbox(
     table: Parent,
     mut stored: StoredPolicy,
     detached: &[Relation],
     seen: Vec<PartitionRow>,
     now: DateTime<Utc>,
 ) -> Result<Inbox, Defect> {
-    let key = fit(&table, None)?;
+    let any_partitioning = None;
+    let key = check_layout(&table, any_partitioning)?;
     if !table.is_managed() {
         return Err(Defect::NotManaged);
     }
@@ -226,13 +232,15 @@ fn assemble(
         key,
         stored,
     };
-    inbox.apply_closings();
+    // This comes first, because a loss is harmless only once its retention has ended.
+    inbox.set_retention_starts();
     forget_harmless_losses(&mut inbox, now);
     Ok(inbox)
 }
 
 /// Forgets each dropped or abandoned partition, unless it held messages that have not expired yet.
 fn forget_harmless_losses(inbox: &mut Inbox, now: DateTime<Utc>) {
+    // The list is taken out for a moment, because `is_lost` borrows the whole inbox.
     let mut partitions = std::mem::take(&mut inbox.partitions);
     partitions.retain(|day| {
         let is_missing = day.stage == Stage::Gone || day.is_detached_and_unmarked();

@@ -29,6 +29,7 @@ const OF_NOTE_CHANGE: &str = "volatile definer search_path=pg_catalog, pg_temp";
 
 /// Lists the guard's defects, for a table that is partitioned by `inbox_day`.
 pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
+    // Without its objects or its state, nothing can be compared: the whole guard counts as missing.
     let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
         return vec![
             GuardDefect::Triggers,
@@ -39,17 +40,17 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     let names = &objects.names;
 
     let mut defects = Vec::new();
-    if !has_triggers(table, names, key) {
+    if !has_intact_triggers(table, names, key) {
         defects.push(GuardDefect::Triggers);
     }
     if table.default_function() != Some(names.day_function()) {
         defects.push(GuardDefect::Default);
     }
-    if !has_function(objects, &names.guard(), &state.checksum, OF_GUARD) {
+    if !has_intact_function(objects, &names.guard(), &state.checksum, OF_GUARD) {
         defects.push(GuardDefect::Function(names.guard()));
     }
     let checksum = day_checksum(state.open);
-    if !has_function(objects, &names.day_function(), &checksum, OF_DAY) {
+    if !has_intact_function(objects, &names.day_function(), &checksum, OF_DAY) {
         defects.push(GuardDefect::Function(names.day_function()));
     }
     if state.signature != guard_signature(table, key, &names.prefix.schema) {
@@ -58,11 +59,11 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if !has_privileges(objects) {
         defects.push(GuardDefect::Privileges);
     }
-    if !has_sequence(objects, &state) {
+    if !has_intact_sequence(objects, &state) {
         defects.push(GuardDefect::Sequence);
     }
     if let Some(filter) = &state.filter {
-        if !has_filter_table(objects, filter) {
+        if !has_intact_filter_table(objects, filter) {
             defects.push(GuardDefect::Filter);
         }
         if has_unknown_rows(table, filter) {
@@ -72,13 +73,14 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if is_bypassed(objects, &state) {
         defects.push(GuardDefect::Bypassed);
     }
-    if !has_function(objects, &names.keep_key(), &body_checksum(KEEP_KEY), PLAIN) {
+    if !has_intact_function(objects, &names.keep_key(), &body_checksum(KEEP_KEY), PLAIN) {
         defects.push(GuardDefect::Function(names.keep_key()));
     }
     defects
 }
 
-fn has_function(
+/// Whether the function exists, with the expected body and attributes.
+fn has_intact_function(
     objects: &OwnObjects,
     name: &QualifiedName,
     checksum: &str,
@@ -90,14 +92,14 @@ fn has_function(
 }
 
 /// Whether the guard's triggers are as inboxd creates them, on the parent and on all partitions.
-fn has_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
+fn has_intact_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
     let expected = Trigger::of_guard(names);
     let has_all = expected
         .iter()
         .all(|trigger| table.triggers.contains(trigger));
     let is_parent_intact = has_all
         && table.key_trigger_columns == key.names()
-        && table.stray_triggers().next().is_none();
+        && table.renamed_triggers().next().is_none();
 
     // A partition lists a cloned trigger only if it is enabled differently from the parent's.
     let has_changed_clone = table
@@ -130,7 +132,7 @@ fn has_privileges(objects: &OwnObjects) -> bool {
 }
 
 /// Whether the sequence is defined as inboxd creates it, and has not been set back.
-fn has_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
+fn has_intact_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
     let Some(sequence) = objects.relation(&objects.names.sequence()) else {
         return false;
     };
@@ -142,7 +144,8 @@ fn has_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
         && objects.latest_day.is_none_or(|value| value >= lowest_value)
 }
 
-fn has_filter_table(objects: &OwnObjects, filter: &Filter) -> bool {
+/// Whether the filter's table is as inboxd built it, and no change of its rows was recorded.
+fn has_intact_filter_table(objects: &OwnObjects, filter: &Filter) -> bool {
     let Some(table) = objects.relation(&objects.names.filter(filter.number)) else {
         return false;
     };
@@ -180,7 +183,7 @@ pub(super) fn has_change_function(table: &Parent) -> bool {
         return false;
     };
     let name = objects.names.note_change();
-    has_function(objects, &name, &body_checksum(NOTE_CHANGE), OF_NOTE_CHANGE)
+    has_intact_function(objects, &name, &body_checksum(NOTE_CHANGE), OF_NOTE_CHANGE)
 }
 
 /// Whether the triggers that refuse a statement by `ctid` alone, and their function, are intact.
@@ -193,7 +196,7 @@ pub(super) fn has_ctid_check(table: &Parent) -> bool {
         .iter()
         .all(|trigger| table.triggers.contains(trigger));
 
-    has_triggers && has_function(objects, &name, &body_checksum(CHECK_CTID), PLAIN)
+    has_triggers && has_intact_function(objects, &name, &body_checksum(CHECK_CTID), PLAIN)
 }
 
 /// Whether the default of `inbox_day` allows a different range of days than the stored state.

@@ -11,7 +11,7 @@ mod properties;
 mod subscribers;
 
 pub(crate) use self::{
-    defects::{fit, of_triggers_and_rules},
+    defects::{check_layout, trigger_and_rule_defects},
     discovery::{Candidates, Discovered, Remembered, UnusableTable, discover},
     guard_defects::{
         CHECK_CTID, FILTER_COLUMNS, KEEP_KEY, NOTE_CHANGE, body_checksum, guard_signature,

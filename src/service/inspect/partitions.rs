@@ -18,13 +18,14 @@ pub(super) fn list(
 
     let mut partitions = Vec::new();
     for relation in &table.partitions {
+        // A default partition has no range. It is reported as a defect instead.
         let Some(range) = relation.range() else {
             continue;
         };
         let row = rows
             .extract_if(.., |row| is_row_of_partition(row, relation, is_restored))
             .last();
-        partitions.push(of_member(relation, range, row.as_ref()));
+        partitions.push(partition_in_parent(relation, range, row.as_ref()));
     }
 
     // The remaining rows belong to partitions that were detached or dropped.
@@ -35,7 +36,12 @@ pub(super) fn list(
         match relation {
             Some(relation) => {
                 let stage = Stage::Detached(row.detached_by());
-                partitions.push(of_relation(relation, row.range, stage, Some(&row)));
+                partitions.push(partition_from_relation(
+                    relation,
+                    row.range,
+                    stage,
+                    Some(&row),
+                ));
             }
             // A run has completed its removal.
             None if row.is_removing => {}
@@ -67,16 +73,18 @@ fn has_same_oid(row: &PartitionRow, relation: &Relation) -> bool {
 }
 
 /// Builds a partition that is attached to the inbox, or whose detach is pending.
-fn of_member(relation: &Relation, range: Range, row: Option<&PartitionRow>) -> Partition {
+fn partition_in_parent(relation: &Relation, range: Range, row: Option<&PartitionRow>) -> Partition {
+    // Without a row, no run has recorded a removal, so a person must have begun the detach.
     let stage = if relation.is_detach_pending {
         Stage::Detaching(row.map_or(DetachedBy::Person, PartitionRow::detached_by))
     } else {
         Stage::Attached
     };
-    of_relation(relation, range, stage, row)
+    partition_from_relation(relation, range, stage, row)
 }
 
-fn of_relation(
+/// Combines a table's catalog facts with the expiry that the last run recorded in `row`.
+fn partition_from_relation(
     relation: &Relation,
     range: Range,
     stage: Stage,

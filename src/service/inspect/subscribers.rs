@@ -43,12 +43,12 @@ pub(crate) fn risky_publications(inbox: &Inbox) -> Vec<(&Identifier, SubscriberR
         .publications
         .iter()
         .filter(|publication| !acknowledged.contains(&publication.name))
-        .filter_map(|publication| Some((&publication.name, risk(publication, inbox)?)))
+        .filter_map(|publication| Some((&publication.name, subscriber_risk(publication, inbox)?)))
         .collect()
 }
 
 /// How a publication would break a subscriber. `None` if it is safe.
-fn risk(publication: &Publication, inbox: &Inbox) -> Option<SubscriberRisk> {
+fn subscriber_risk(publication: &Publication, inbox: &Inbox) -> Option<SubscriberRisk> {
     let table = &inbox.parent;
     let partition_schema = inbox.object_names().prefix.schema;
     if publication.is_for_all_tables || publication.schemas.contains(&partition_schema) {

@@ -9,7 +9,7 @@ use crate::service::inbox::{
 
 /// Plans the partitions that inserts need now and in the next days.
 pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
-    let needed = needed(inbox, conditions.now);
+    let needed = needed_range(inbox, conditions.now);
     let taken: Vec<Range> = inbox
         .partitions
         .iter()
@@ -42,7 +42,7 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 }
 
 /// The period that must be covered by partitions.
-fn needed(inbox: &Inbox, now: DateTime<Utc>) -> Range {
+fn needed_range(inbox: &Inbox, now: DateTime<Utc>) -> Range {
     let policy = inbox.policy();
     let today = Day::containing(now);
 

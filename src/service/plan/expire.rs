@@ -53,7 +53,7 @@ fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Par
     inbox.partitions.iter().filter(move |partition| {
         conditions.clocks_agree
             && (partition.stage == Stage::Attached || partition.is_removing())
-            && is_due(partition, inbox, conditions.now)
+            && is_removal_due(partition, inbox, conditions.now)
     })
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
         .fold(inbox.stored.removed_until, Ord::max)
 }
 
-fn is_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
+fn is_removal_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
     removal_at(partition, inbox, now).is_some_and(|at| at <= now)
 }
 
@@ -133,7 +133,7 @@ pub(super) fn reason_to_attach(
         Some("it is on hold")
     } else if inbox.policy().retains(partition, conditions.now) {
         Some("it was detached but is still needed")
-    } else if partition.is_removing() && !is_due(partition, inbox, conditions.now) {
+    } else if partition.is_removing() && !is_removal_due(partition, inbox, conditions.now) {
         Some("its removal is no longer due")
     } else {
         None

@@ -33,11 +33,12 @@ pub(crate) fn forecast(
 pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Step> {
     let steps = plan(inbox, conditions);
 
+    // As in a real run, the expiry is recorded for the next run to count on from.
     for partition in &mut inbox.partitions {
         partition.expiry = expiry(partition, &inbox.stored.policy, conditions.now);
     }
     for step in &steps {
-        simulate(&step.action, inbox, conditions.now);
+        simulate_action(&step.action, inbox, conditions.now);
     }
 
     assume_repaired(inbox);
@@ -45,7 +46,7 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
 }
 
 /// Applies an action to an inbox in memory only.
-fn simulate(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
+fn simulate_action(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
     match action {
         Action::Create(target) => {
             let partition = Partition::new(target.partition.clone(), target.range);
@@ -108,9 +109,10 @@ fn simulate_closing(inbox: &mut Inbox, until: Day, now: DateTime<Utc>) {
         };
         guard.move_default_to(until);
         guard.refuse_past_days();
-        guard.use_filter(filter, closed_at, Bound::Min);
+        let keep_all_closings = Bound::Min;
+        guard.use_filter(filter, closed_at, keep_all_closings);
     }
-    inbox.apply_closings();
+    inbox.set_retention_starts();
 }
 
 /// Clears the defects and the catalog facts, or every simulated run would plan the same repairs.

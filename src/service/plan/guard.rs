@@ -44,8 +44,8 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     Some(Step::new(inbox, Phase::Open, Action::Open(days), reason))
 }
 
-/// Plans a reset after a clock jump, a restore or unchecked inserts. The guard then searches all
-/// partitions until it has a new filter.
+/// Plans a reset after a clock jump, a restore, unchecked inserts, or an insert into a future day.
+/// The guard then searches all partitions until it has a new filter.
 pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let guard = inbox.guard.as_ref()?;
     let objects = inbox.parent.objects.as_ref()?;
@@ -77,6 +77,7 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
 
     let latest_day = objects.latest_day?;
     let latest_expected = tomorrow.max(guard.open.first_open).number();
+    // A future day that the filter has recorded has had its reset, and must not cause another.
     if latest_day > latest_expected && latest_day > filter.latest_day {
         let reason = "a row was inserted into a future day, which slows down other inserts";
         return Some(reset(reason));

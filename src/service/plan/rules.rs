@@ -41,6 +41,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         steps.extend(create::create(inbox, conditions));
         if inbox.guard_defects().next().is_none() {
             steps.extend(guard::reset(inbox, conditions.now));
+            // This must follow `reattach` and `create`, because it opens the days that they add.
             steps.extend(guard::open(inbox, &steps, conditions.now));
             steps.extend(guard::close(inbox, conditions.now));
             steps.extend(guard::remove_old_filters(inbox));
@@ -55,6 +56,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps.extend(repair::properties(inbox));
     steps.extend(count::count_doubled(inbox, conditions.now));
 
+    // The sort is stable, so a reset stays before the closing, and a detach before its drop.
     steps.sort_by_key(|step| step.phase);
     steps
 }
@@ -65,6 +67,7 @@ fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
 
     let stored = inbox.parent.stored_policy();
+    // Only a lost or changed policy is stored. Mere bookkeeping waits for the end of the pause.
     if stored.is_none_or(|stored| stored.policy != *inbox.policy()) {
         steps.extend(store_policy(inbox));
     }
@@ -119,6 +122,7 @@ fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         };
 
         let step = |action| Step::new(inbox, Phase::Provide, action, reason);
+        // PostgreSQL cannot cancel a pending detach, so it is completed before the attach.
         if matches!(partition.stage, Stage::Detaching(_)) {
             steps.push(step(Action::Finalize(partition.into())));
         }

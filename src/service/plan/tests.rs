@@ -165,7 +165,7 @@ fn a_clock_that_leaps_does_not_use_up_the_delay() {
 fn guarded() -> Inbox {
     let mut inbox = inbox(&["2026-12-22"]);
     inbox.guard = Some(GuardState::new(0, "2026-12-22".parse().unwrap()));
-    inbox.apply_closings();
+    inbox.set_retention_starts();
     run(&mut inbox, at("2026-12-22T12:00:00Z"));
     inbox
 }

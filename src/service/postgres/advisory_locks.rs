@@ -28,13 +28,15 @@ const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Waits for the run lock. Fails if another session still has it after [`MAX_WAIT`].
 pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<()> {
-    let never = CancellationToken::new();
-    acquire_run_lock_unless(session, &never).await?;
+    let never_cancelled = CancellationToken::new();
+    acquire_run_lock_unless(session, &never_cancelled).await?;
     Ok(())
 }
 
-/// Waits for the run lock. Returns `false` without the lock if `stop` is cancelled first.
+/// Waits for the run lock, and fails after [`MAX_WAIT`]. Returns `false` without the lock if `stop`
+/// is cancelled first.
 pub(crate) async fn acquire_run_lock_unless(
     session: &mut Session,
     stop: &CancellationToken,
@@ -62,9 +64,10 @@ pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
+/// Waits for the adoption lock. Fails if another session still has it after [`MAX_WAIT`].
 pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
-    let never = CancellationToken::new();
-    acquire(session, ADOPTION_LOCK, "adoption", &never).await?;
+    let never_cancelled = CancellationToken::new();
+    acquire(session, ADOPTION_LOCK, "adoption", &never_cancelled).await?;
     Ok(())
 }
 
@@ -108,7 +111,8 @@ pub(crate) async fn hand_over_webhook_lock(
     Ok(())
 }
 
-/// Polls for the lock. Returns `false` without the lock if `stop` is cancelled first.
+/// Polls for the lock. Returns `false` without the lock if `stop` is cancelled first. Fails after
+/// [`MAX_WAIT`], with an error that calls the other session "another `holder`".
 ///
 /// A blocking call would hold a snapshot, and a concurrent detach by the holder of the lock would
 /// wait for that snapshot.

@@ -121,7 +121,8 @@ pub(crate) async fn reach_all_shards(
     Ok(())
 }
 
-/// Returns the statistics of each partition, or an empty list if any worker does not respond.
+/// Returns the statistics of each partition. The list is empty after any error, such as a worker
+/// that does not respond.
 pub(super) async fn statistics<T: DeserializeOwned>(
     session: &mut Session,
     table: &Parent,

@@ -90,6 +90,7 @@ fn hash_row(fields: &Sql, seed: &Sql) -> Sql {
     )
 }
 
+/// Returns an expression that is `hash`, or null if `value` is null.
 fn unless_null(value: &Sql, hash: &Sql) -> Sql {
     sql!("case when {value} is not null then {hash} end", value, hash)
 }

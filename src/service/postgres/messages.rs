@@ -69,6 +69,7 @@ pub(crate) async fn find(
 }
 
 /// Deletes a message while holding the guard's lock on its key, and records `event` if it existed.
+/// Returns [`Deletion::InProgress`], without waiting, if another transaction has that lock.
 pub(crate) async fn delete(
     session: &mut Session,
     inbox: &Inbox,

@@ -22,7 +22,7 @@ pub(super) const fn split(template: &str) -> Option<Split<'_>> {
             && matches!(bytes[index + 1], b'a'..=b'z' | b'A'..=b'Z' | b'_' | b' ')
         {
             let (before, rest) = template.split_at(index);
-            let (name, after) = read_name(rest.split_at(1).1);
+            let (name, after) = split_at_closing_brace(rest.split_at(1).1);
             return Some(Split {
                 before,
                 name,
@@ -35,7 +35,7 @@ pub(super) const fn split(template: &str) -> Option<Split<'_>> {
 }
 
 /// Splits text at its first `}`, and leaves that brace out.
-const fn read_name(text: &str) -> (&str, &str) {
+const fn split_at_closing_brace(text: &str) -> (&str, &str) {
     let mut length = 0;
     while length < text.len() {
         if text.as_bytes()[length] == b'}' {
@@ -54,7 +54,7 @@ pub(crate) const fn check<const N: usize>(template: &str, arguments: [&str; N]) 
     while let Some(placeholder) = split(rest) {
         match position(&arguments, placeholder.name) {
             Some(index) => is_used[index] = true,
-            None => fail("sql!: no argument for the placeholder ", placeholder.name),
+            None => panic_with_name("sql!: no argument for the placeholder ", placeholder.name),
         }
         rest = placeholder.after;
     }
@@ -62,7 +62,7 @@ pub(crate) const fn check<const N: usize>(template: &str, arguments: [&str; N]) 
     let mut index = 0;
     while index < N {
         if !is_used[index] {
-            fail("sql!: no placeholder for the argument ", arguments[index]);
+            panic_with_name("sql!: no placeholder for the argument ", arguments[index]);
         }
         index += 1;
     }
@@ -91,7 +91,7 @@ const fn is_equal(left: &[u8], right: &[u8]) -> bool {
 }
 
 /// Panics with both texts. A `const fn` can panic with only one string, so this joins them.
-const fn fail(mistake: &str, name: &str) -> ! {
+const fn panic_with_name(mistake: &str, name: &str) -> ! {
     const MAX_NAME_BYTES: usize = 60;
     const MAX_MESSAGE_BYTES: usize = 128;
     let (name, _) = name.split_at(name.floor_char_boundary(MAX_NAME_BYTES));

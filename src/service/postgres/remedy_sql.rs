@@ -16,7 +16,10 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             inbox,
             name
         )],
-        Defect::MissingKey { key, tables } => tables.iter().map(|day| add_key(day, key)).collect(),
+        Defect::MissingKey { key, tables } => tables
+            .iter()
+            .map(|day| deduplicate_and_add_key(day, key))
+            .collect(),
         Defect::UnmarkedDays(days) => days.iter().map(comments::mark).collect(),
         Defect::UnloggedDays(days) => days
             .iter()
@@ -26,17 +29,17 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             owner,
             relations,
             functions,
-        } => hand_over(owner, relations, functions),
+        } => restore_owner(owner, relations, functions),
         Defect::NoAccess(missing) => missing
             .iter()
-            .filter_map(|(role, access)| grant(role, access, inbox))
+            .filter_map(|(role, access)| grant_missing_access(role, access, inbox))
             .collect(),
         Defect::ClosedDatabase(name) => vec![sql!(
             "alter database {name} allow_connections true connection limit -1",
             name
         )],
         Defect::HarmfulSetting(setting) => {
-            vec![reset(setting)]
+            vec![reset_setting(setting)]
         }
         // A run repairs the other defects, or their remedy needs a decision by the operator.
         _ => Vec::new(),
@@ -80,7 +83,7 @@ fn add_column(table: &QualifiedName, column: &Column) -> Sql {
 }
 
 /// Deletes all but the first row of each key, and then adds the key.
-fn add_key(table: &QualifiedName, key: &Key) -> Sql {
+fn deduplicate_and_add_key(table: &QualifiedName, key: &Key) -> Sql {
     sql!(
         "delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\
          select tableoid, ctid, row_number() over (partition by {columns} order by ctid) as n \
@@ -93,7 +96,7 @@ fn add_key(table: &QualifiedName, key: &Key) -> Sql {
 }
 
 /// Returns objects to the inbox's owner. A run cannot: it acts as that owner, who lacks the right.
-fn hand_over(
+fn restore_owner(
     owner: &Identifier,
     tables: &[QualifiedName],
     functions: &[QualifiedName],
@@ -123,7 +126,11 @@ fn hand_over(
 }
 
 /// Returns the statement that gives a role the access that it lacks. `None` if no grant can.
-fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Option<Sql> {
+fn grant_missing_access(
+    role: &Identifier,
+    access: &MissingAccess,
+    inbox: &QualifiedName,
+) -> Option<Sql> {
     let statement = match access {
         MissingAccess::Existence | MissingAccess::ExemptionFrom(_) => return None,
         MissingAccess::Login => sql!(
@@ -161,7 +168,7 @@ fn grant(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Op
 }
 
 /// Returns the statements that remove a setting from its role or database.
-fn reset(setting: &SessionSetting) -> Sql {
+fn reset_setting(setting: &SessionSetting) -> Sql {
     let scope = match (&setting.role, &setting.database) {
         (Some(role), Some(database)) => sql!("role {role} in database {database}", role, database),
         (Some(role), None) => sql!("role {role}", role),

@@ -30,7 +30,8 @@ impl Attempt for Script {
     }
 }
 
-/// Makes an attempt, and up to `retries` more while it fails with [`ErrorKind::Busy`].
+/// Makes an attempt, and up to `retries` more while it fails with [`ErrorKind::Busy`]. If the last
+/// one is blocked too, its error names the transactions of the kind `waits_for` that block it.
 pub(crate) async fn while_busy<Work: Attempt>(
     session: &mut Session,
     work: &Work,
@@ -46,6 +47,7 @@ pub(crate) async fn while_busy<Work: Attempt>(
             result => return result,
         };
         if retries_left == 0 {
+            // A `nowait` lock fails at once. Without a minimum, every short transaction is named.
             let waited = start.elapsed().max(RETRY_DELAY);
             return Err(blockers::explain(session, parent, waits_for, waited, error).await);
         }

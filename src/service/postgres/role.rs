@@ -64,6 +64,8 @@ impl Login {
         let Role::Owner(owner) = role else {
             return statement;
         };
+        // The login role has nothing to regain from itself. Without the right to create the
+        // temporary function, `set role` is the only protection.
         if *owner == self.name || !self.may_create_temporary_functions {
             return statement;
         }

@@ -30,7 +30,7 @@ pub(crate) async fn wait_until_idle(
     let deadline = Instant::now() + MAX_WAIT;
     for _ in 0..ROUNDS {
         let id = new_transaction_id(session).await?;
-        while !have_passed(session, &id).await? {
+        while !have_standbys_passed(session, &id).await? {
             if Instant::now() >= deadline || stop.is_cancelled() {
                 return Ok(false);
             }
@@ -49,7 +49,7 @@ async fn new_transaction_id(session: &mut Session) -> Result<String> {
 ///
 /// A standby's report is stored in its slot if it has one, and otherwise in its WAL sender. Senders
 /// with a database are left out: they serve logical replication, which replays no locks.
-async fn have_passed(session: &mut Session, id: &str) -> Result<bool> {
+async fn have_standbys_passed(session: &mut Session, id: &str) -> Result<bool> {
     let query = sql!(
         "select not exists (
            select from (

@@ -35,6 +35,8 @@ pub(crate) fn may_test(session: &Session, inbox: &Inbox) -> bool {
     owner.is_available && (!login.is_superuser || login.name == owner.name)
 }
 
+/// Runs the test insert, and returns its error if it fails. If a duplicate was accepted, it also
+/// records an exposure, and makes the guard search all days.
 pub(crate) async fn test_insert(
     session: &mut Session,
     inbox: &Inbox,
@@ -46,7 +48,7 @@ pub(crate) async fn test_insert(
     }
 
     let role = Role::owner(&inbox.parent.owner);
-    let script = Script::transaction(role, vec![statement(inbox, now)])
+    let script = Script::transaction(role, vec![test_statement(inbox, now)])
         .with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
@@ -71,9 +73,11 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
         error.message.clone(),
         UNKNOWN_TIME,
     )];
+    let no_event = None;
+    // End any open exposure first, because `begin` would keep its row, with its start time.
     let mut statements = vec![
-        problems::end(&exposure, None),
-        problems::begin(&exposure, None),
+        problems::end(&exposure, no_event),
+        problems::begin(&exposure, no_event),
     ];
     if inbox.guard.is_some() {
         let report = guard::report_bypass(&inbox.object_names());
@@ -88,7 +92,7 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
 }
 
 /// Builds the test insert, which repeats a stored row if it finds one.
-fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+fn test_statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let columns: Vec<&Identifier> = inbox
         .parent
         .columns
@@ -99,7 +103,7 @@ fn statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let values = columns.iter().map(|name| sql!("sample.{name}", name));
     let samples = sampled_days(inbox, now)
         .into_iter()
-        .map(|day| find_sample(inbox, day));
+        .map(|day| find_sample_sql(inbox, day));
     let named = match citus::routing_columns(inbox) {
         Some(columns) => columns,
         None => inbox.parent.range_column.iter().cloned().collect(),
@@ -135,8 +139,9 @@ fn sampled_days(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
     days
 }
 
-/// Picks and locks a stored row. If it were deleted meanwhile, the test would see a false failure.
-fn find_sample(inbox: &Inbox, day: &Partition) -> Sql {
+/// Returns the PL/pgSQL that picks a stored row of `day`, unless one was found already. It locks
+/// the row: if that were deleted meanwhile, the test would see a false failure.
+fn find_sample_sql(inbox: &Inbox, day: &Partition) -> Sql {
     sql!(
         "if not found then
            select * into sample from {inbox} as stored where {within} and row({key}) is not null

@@ -24,7 +24,8 @@ pub(crate) fn is_pending(context: &Context, inbox: &Inbox) -> bool {
 /// Applies the pending settings, and returns a record of each change and of each failure.
 ///
 /// # Errors
-/// Fails only if the database cannot be reached.
+/// Fails only if the database cannot be reached. Any other failure is in the returned records, and
+/// leaves the settings pending. A setting that is fixed for the inbox is only logged and ignored.
 pub(super) async fn apply(
     session: &mut Session,
     context: &Context,
@@ -44,20 +45,24 @@ pub(super) async fn apply(
             Ok(change) => {
                 context.memory().configured.insert(inbox.stored.id);
                 if let Some(description) = change {
-                    records.push(record(inbox, &description, StepOutcome::Done));
+                    records.push(policy_step_record(inbox, &description, StepOutcome::Done));
                 }
             }
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
             Err(error) => {
                 let reason = "the configured settings differ from it";
-                records.push(record(inbox, reason, StepOutcome::Failed(error)));
+                records.push(policy_step_record(
+                    inbox,
+                    reason,
+                    StepOutcome::Failed(error),
+                ));
             }
         }
     }
     Ok(records)
 }
 
-fn record(inbox: &Inbox, reason: &str, outcome: StepOutcome) -> StepRecord {
+fn policy_step_record(inbox: &Inbox, reason: &str, outcome: StepOutcome) -> StepRecord {
     StepRecord {
         step: Step::new(inbox, Phase::Configure, Action::StorePolicy, reason),
         outcome,

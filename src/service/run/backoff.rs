@@ -32,7 +32,7 @@ const LONGEST_URGENT_PAUSE: TimeDelta = TimeDelta::minutes(8);
 const LONG_ATTEMPT: Duration = Duration::from_secs(60);
 
 /// When to retry a failed step. `None` if the attempt was cheap, so the next run may retry it.
-pub(crate) fn after_failure(
+pub(crate) fn retry_after_failure(
     step: &Step,
     kind: &Kind,
     error: &Error,
@@ -64,7 +64,7 @@ pub(crate) fn after_failure(
 }
 
 /// Returns the step's last failure if its backoff has not ended yet.
-pub(crate) fn postponed<'a>(
+pub(crate) fn failure_in_backoff<'a>(
     step: &Step,
     last_run: &'a [StepRecord],
     now: DateTime<Utc>,
@@ -74,6 +74,7 @@ pub(crate) fn postponed<'a>(
     (now < retry.at && retry.at <= now + LONGEST_PAUSE).then_some(record)
 }
 
+/// Finds the record of the same step that has a retry time, and returns it with that retry.
 fn find_retry<'a>(step: &Step, records: &'a [StepRecord]) -> Option<(&'a StepRecord, Retry)> {
     records
         .iter()

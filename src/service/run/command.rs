@@ -19,7 +19,7 @@ impl Command {
         }
     }
 
-    /// Returns this command with further arguments. They must be quoted already.
+    /// Returns a copy with further arguments. They must be quoted for a shell already.
     pub(crate) fn with(&self, arguments: impl ToString) -> Self {
         let mut command = self.clone();
         command.arguments.push(arguments.to_string());

@@ -57,7 +57,8 @@ impl Context {
         self
     }
 
-    /// Reads the server and the inboxes in the scope.
+    /// Reads the server and the inboxes in the scope. It also updates this process's memory of
+    /// exposures: see [`Self::note_exposures`].
     pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
         let server = catalog::server_state(session).await?;
         let metadata = Metadata::read(session, &self.scope).await?;
@@ -88,12 +89,17 @@ impl Context {
     }
 
     /// The statement that records a command in the history, with its author and reason.
-    pub(crate) fn event(&self, inbox: Option<&QualifiedName>, description: String) -> Sql {
+    pub(crate) fn event_statement(
+        &self,
+        inbox: Option<&QualifiedName>,
+        description: String,
+    ) -> Sql {
         Event::new(EventKind::Command, inbox, description)
             .by(&self.audit)
             .insert()
     }
 
+    /// Locks the memory. A poisoned lock is still usable, because each entry is valid on its own.
     pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }

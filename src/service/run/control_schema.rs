@@ -8,7 +8,8 @@ use crate::service::{
     postgres::{Session, Store, advisory_locks, catalog},
 };
 
-/// Creates the schema `inboxd`, but only if the database already has an inbox.
+/// Creates the schema `inboxd` if it is missing, but only if the database already has an inbox. It
+/// takes the run lock for that, and creates nothing if `stop` is cancelled during the wait.
 pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> Result<()> {
     match Store::open(session).await {
         Ok(_) => return Ok(()),
@@ -26,7 +27,8 @@ pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> 
 
 /// The inbox tables whose owner this session can `set role` to, the oldest first.
 pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
-    let mut tables = catalog::tables(session, &[]).await?.tables;
+    let no_further_names = &[];
+    let mut tables = catalog::tables(session, no_further_names).await?.tables;
     // Any role can put inboxd's comment on its own table. That must not trick a superuser's inboxd
     // into creating the schema `inboxd` for an unprivileged role.
     let is_superuser = session.backend.login.is_superuser;

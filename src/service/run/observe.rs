@@ -45,6 +45,8 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
+    /// Reads the schema `inboxd`, and then the catalog facts of each table that is managed, stored
+    /// there, or named in the scope.
     pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
         let inboxes = store.inboxes().await?;
@@ -153,6 +155,8 @@ impl Observation {
         }
     }
 
+    /// Returns the advice about transaction ID wraparound. There is none until the history of runs
+    /// covers a day.
     pub(crate) fn advice(&self) -> Vec<Advice> {
         let Some(wraparound) = self.wraparound else {
             return Vec::new();

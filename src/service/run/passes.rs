@@ -75,6 +75,8 @@ pub(crate) async fn run_after_repair(context: &Context) -> Result<RunRecord> {
 }
 
 impl Run {
+    /// Inserts the run's row, after recreating the schema `inboxd` if it was lost. It takes no step
+    /// yet.
     pub(crate) async fn begin(
         context: &Context,
         mut session: Session,
@@ -96,11 +98,14 @@ impl Run {
 
     /// Applies the due steps and records the run. A failed step is recorded, not returned as `Err`.
     pub(crate) async fn finish(mut self) -> Result<RunRecord> {
-        match self.work().await {
-            Ok(()) => self.record_end(None).await,
+        match self.work_in_turns().await {
+            Ok(()) => {
+                let no_error = None;
+                self.record_end(no_error).await
+            }
             Err(error) => {
-                if let Err(other) = self.record_failure(&error).await {
-                    tracing::debug!(error = %other, "could not record the failed run");
+                if let Err(record_error) = self.record_failure(&error).await {
+                    tracing::debug!(error = %record_error, "could not record the failed run");
                 }
                 Err(error)
             }
@@ -116,14 +121,15 @@ impl Run {
     }
 
     async fn record_end(&mut self, error: Option<&Error>) -> Result<RunRecord> {
-        if let Some(event) = record::of_run(self.id, &self.done) {
+        if let Some(event) = record::run_event(self.id, &self.done) {
             self.record_event(event).await?;
         }
         let mut store = Store::open(&mut self.session).await?;
         store.finish_run(self.id, &self.steps, error).await
     }
 
-    async fn work(&mut self) -> Result<()> {
+    /// Does the run's work, and continues in further turns while some of it needs a long one.
+    async fn work_in_turns(&mut self) -> Result<()> {
         self.work_in_turn().await?;
         while self.needs_long_turn && !self.context.stop.is_cancelled() {
             self.wait_for_next_turn().await?;
@@ -141,6 +147,7 @@ impl Run {
         let long_turn = timeout(LONG_TURN_WAIT, database.wait_for_turn(TurnLength::Long));
         let turn = match self.context.stop.run_until_cancelled(long_turn).await {
             Some(Ok(turn)) => turn?,
+            // After the timeout a repair may be due. After a stop, the run must record its end.
             Some(Err(_)) | None => database.wait_for_turn(TurnLength::Short).await?,
         };
         self.session = database.connect_in(turn).await?;
@@ -168,6 +175,8 @@ impl Run {
         advisory_locks::acquire_run_lock_unless(&mut self.session, &self.context.stop).await
     }
 
+    /// Does all the work that the current turn allows. It does none if another run has the lock and
+    /// this one cannot wait for it, or is stopped.
     async fn work_in_turn(&mut self) -> Result<()> {
         if !self.acquire_run_lock().await? {
             return Ok(());
@@ -183,19 +192,20 @@ impl Run {
         if self.started_by != StartedBy::Repair {
             self.apply_settings().await?;
         }
-        let observation = self.passes().await?;
+        let observation = self.make_passes().await?;
         self.remove_after_standbys(&observation).await
     }
 
-    /// Makes passes until one has nothing to do, and returns the last observation.
-    async fn passes(&mut self) -> Result<Observation> {
+    /// Makes passes until one has nothing to do, but at most [`MAX_PASSES`]. Returns the
+    /// observation from which the last pass was planned.
+    async fn make_passes(&mut self) -> Result<Observation> {
         let mut number = FIRST_PASS;
         loop {
             let observation = self.context.observe(&mut self.session).await?;
             record::observation(&mut self.session, &self.context, &observation).await?;
 
             let steps_before = self.steps.len();
-            self.pass(&observation, number).await?;
+            self.make_pass(&observation, number).await?;
             if self.steps.len() == steps_before || number == MAX_PASSES {
                 return Ok(observation);
             }
@@ -203,6 +213,8 @@ impl Run {
         }
     }
 
+    /// Stores the configured settings that are still pending, and records each change or failure as
+    /// a step of this run.
     async fn apply_settings(&mut self) -> Result<()> {
         if self.context.scope.settings.iter().all(Settings::is_empty) {
             return Ok(());
@@ -225,7 +237,7 @@ impl Run {
     /// 3. A step that belongs to a change which has already failed in this run.
     /// 4. A step that waits for the schedule, in a run that the service has started outside it.
     /// 5. A step that can take long, until the run has a long turn.
-    async fn pass(&mut self, observation: &Observation, number: u32) -> Result<()> {
+    async fn make_pass(&mut self, observation: &Observation, number: u32) -> Result<()> {
         for (inbox, step) in due_steps(observation) {
             if self.context.stop.is_cancelled() {
                 break;
@@ -256,6 +268,7 @@ impl Run {
     /// last, so that no other step waits for that standby.
     async fn remove_after_standbys(&mut self, observation: &Observation) -> Result<()> {
         let removals = self.removals_left(observation);
+        // These runs do not wait for a standby, so they leave the removals to a later run.
         if matches!(self.started_by, StartedBy::Service | StartedBy::Repair) {
             for (_, step) in &removals {
                 self.repeat_last_failure(step);
@@ -269,8 +282,10 @@ impl Run {
         let mut due: Vec<&Inbox> = removals.iter().map(|(inbox, _)| *inbox).collect();
         due.dedup_by_key(|inbox| inbox.stored.id);
         let stop = self.context.stop.clone();
-        let postponed = standbys::postpone(&mut self.session, observation, &due, &stop).await?;
+        let postponed =
+            standbys::wait_or_postpone(&mut self.session, observation, &due, &stop).await?;
 
+        // The inboxes whose time of waiting keeps counting after this run.
         let mut waiting = postponed.clone();
         for (inbox, step) in removals {
             if stop.is_cancelled() {
@@ -286,7 +301,7 @@ impl Run {
                 self.steps.push(record);
             }
         }
-        standbys::record(&mut self.session, observation, &waiting).await
+        standbys::store_postponements(&mut self.session, observation, &waiting).await
     }
 
     /// The removals that wait for a standby, without those of a day that this run has attached.
@@ -298,18 +313,20 @@ impl Run {
         removals.retain(|(inbox, step)| {
             step.phase.removes()
                 && !apply_settings::is_pending(&self.context, inbox)
-                && !self.has_attached(step)
+                && !self.has_attached_table_of(step)
         });
         removals
     }
 
-    fn has_attached(&self, removal: &Step) -> bool {
+    fn has_attached_table_of(&self, removal: &Step) -> bool {
         self.done.iter().any(|(step, _)| {
             matches!(step.action, Action::Create(_) | Action::Attach(_))
                 && step.table() == removal.table()
         })
     }
 
+    /// Records a removal as postponed. An earlier failure is recorded instead if there is one, so
+    /// that the postponement does not hide it.
     fn record_postponed(&mut self, step: Step) {
         self.repeat_last_failure(&step);
         if find_failure(&self.steps, &step).is_none() {
@@ -338,7 +355,8 @@ impl Run {
     }
 
     /// Applies a step. For a step in backoff, it returns the last failure instead, so that health
-    /// checks keep reporting it.
+    /// checks keep reporting it. A failure of the step is in the returned record. `Err` means that
+    /// the database is unreachable, or that the outcome could not be recorded, and ends the run.
     async fn apply_step(
         &mut self,
         step: Step,
@@ -346,7 +364,8 @@ impl Run {
         now: DateTime<Utc>,
     ) -> Result<StepRecord> {
         let is_manual = matches!(self.started_by, StartedBy::Operator | StartedBy::Repair);
-        if !is_manual && let Some(record) = backoff::postponed(&step, &self.steps_of_last_run, now)
+        if !is_manual
+            && let Some(record) = backoff::failure_in_backoff(&step, &self.steps_of_last_run, now)
         {
             return Ok(record.clone());
         }
@@ -364,7 +383,7 @@ impl Run {
             Err(error) => {
                 tracing::debug!(%error, "could not {step}");
                 retry = self
-                    .next_attempt(&step, &kind, &error, start.elapsed())
+                    .retry_after_failure(&step, &kind, &error, start.elapsed())
                     .await?;
                 StepOutcome::Failed(error)
             }
@@ -377,7 +396,7 @@ impl Run {
     }
 
     /// When a later run may try a failed step again. `None` if the next run may.
-    async fn next_attempt(
+    async fn retry_after_failure(
         &mut self,
         step: &Step,
         kind: &Kind,
@@ -386,13 +405,13 @@ impl Run {
     ) -> Result<Option<Retry>> {
         let now = catalog::server_state(&mut self.session).await?.now;
         let last_run = &self.steps_of_last_run;
-        let retry = backoff::after_failure(step, kind, error, took, last_run, now);
+        let retry = backoff::retry_after_failure(step, kind, error, took, last_run, now);
         Ok(retry)
     }
 
     async fn record_success(&mut self, step: &Step, history: History) -> Result<()> {
         tracing::debug!(reason = step.reason, "{step}");
-        if let Some(event) = record::of_step(step, history) {
+        if let Some(event) = record::step_event(step, history) {
             self.record_event(event).await?;
         }
         self.done.push((step.clone(), history));

@@ -18,7 +18,7 @@ use crate::service::{
 };
 
 /// The history event for a repair or a policy change. Other steps get no event of their own.
-pub(crate) fn of_step(step: &Step, history: History) -> Option<Event> {
+pub(crate) fn step_event(step: &Step, history: History) -> Option<Event> {
     let (kind, text) = match history {
         History::Routine | History::Summary(_) => return None,
         History::Repair => (EventKind::Repair, "Repaired"),
@@ -29,11 +29,12 @@ pub(crate) fn of_step(step: &Step, history: History) -> Option<Event> {
 }
 
 /// The history event that sums up a run, as in `Run 7: created …`. `None` if it did nothing.
-pub(super) fn of_run(id: i64, done: &[(Step, History)]) -> Option<Event> {
+pub(super) fn run_event(id: i64, done: &[(Step, History)]) -> Option<Event> {
     let (first_step, _) = done.first()?;
     let summary = summarize(done).unwrap_or_else(|| first_step.to_string());
     let inboxes: BTreeSet<_> = done.iter().map(|(step, _)| step.inbox.clone()).collect();
 
+    // A run can concern several inboxes, so they are set below and not passed to `new`.
     let mut event = Event::new(EventKind::Run, None, format!("Run {id}: {summary}"));
     event.inboxes = inboxes.into_iter().collect();
     Some(event)
@@ -63,7 +64,8 @@ fn summarize(done: &[(Step, History)]) -> Option<String> {
     Some(parts.join("; "))
 }
 
-/// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates.
+/// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates. It
+/// also grants the inboxes' roles what they need in the schema `inboxd`, and deletes old events.
 pub(crate) async fn observation(
     session: &mut Session,
     context: &Context,
@@ -75,10 +77,10 @@ pub(crate) async fn observation(
         .map(|inbox| &inbox.parent)
         .collect();
     let mut store = Store::open(session).await?;
-    store.write(statements(observation)).await?;
+    store.write(observation_statements(observation)).await?;
     store.share_with(&tables).await?;
     let stored_exact_times = store.exact_times().await?;
-    request_counts(session, context, observation).await?;
+    request_doubled_counts(session, context, observation).await?;
 
     let exact_at = latest_exact_times(context, stored_exact_times);
     let now = observation.now;
@@ -89,13 +91,14 @@ pub(crate) async fn observation(
 
 /// Requests a count of doubled messages for each inbox that this process has seen exposed. That is
 /// stored before the repair, so that not even a run that is killed can lose it.
-async fn request_counts(
+async fn request_doubled_counts(
     session: &mut Session,
     context: &Context,
     observation: &Observation,
 ) -> Result<()> {
     for inbox in &observation.inboxes {
         let id = inbox.stored.id;
+        // The id is removed only after the write, so that a failed write is repeated.
         let is_uncounted = context.memory().uncounted.contains(&id);
         if is_uncounted {
             store::write(session, vec![doubled::request_count(inbox)]).await?;
@@ -106,12 +109,13 @@ async fn request_counts(
 }
 
 /// Returns the statements that store an observation, and that delete old events.
-fn statements(observation: &Observation) -> Vec<Sql> {
+fn observation_statements(observation: &Observation) -> Vec<Sql> {
     let now = observation.now;
     let conditions = observation.conditions();
     let mut statements = Vec::new();
     let mut exact_inboxes = Vec::new();
     for inbox in &observation.inboxes {
+        // A policy that cannot be read must not overwrite the stored copy.
         if !inbox.parent.has_unreadable_policy() {
             statements.push(inboxes::save(&inbox.stored));
         }
@@ -125,6 +129,7 @@ fn statements(observation: &Observation) -> Vec<Sql> {
     }
 
     statements.push(inboxes::confirm_exact(exact_inboxes, now));
+    // A clock that is ahead would make recent events look old enough to delete.
     if conditions.clocks_agree {
         statements.push(events::prune());
     }

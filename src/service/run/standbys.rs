@@ -32,7 +32,7 @@ pub(crate) const GO_AHEAD_AFTER: TimeDelta = TimeDelta::days(2);
 /// 2. Otherwise an inbox is postponed, until that has lasted for [`GO_AHEAD_AFTER`].
 /// 3. That time starts again whenever a run postpones nothing for the inbox, unless a removal that
 ///    went ahead has met a lock.
-pub(super) async fn postpone(
+pub(super) async fn wait_or_postpone(
     session: &mut Session,
     observation: &Observation,
     due: &[&Inbox],
@@ -66,8 +66,8 @@ pub(super) fn stays_overdue(
             .is_some_and(|error| error.kind == ErrorKind::Busy)
 }
 
-/// Stores since when each inbox is postponed.
-pub(super) async fn record(
+/// Stores since when each inbox in `postponed` has waited, and clears that time for the others.
+pub(super) async fn store_postponements(
     session: &mut Session,
     observation: &Observation,
     postponed: &HashSet<Uuid>,

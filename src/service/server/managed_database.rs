@@ -67,6 +67,7 @@ impl ManagedDatabase {
         webhook: Option<Webhook>,
     ) -> (Self, Workers) {
         let watchdog = Watchdog::default();
+        // Copy the context before `skip_turns`, so that the scheduler still takes turns.
         let scheduler_context = with_heartbeat(&context, &watchdog.scheduler);
         // Only runs and `init` wait for a turn on the server. Health checks and requests do not.
         context.database.skip_turns();
@@ -133,6 +134,7 @@ impl ManagedDatabase {
     }
 
     /// Runs a command and waits for a new health check, so the client's next read sees the change.
+    /// If the command fails, its error is returned at once.
     pub(super) async fn change<T, E>(
         &self,
         command: impl Future<Output = Result<T, E>>,
@@ -157,6 +159,8 @@ impl Workers {
     }
 
     async fn run(self) {
+        // The observer is cancelled at shutdown. The scheduler watches `stop` itself, so that a run
+        // in progress is not dropped in the middle of a statement.
         let observer = self.context.stop.run_until_cancelled(self.observer.run());
         tokio::join!(self.scheduler.run(), observer);
     }
@@ -190,7 +194,7 @@ pub(super) async fn snapshots(databases: &Databases) -> Result<SnapshotsByName> 
         let snapshot = match timeout_at(deadline, database.snapshot()).await {
             Ok(snapshot) => snapshot?,
             Err(_) if databases.len() == 1 => database.snapshot().await?,
-            Err(_) => Arc::new(check::unchecked()),
+            Err(_) => Arc::new(check::unchecked_snapshot()),
         };
         let name = database.name().unwrap_or_default();
         snapshots.insert(name.to_owned(), snapshot);

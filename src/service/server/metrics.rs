@@ -74,6 +74,7 @@ fn record_all(snapshots: &SnapshotsByName) {
 
     for (name, snapshot) in snapshots {
         let mut labels = Labels::default();
+        // The database of `DATABASE_URL` has no name.
         if !name.is_empty() {
             labels = labels.with("database", name);
         }

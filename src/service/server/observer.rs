@@ -22,7 +22,7 @@ use crate::service::{
     error::{Error, ErrorKind, Result},
     health::{
         Problem, ProblemKind, Snapshot,
-        check::{Checked, Checker, unreadable},
+        check::{Checked, Checker, mark_unreadable},
         connections,
     },
     run::Context,
@@ -126,12 +126,14 @@ impl Observer {
     pub(super) async fn run(mut self) {
         let mut waiters = Vec::new();
         loop {
+            // Collect the waiters first: each needs a check that begins after its request.
             while let Ok(waiter) = self.refreshes.try_recv() {
                 waiters.push(waiter);
             }
+            // Subscribe before the check, so that a run that ends during it is not missed.
             let run_ended = self.runs.next_end();
 
-            let snapshot = Arc::new(self.observe().await);
+            let snapshot = Arc::new(self.check_and_repair().await);
             self.latest.send_replace(Some(Arc::clone(&snapshot)));
             // Dropping the waiters wakes them.
             waiters.clear();
@@ -144,13 +146,14 @@ impl Observer {
                 () = sleep(self.interval) => {}
                 waiter = self.refreshes.recv() => waiters.extend(waiter),
                 () = run_ended => {}
+                // The next update saves the post, and sends any change that had to wait for it.
                 () = end_of_post(self.webhook.as_ref()) => {}
             }
         }
     }
 
     /// Checks health. If maintenance is needed, starts a run and checks again afterwards.
-    async fn observe(&mut self) -> Snapshot {
+    async fn check_and_repair(&mut self) -> Snapshot {
         let deadline = Instant::now() + TIMEOUT;
         let mut result = self.check(deadline).await;
         while self.throttle.try_start(self.reasons_to_run(&result)) {
@@ -174,15 +177,16 @@ impl Observer {
                 self.add_problems_of_runs(&mut snapshot);
                 snapshot
             }
-            Err(error) => unreadable(self.last_snapshot(), &error),
+            Err(error) => mark_unreadable(self.last_snapshot(), &error),
         };
-        self.record(&mut snapshot, deadline).await;
+        self.record_changes(&mut snapshot, deadline).await;
         snapshot
     }
 
     /// Runs one health check. A connection that fails, times out or is read-only is not reused.
     async fn check(&mut self, deadline: Instant) -> Result<Checked> {
         let target = self.context.database.to_string();
+        // The file with the URL can name another database now, which needs a new connection.
         if target != self.target {
             self.checker = None;
             self.target = target;
@@ -218,12 +222,13 @@ impl Observer {
         {
             checker.has_large_backend = false;
             let mut session = database.connect_without_turn().await?;
+            // Health checks never keep a read-only connection, so the old one stays.
             if session.backend.is_read_only {
                 return Ok(());
             }
             if let Some(webhook) = &self.webhook {
                 webhook
-                    .change_session(&mut checker.session, &mut session)
+                    .hand_over_lock(&mut checker.session, &mut session)
                     .await?;
             }
             checker.session = session;
@@ -231,6 +236,8 @@ impl Observer {
         Ok(())
     }
 
+    /// Returns the reasons to start a run now. There are none if the database is read-only or
+    /// unreadable, because a run would fail too. The exception is an incomplete schema `inboxd`.
     fn reasons_to_run(&self, result: &Result<Checked>) -> Vec<RunReason> {
         let checked = match result {
             Ok(checked) => checked,
@@ -243,8 +250,8 @@ impl Observer {
             return Vec::new();
         }
 
-        let mut reasons = run_reason::of_inboxes(&self.context, checked);
-        if self.overdue(&checked.snapshot).is_some() {
+        let mut reasons = run_reason::from_inboxes(&self.context, checked);
+        if self.overdue_problem(&checked.snapshot).is_some() {
             reasons.push(RunReason::Overdue);
         }
         if self.runs.last_error().is_some() {
@@ -255,7 +262,7 @@ impl Observer {
 
     /// Adds the problems that only the service knows: its runs cannot start, or are overdue.
     fn add_problems_of_runs(&self, snapshot: &mut Snapshot) {
-        if let Some(problem) = self.overdue(snapshot) {
+        if let Some(problem) = self.overdue_problem(snapshot) {
             snapshot.add(problem);
         }
 
@@ -263,7 +270,7 @@ impl Observer {
         if let Some(failure) = self.runs.failed_start()
             && self.last_outage.is_none_or(|outage| outage < failure.at)
         {
-            let mut problem = connections::runs_cannot_start(&failure.error);
+            let mut problem = connections::failed_start_problem(&failure.error);
             problem.since = snapshot.observed_at.unwrap_or_default();
             // Remove the failure of an earlier run. Both problems are of the same kind, so the
             // history would confuse them.
@@ -274,8 +281,8 @@ impl Observer {
         }
     }
 
-    fn overdue(&self, snapshot: &Snapshot) -> Option<Problem> {
-        watchdog::overdue(snapshot, &self.cron, self.runs.last_error())
+    fn overdue_problem(&self, snapshot: &Snapshot) -> Option<Problem> {
+        watchdog::overdue_problem(snapshot, &self.cron, self.runs.last_error())
     }
 
     /// The snapshot that was published last, or an empty one.
@@ -284,9 +291,10 @@ impl Observer {
     }
 
     /// Writes the changes of health to the log and to the history.
-    async fn record(&mut self, snapshot: &mut Snapshot, deadline: Instant) {
-        self.recorder.note(snapshot);
+    async fn record_changes(&mut self, snapshot: &mut Snapshot, deadline: Instant) {
+        self.recorder.note_problems(snapshot);
 
+        // Without a writable connection, the changes stay queued for a later check.
         let Some(checker) = &mut self.checker else {
             return;
         };

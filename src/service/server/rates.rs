@@ -1,5 +1,5 @@
 //! Derives messages and duplicates per minute from PostgreSQL's table statistics. This adds no work
-//! to inserts, and needs no special server setting. [`count`] has the rules.
+//! to inserts, and needs no special server setting. [`count_messages`] has the rules.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -53,20 +53,23 @@ impl Rates {
         self.timelines
             .retain(|name, _| views.iter().any(|view| view.name == *name));
 
+        // `InboxView::all` lists the inboxes in the same order, and unusable tables after them.
         for (inbox, view) in observation.inboxes.iter().zip(views) {
             if let Some(reason) = why_uncounted(inbox, observation) {
-                view.forget_rates(reason);
+                view.mark_rates_unknown(reason);
                 continue;
             }
             let counts = self.count_inbox(inbox, statistics);
             let timeline = self.timelines.entry(inbox.name().clone()).or_default();
             let total = timeline.append(observation.now, counts);
-            show_rates(view, inbox, timeline, total);
+            write_rates(view, inbox, timeline, total);
         }
 
         self.last_statistics.clone_from(statistics);
     }
 
+    /// Counts the messages and duplicates since the last check. A table that is new since then has
+    /// no earlier statistics, and is left out.
     fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> Counts {
         let growth_of = |oid| {
             let before = self.last_statistics.get(oid)?;
@@ -81,7 +84,7 @@ impl Rates {
         let guard_calls = current_filter_table(inbox)
             .and_then(|table| growth_of(&table.oid))
             .map_or(0, |growth| growth.scans);
-        count(&days, guard_calls)
+        count_messages(&days, guard_calls)
     }
 }
 
@@ -114,7 +117,7 @@ impl Timeline {
     }
 
     /// The new messages in each whole minute of the last hour, the oldest first.
-    fn last_hour(&self, now: DateTime<Utc>) -> Vec<u64> {
+    fn messages_per_minute(&self, now: DateTime<Utc>) -> Vec<u64> {
         let totals: Vec<Total> = (0..=CHART_MINUTES)
             .rev()
             .filter_map(|minutes_ago| self.total_at(now - TimeDelta::minutes(minutes_ago)))
@@ -133,7 +136,7 @@ impl Timeline {
 ///    to the number of stored rows that were fetched. The rest were refused for other reasons.
 /// 2. Inserts count only up to the increase in live rows, which excludes rolled-back inserts.
 /// 3. A duplicate of an earlier day moves a row to today. That insert is not a new message.
-fn count(days: &[Statistics], guard_calls: i64) -> Counts {
+fn count_messages(days: &[Statistics], guard_calls: i64) -> Counts {
     let mut inserted = 0;
     let mut fetched = 0;
     let mut committed = 0;
@@ -155,26 +158,27 @@ fn count(days: &[Statistics], guard_calls: i64) -> Counts {
 }
 
 /// Writes the totals, the rates of the last minute and the chart of the last hour into `view`.
-fn show_rates(view: &mut InboxView, inbox: &Inbox, timeline: &Timeline, now: Total) {
+fn write_rates(view: &mut InboxView, inbox: &Inbox, timeline: &Timeline, latest: Total) {
+    // In the first minute, the rate is extrapolated from the time that has passed.
     let earlier = timeline
-        .total_at(now.at - TimeDelta::minutes(1))
+        .total_at(latest.at - TimeDelta::minutes(1))
         .or(timeline.oldest())
-        .unwrap_or(now);
-    let elapsed = now.at - earlier.at;
+        .unwrap_or(latest);
+    let elapsed = latest.at - earlier.at;
 
-    let messages = per_minute(now.messages - earlier.messages, elapsed);
+    let messages = per_minute(latest.messages - earlier.messages, elapsed);
     let duplicates = match &inbox.guard {
         None => Err("Duplicates are not counted in a UUIDv7 inbox."),
         Some(guard) if guard.filter.is_none() => Err("The filter is being built."),
-        Some(_) => per_minute(now.duplicates - earlier.duplicates, elapsed),
+        Some(_) => per_minute(latest.duplicates - earlier.duplicates, elapsed),
     };
     view.set_rates(messages, duplicates);
 
-    view.messages = Some(now.messages);
+    view.messages = Some(latest.messages);
     if inbox.guard.is_some() {
-        view.duplicates = Some(now.duplicates);
+        view.duplicates = Some(latest.duplicates);
     }
-    view.last_hour = timeline.last_hour(now.at);
+    view.last_hour = timeline.messages_per_minute(latest.at);
 }
 
 /// Returns a rate, or the reason why it is unknown.
@@ -195,6 +199,7 @@ fn current_filter_table(inbox: &Inbox) -> Option<&Relation> {
 /// Returns the increase of a table's statistics between two checks. A reset counts as no increase.
 fn growth(before: &Statistics, now: &Statistics) -> Statistics {
     Statistics {
+        // Unlike the counters below, the number of live rows can fall without a reset.
         live: now.live - before.live,
         inserted: (now.inserted - before.inserted).max(0),
         deleted: (now.deleted - before.deleted).max(0),

@@ -42,25 +42,28 @@ impl Recorder {
     }
 
     /// Logs the problems that have begun or ended, and sets when each problem was first seen.
-    pub(super) fn note(&mut self, snapshot: &mut Snapshot) {
+    /// Also queues the change for [`Recorder::flush`].
+    pub(super) fn note_problems(&mut self, snapshot: &mut Snapshot) {
         let is_first_check = self.open.is_none();
         let open = self.open.get_or_insert_default();
         for problem in &mut snapshot.problems {
             problem.backdate(open);
         }
 
-        let problems = snapshot.seen_problems(Scope::default());
+        let all_inboxes = Scope::default();
+        let problems = snapshot.seen_problems(all_inboxes);
         let changes = problems.changes(open);
         // Write only when this process's own problems change. Two inboxd processes may disagree,
         // for example about the clock, and would otherwise close and reopen a problem for ever.
         if is_first_check || !changes.is_empty() {
+            // A full queue loses its last entry, so the oldest changes and the current state stay.
             self.unrecorded.truncate(MAX_UNRECORDED);
             self.unrecorded.push_back(problems);
         }
 
         for change in changes {
             if let Some(event) = &change.event {
-                log(event);
+                log_event(event);
             }
             if change.transition == Transition::Began {
                 open.extend(change.rows);
@@ -90,22 +93,23 @@ impl Recorder {
 
         let mut store = Store::open(session).await?;
         let mut events = store.latest_events(MAX_NEW_EVENTS).await?;
-        self.log_new(&events);
+        self.log_new_events(&events);
 
         events.truncate(Snapshot::EVENTS.into());
         snapshot.events = events;
         Ok(())
     }
 
-    /// Logs each event once, the oldest first. [`Recorder::note`] has already logged the problems.
-    fn log_new(&mut self, newest_first: &[Event]) {
+    /// Logs each event once, the oldest first. Skips the problems, which
+    /// [`Recorder::note_problems`] has already logged.
+    fn log_new_events(&mut self, newest_first: &[Event]) {
         for event in newest_first.iter().rev() {
             let is_problem = matches!(
                 event.kind,
                 EventKind::ProblemBegan | EventKind::ProblemEnded
             );
             if self.is_new(event) && !is_problem {
-                log(event);
+                log_event(event);
             }
         }
 
@@ -113,6 +117,8 @@ impl Recorder {
         self.seen = Some(seen.collect());
     }
 
+    /// Whether the event was not among those read last. Before the first read, only events since
+    /// startup are new, so that a restart does not log the history again.
     fn is_new(&self, event: &Event) -> bool {
         match &self.seen {
             Some(seen) => !seen.contains(&(event.id, event.at)),
@@ -121,7 +127,7 @@ impl Recorder {
     }
 }
 
-fn log(event: &Event) {
+fn log_event(event: &Event) {
     let Event {
         kind,
         actor,

@@ -31,7 +31,7 @@ pub(super) enum RunReason {
 }
 
 /// Returns the reasons to start a run now that follow from the state of the inboxes.
-pub(super) fn of_inboxes(context: &Context, checked: &Checked) -> Vec<RunReason> {
+pub(super) fn from_inboxes(context: &Context, checked: &Checked) -> Vec<RunReason> {
     let mut reasons = urgent_steps(checked);
     reasons.extend(unrecorded_exposures(checked));
     for inbox in &checked.observation.inboxes {
@@ -53,7 +53,7 @@ fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
     let mut reasons = Vec::new();
     for inbox in &observation.inboxes {
         for step in plan(inbox, observation.conditions()) {
-            let postponed = backoff::postponed(&step, steps_of_last_run, observation.now);
+            let postponed = backoff::failure_in_backoff(&step, steps_of_last_run, observation.now);
             if step.phase.is_urgent() && postponed.is_none() {
                 reasons.push(RunReason::UrgentStep(step));
             }
@@ -62,9 +62,12 @@ fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
     reasons
 }
 
+/// The exposures that have begun or ended, and that the history does not show that way yet.
 fn unrecorded_exposures(checked: &Checked) -> Vec<RunReason> {
     let observation = &checked.observation;
-    let exposures = exposures::find(&observation.inboxes, &HashMap::new(), observation.now);
+    // These times only date an exposure. The run records the date, so none is needed here.
+    let last_exact_times = HashMap::new();
+    let exposures = exposures::find(&observation.inboxes, &last_exact_times, observation.now);
 
     let mut reasons = Vec::new();
     for change in exposures.changes(&checked.open_problems) {

@@ -105,10 +105,13 @@ impl Scheduler {
     /// Executes one run at once, and then one for all requests that were queued meanwhile.
     async fn serve_requests(mut self) {
         let stop = self.context.stop.clone();
-        let mut requests = vec![Request::default()];
+        let startup_request = Request::default();
+        let mut requests = vec![startup_request];
         while !stop.is_cancelled() {
             if !requests.is_empty() {
-                let Some(session) = stop.run_until_cancelled(self.connect(&mut requests)).await
+                let Some(session) = stop
+                    .run_until_cancelled(self.connect_in_turn(&mut requests))
+                    .await
                 else {
                     return;
                 };
@@ -117,6 +120,7 @@ impl Scheduler {
                     tracing::warn!(%error, "a maintenance run failed");
                 }
                 self.runs.note_end(result.err());
+                // Dropping the requests wakes their senders, so the result must be noted first.
                 requests.clear();
             }
 
@@ -130,7 +134,7 @@ impl Scheduler {
 
     /// Connects for a run once it has its turn, and adds the requests that arrive until then. An
     /// operator's request ends the wait, because the API never waits for a turn.
-    async fn connect(&mut self, requests: &mut Vec<Request>) -> Result<Session> {
+    async fn connect_in_turn(&mut self, requests: &mut Vec<Request>) -> Result<Session> {
         let database = &self.context.database;
         let mut turn = Box::pin(database.wait_for_turn(TurnLength::Short));
         while !requests.iter().any(Request::is_from_operator) {
@@ -151,7 +155,7 @@ impl Scheduler {
         session: Result<Session>,
         requests: &mut [Request],
     ) -> Result<RunRecord> {
-        match self.begin(session, requests).await {
+        match self.begin_run(session, requests).await {
             Ok(run) => {
                 self.runs.note_beginning(run.id);
                 answer_operators(requests, &Ok(run.id));
@@ -164,7 +168,7 @@ impl Scheduler {
         }
     }
 
-    async fn begin(&self, session: Result<Session>, requests: &[Request]) -> Result<Run> {
+    async fn begin_run(&self, session: Result<Session>, requests: &[Request]) -> Result<Run> {
         Run::begin(&self.context, session?, started_by(requests, &self.cron)).await
     }
 }
@@ -212,6 +216,7 @@ impl Runs {
         self.progress.borrow().last_error.clone()
     }
 
+    /// Returns why and when the last run could not begin. `None` once another run has begun.
     pub(super) fn failed_start(&self) -> Option<FailedStart> {
         self.progress.borrow().failed_start.clone()
     }
@@ -230,6 +235,8 @@ impl Runs {
         });
     }
 
+    /// Stores the result of a run, and wakes the callers of [`Runs::next_end`]. An error of a run
+    /// that never began is also stored as a failed start.
     fn note_end(&self, error: Option<Error>) {
         self.progress.send_modify(|progress| {
             let has_begun = progress.running.take().is_some();

@@ -28,6 +28,7 @@ pub(crate) async fn serve(
     let listener = bind(config.http.listen).await?;
     tracing::info!(http = %listener.local_addr()?, schedule = %config.schedule.cron, "started");
 
+    // A failed task stops the other tasks through this token, without cancelling the caller's.
     let stop = stop.child_token();
     let mut tasks = JoinSet::new();
     let mut databases = Vec::new();
@@ -61,6 +62,7 @@ async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
 /// Waits for shutdown, then for the tasks. If a task ends early, stops the others and fails.
 async fn supervise(mut tasks: JoinSet<()>, stop: &CancellationToken) -> anyhow::Result<()> {
     let first_ended = stop.run_until_cancelled(tasks.join_next()).await.flatten();
+    // Read this before the `cancel` below, which would make every end look like a shutdown.
     let is_shutdown = stop.is_cancelled();
 
     stop.cancel();

@@ -11,7 +11,8 @@ use crate::service::{
     run::{self, Context},
 };
 
-/// Runs `init` until it succeeds, and drops `first_attempt` after its first try.
+/// Runs `init` until it succeeds or the service stops. Drops `first_attempt` after the first try,
+/// which lets the scheduler and the health checks begin.
 ///
 /// If the schema `inboxd` exists, `init` is skipped. Otherwise a restart would replace a
 /// dropped inbox with an empty one, or manage an unmanaged inbox again.
@@ -19,7 +20,7 @@ pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) 
     let mut first_attempt = Some(first_attempt);
     let mut needs_init = false;
     for delay in ExponentialBuilder::new().without_max_times().build() {
-        let Err(error) = attempt(context, &mut needs_init).await else {
+        let Err(error) = try_set_up(context, &mut needs_init).await else {
             return;
         };
         tracing::warn!(%error, "could not set up the database");
@@ -34,11 +35,11 @@ pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) 
 
 /// Sets up the database if it needs that. An attempt can fail after it has created the schema
 /// `inboxd`, so `needs_init` stays set for the next one.
-async fn attempt(context: &Context, needs_init: &mut bool) -> Result<()> {
-    let Some(checked) = context.stop.run_until_cancelled(is_set_up(context)).await else {
+async fn try_set_up(context: &Context, needs_init: &mut bool) -> Result<()> {
+    let Some(result) = context.stop.run_until_cancelled(is_set_up(context)).await else {
         return Ok(());
     };
-    let is_set_up = checked?;
+    let is_set_up = result?;
     if !is_set_up {
         *needs_init = true;
     }

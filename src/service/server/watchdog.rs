@@ -38,8 +38,9 @@ impl Watchdog {
     }
 }
 
-/// Returns a warning if the last finished run began more than two schedule intervals ago.
-pub(super) fn overdue(
+/// Returns a warning if the last finished run began more than two schedule intervals ago, or if no
+/// run has ever finished.
+pub(super) fn overdue_problem(
     snapshot: &Snapshot,
     cron: &Cron,
     last_error: Option<Error>,

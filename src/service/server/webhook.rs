@@ -62,9 +62,11 @@ impl Receiver {
         Ok(Self { url, client })
     }
 
+    /// Creates the state of the posts about one database.
     pub(super) fn webhook(&self) -> Webhook {
         let log = PostLog {
             receiver: self.clone(),
+            // Until the lock can be tried, this process posts. So an outage at startup is reported.
             is_responsible: true,
             // Assume that "healthy" was posted, so that a first start without problems is silent.
             posted: Status::Healthy.to_string(),
@@ -107,7 +109,7 @@ impl Webhook {
         let Ok(mut log) = Arc::clone(&self.log).try_lock_owned() else {
             return;
         };
-        let verdict = verdict(snapshot);
+        let verdict = verdict_text(snapshot);
 
         // The process that has posted an outage posts its end, before another one can take over.
         let must_follow_up = log.is_unsaved && log.posted != verdict;
@@ -120,17 +122,17 @@ impl Webhook {
         }
 
         let message = json!({
-            "text": text(database, snapshot),
+            "text": chat_text(database, snapshot),
             "database": database.name,
             "server": database.server(),
             "status": snapshot.status,
             "problems": snapshot.problems,
         });
-        tokio::spawn(post_and_note(log, message, verdict).in_current_span());
+        tokio::spawn(post_and_remember(log, message, verdict).in_current_span());
     }
 
     /// Moves the webhook's lock to the health check's new session, if this process has the lock.
-    pub(super) async fn change_session(&self, old: &mut Session, new: &mut Session) -> Result<()> {
+    pub(super) async fn hand_over_lock(&self, old: &mut Session, new: &mut Session) -> Result<()> {
         advisory_locks::hand_over_webhook_lock(old, new, self.receiver_id).await
     }
 
@@ -145,7 +147,8 @@ impl Webhook {
 }
 
 impl PostLog {
-    /// Saves or loads the last post, and tries to become the process that posts.
+    /// Tries to become the process that posts. Saves this process's last post if it is unsaved, and
+    /// otherwise loads the last post, which another process may have sent.
     async fn synchronize(&mut self, session: &mut Session) -> Result<()> {
         let id = self.receiver.id();
         let has_lock = advisory_locks::try_webhook_lock(session, id).await?;
@@ -164,7 +167,7 @@ impl PostLog {
 }
 
 /// The status and the titles of the problems. A change of this text causes a post.
-fn verdict(snapshot: &Snapshot) -> String {
+fn verdict_text(snapshot: &Snapshot) -> String {
     let mut lines = vec![snapshot.status.to_string()];
     for problem in &snapshot.problems {
         lines.push(format!("• {}", problem.title));
@@ -173,7 +176,7 @@ fn verdict(snapshot: &Snapshot) -> String {
 }
 
 /// The text for a chat: the database with its server, and each problem with its start and cause.
-fn text(database: &Database, snapshot: &Snapshot) -> String {
+fn chat_text(database: &Database, snapshot: &Snapshot) -> String {
     let mut lines = vec![format!("inboxd, {database}: {}", snapshot.status)];
     for problem in &snapshot.problems {
         let since = format::time(problem.since);
@@ -188,8 +191,9 @@ fn text(database: &Database, snapshot: &Snapshot) -> String {
     lines.join("\n")
 }
 
-/// Posts the message, and remembers its verdict if the post succeeds.
-async fn post_and_note(mut log: OwnedMutexGuard<PostLog>, message: Value, verdict: String) {
+/// Posts the message, and remembers its verdict if the post succeeds. A failure is only logged:
+/// the verdict still differs, so a later health check posts again.
+async fn post_and_remember(mut log: OwnedMutexGuard<PostLog>, message: Value, verdict: String) {
     match log.receiver.post_with_retries(&message).await {
         Ok(()) => {
             log.posted = verdict;

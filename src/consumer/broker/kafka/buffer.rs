@@ -85,9 +85,11 @@ impl Writer {
         self.sender.is_closed()
     }
 
+    /// Sends records in order, and stops at the first for which there is no room.
     fn send_what_fits(&mut self) {
         while let Some(record) = self.overflow.pop_front() {
             let bytes = record.message.payload().unwrap_or_default().len();
+            // A record larger than the buffer counts as a full buffer, or it would never fit.
             let bytes = bytes.clamp(MIN_RECORD_BYTES, CAPACITY_BYTES) as u32;
             let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
                 self.overflow.push_front(record);

@@ -1,8 +1,8 @@
 //! Commits Kafka offsets. No commit passes a record that is not acknowledged yet.
 //!
-//! 1. [`in_background`] commits the progress: regularly, at a rebalance and at the end.
-//! 2. [`at_once`] commits before the first record of a new partition or a truncated log.
-//! 3. [`where_missing`] commits when a group that starts at the end is assigned a partition.
+//! 1. [`store_progress`] feeds the background commit: regularly, at a rebalance and at the end.
+//! 2. [`commit_and_wait`] commits before the first record of a new partition or a truncated log.
+//! 3. [`commit_end_where_missing`] commits when a group that starts at the end gets a partition.
 
 use std::time::Duration;
 
@@ -16,8 +16,12 @@ use super::unacknowledged::{Partition, Partitions};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Passes each partition's processed offset to librdkafka, which commits it in the background.
-pub(super) fn in_background<C: ConsumerContext>(client: &BaseConsumer<C>, partitions: &Partitions) {
+/// Passes the positions that have changed since the last call to librdkafka, which commits them in
+/// the background. A failure is only logged, because it can only cause redeliveries.
+pub(super) fn store_progress<C: ConsumerContext>(
+    client: &BaseConsumer<C>,
+    partitions: &Partitions,
+) {
     for (partition, position) in partitions.take_changed_positions() {
         let topic = partition.topic;
         let partition = partition.number;
@@ -35,7 +39,7 @@ pub(super) fn in_background<C: ConsumerContext>(client: &BaseConsumer<C>, partit
 ///
 /// This can also move the position back, which librdkafka by itself never does. That is necessary
 /// after an unclean election has truncated the log, or after the topic was created again.
-pub(super) fn at_once<C: ConsumerContext>(
+pub(super) fn commit_and_wait<C: ConsumerContext>(
     client: &BaseConsumer<C>,
     partition: &Partition,
     offset: i64,
@@ -47,7 +51,7 @@ pub(super) fn at_once<C: ConsumerContext>(
 
 /// Commits the end of each partition in which the group has no position yet. Otherwise the next
 /// owner would start at a later end, and skip the records in between.
-pub(super) fn where_missing<C: ConsumerContext>(
+pub(super) fn commit_end_where_missing<C: ConsumerContext>(
     client: &BaseConsumer<C>,
     assigned: &TopicPartitionList,
 ) -> KafkaResult<()> {

@@ -33,6 +33,7 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) fn new(config: &ClientConfig) -> Self {
+        // librdkafka accepts three names for the end of a partition.
         let reset = config.get("auto.offset.reset").unwrap_or_default();
         Self {
             partitions: Partitions::default(),
@@ -75,12 +76,13 @@ impl Group {
     }
 
     /// Stores the last offsets of the revoked partitions, and stops tracking them.
-    fn release_partitions(&self, client: &Client, revoked: &TopicPartitionList) {
+    fn revoke_partitions(&self, client: &Client, revoked: &TopicPartitionList) {
         // Resume revoked partitions, or they would still be paused when they are assigned again.
         if let Err(error) = client.resume(revoked) {
             tracing::warn!(%error, "revoked partitions stay paused");
         }
-        commit_offsets::in_background(client, &self.partitions);
+        // Store the offsets first, because revoking forgets them.
+        commit_offsets::store_progress(client, &self.partitions);
         self.partitions.revoke(|partition| {
             let found = revoked.find_partition(&partition.topic, partition.number);
             found.is_some()
@@ -89,20 +91,22 @@ impl Group {
 }
 
 impl ClientContext for Group {
+    /// Saves the text of the error for [`Group::take_error`].
     fn error(&self, _: KafkaError, reason: &str) {
         *lock(&self.reason) = reason.to_owned();
     }
 }
 
 impl ConsumerContext for Group {
+    /// Secures the offsets before librdkafka changes the assignment.
     fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
         match rebalance {
             Rebalance::Assign(assigned) if self.starts_at_end => {
-                if let Err(error) = commit_offsets::where_missing(client, assigned) {
+                if let Err(error) = commit_offsets::commit_end_where_missing(client, assigned) {
                     tracing::warn!(%error, "new partitions get a position with their first record");
                 }
             }
-            Rebalance::Revoke(revoked) => self.release_partitions(client, revoked),
+            Rebalance::Revoke(revoked) => self.revoke_partitions(client, revoked),
             Rebalance::Assign(_) | Rebalance::Error(_) => {}
         }
     }

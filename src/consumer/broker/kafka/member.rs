@@ -103,6 +103,7 @@ impl Member {
 
     /// Stops the polling thread, and waits until it has left the group.
     pub(super) async fn leave(self) {
+        // Closing the buffer stops the thread. Closing `errors` frees it if it waits to send one.
         drop(self.records);
         drop(self.errors);
         let _ = self.ended.await;
@@ -118,8 +119,9 @@ struct Poller {
 }
 
 impl Poller {
+    /// Polls until the member is dropped or the client fails, and then leaves the group.
     fn run(mut self) {
-        let result = panics::catch(|| self.consume()).unwrap_or_else(|panic| {
+        let result = panics::catch(|| self.poll_until_closed()).unwrap_or_else(|panic| {
             let reason = format!("the thread of the Kafka client has died: {panic}");
             Err(SourceError::permanent(reason))
         });
@@ -128,18 +130,24 @@ impl Poller {
             let _ = self.errors.blocking_send(error);
         }
 
-        self.commit_in_background();
+        // The order matters. Store the offsets first, because revoking forgets them. Revoke before
+        // leaving, so that the consumer drops its records before another member receives them.
+        self.store_offsets();
         self.client.context().partitions.revoke_all();
+        // Close the buffer now, so that the consumer need not wait until the group is left.
         drop(self.records);
         leave_group(&self.client);
     }
 
-    /// Receives records until the member is dropped or the client fails. An error is permanent.
-    fn consume(&mut self) -> Result<(), SourceError> {
+    /// Receives records until the member is dropped or the client fails.
+    ///
+    /// Only a permanent error is returned. A fatal error of librdkafka is logged and ends the loop
+    /// with `Ok`, so that the source reconnects with a new client.
+    fn poll_until_closed(&mut self) -> Result<(), SourceError> {
         let mut stored_at = Instant::now();
         while !self.records.is_closed() {
             match self.poll() {
-                Ok(Some(message)) => self.receive(message),
+                Ok(Some(message)) => self.track_and_buffer(message),
                 Ok(None) => {}
                 Err(error @ KafkaError::MessageConsumptionFatal(_)) => {
                     tracing::warn!(%error, "the Kafka client has failed");
@@ -149,24 +157,26 @@ impl Poller {
             }
 
             if stored_at.elapsed() >= POLL_TIMEOUT {
-                self.commit_in_background();
+                self.store_offsets();
                 stored_at = Instant::now();
             }
-            self.hand_over();
+            self.flush_with_backpressure();
         }
         Ok(())
     }
 
-    fn commit_in_background(&self) {
-        commit_offsets::in_background(&self.client, &self.client.context().partitions);
+    fn store_offsets(&self) {
+        commit_offsets::store_progress(&self.client, &self.client.context().partitions);
     }
 
+    /// Waits briefly for a record, and copies it out of librdkafka's memory.
     fn poll(&self) -> KafkaResult<Option<OwnedMessage>> {
         let message = self.client.poll(POLL_TIMEOUT).transpose()?;
         Ok(message.map(|message| message.detach()))
     }
 
-    /// Passes a transient error to the consumer, and returns a permanent one.
+    /// Passes a transient error to the consumer, and returns a permanent one. An error from which
+    /// librdkafka recovers by itself is only logged.
     fn report_if_transient(&self, error: &KafkaError) -> Result<(), SourceError> {
         match self.client.context().take_error(error) {
             Some(error @ SourceError::Permanent(_)) => Err(error),
@@ -180,7 +190,7 @@ impl Poller {
     }
 
     /// Tracks a record and buffers it. If it begins a segment, the position is committed first.
-    fn receive(&mut self, message: OwnedMessage) {
+    fn track_and_buffer(&mut self, message: OwnedMessage) {
         let partition = Partition {
             topic: message.topic().to_owned(),
             number: message.partition(),
@@ -197,7 +207,8 @@ impl Poller {
         }
         if tracked.place != Place::Later {
             let position = lock(&tracked.segment).position();
-            if let Err(error) = commit_offsets::at_once(&self.client, &partition, position) {
+            if let Err(error) = commit_offsets::commit_and_wait(&self.client, &partition, position)
+            {
                 tracing::warn!(%error, "the offset was not committed");
             }
         }
@@ -210,7 +221,8 @@ impl Poller {
 
     /// Passes the received records to the consumer. If its buffer stays full, the partitions are
     /// paused until half of it is free. Pausing is costly: librdkafka discards what it has fetched.
-    fn hand_over(&mut self) {
+    fn flush_with_backpressure(&mut self) {
+        // Waiting only serves to avoid a pause, so do not wait while the partitions are paused.
         let max_wait = if self.is_paused {
             Duration::ZERO
         } else {
@@ -230,6 +242,7 @@ impl Poller {
         }
     }
 
+    /// Applies `is_paused` to all partitions that are assigned now.
     fn pause_or_resume(&self) -> KafkaResult<()> {
         let partitions = self.client.assignment()?;
         if self.is_paused {

@@ -142,6 +142,7 @@ impl KafkaSource {
         Ok(Clients { member, producer })
     }
 
+    /// Returns the consumer's settings, adapted for the producer of dead letters.
     fn producer_config(&self) -> ClientConfig {
         let mut config = self.config.clone();
         // Log only errors: the dead-letter producer would warn about every consumer-only setting.
@@ -180,7 +181,9 @@ impl Source for KafkaSource {
         let client = clients.member.client.clone();
         let mut topics = self.topics.clone();
         topics.push(self.dead_letter_topic.to_string());
-        let lookup = spawn_blocking(move || find_topics(&client, &topics)).await?;
+        let lookup = spawn_blocking(move || check_topics_exist(&client, &topics)).await?;
+        // The lookup shows whether the brokers are reachable now, so earlier transient errors are
+        // out of date. A permanent one, such as a wrong password, explains a failed lookup.
         clients.member.clear_transient_errors()?;
 
         match lookup {
@@ -188,6 +191,7 @@ impl Source for KafkaSource {
                 self.has_found_topics = true;
                 Ok(())
             }
+            // A restarting broker can report a topic as unknown although it exists.
             Err(SourceError::Permanent(error)) if self.has_found_topics => {
                 Err(SourceError::Transient(error))
             }
@@ -198,7 +202,7 @@ impl Source for KafkaSource {
     async fn next(&mut self) -> Result<Option<Received<KafkaReceipt>>, SourceError> {
         let clients = self.clients.as_mut().ok_or("not connected")?;
         let record = clients.member.next().await?;
-        let delivery = record::delivery(&record.message);
+        let delivery = record::to_delivery(&record.message);
         let receipt = KafkaReceipt {
             record,
             producer: clients.producer.clone(),
@@ -232,6 +236,7 @@ impl fmt::Debug for KafkaReceipt {
 }
 
 impl Receipt for KafkaReceipt {
+    /// Only notes the offset. The polling thread commits it once all earlier ones are settled.
     async fn ack(self) -> Result<(), BoxError> {
         lock(&self.record.segment).settle(self.record.message.offset());
         Ok(())
@@ -240,16 +245,18 @@ impl Receipt for KafkaReceipt {
     async fn dead_letter(
         &self,
         _: &RawDelivery,
-        further: &[(&'static str, String)],
+        extra_headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         let message = &self.record.message;
         let copy = FutureRecord::<[u8], [u8]> {
             key: message.key(),
             payload: message.payload(),
-            headers: Some(record::dead_letter_headers(message, further)),
+            headers: Some(record::dead_letter_headers(message, extra_headers)),
             ..FutureRecord::to(&self.dead_letter_topic)
         };
-        match self.producer.send(copy, Duration::ZERO).await {
+        // Fail at once if the producer's queue is full. The consumer retries the dead letter.
+        let queue_timeout = Duration::ZERO;
+        match self.producer.send(copy, queue_timeout).await {
             Ok(_) => Ok(()),
             Err((error, _unsent)) => Err(error.into()),
         }
@@ -273,8 +280,10 @@ fn describe_refusal(error: KafkaError) -> String {
     reason
 }
 
-/// Blocks until a broker has confirmed that the topics exist.
-fn find_topics(client: &Weak<Client>, topics: &[String]) -> Result<(), SourceError> {
+/// Queries a broker for each topic, and blocks until it answers. The error is permanent if a topic
+/// is missing or not accessible, and transient if the request fails. Other errors that the broker
+/// reports for a topic are ignored.
+fn check_topics_exist(client: &Weak<Client>, topics: &[String]) -> Result<(), SourceError> {
     let client = client.upgrade().ok_or("the Kafka client has failed")?;
     for topic in topics {
         let metadata = client.fetch_metadata(Some(topic), METADATA_TIMEOUT)?;

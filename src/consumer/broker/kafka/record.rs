@@ -5,10 +5,11 @@ use rdkafka::message::{Header, Headers, Message, OwnedHeaders, OwnedMessage};
 
 use crate::consumer::broker::{delivery::RawDelivery, panics};
 
-pub(super) fn delivery(message: &OwnedMessage) -> RawDelivery {
+/// Copies a record into a delivery. A null payload or header value becomes an empty one.
+pub(super) fn to_delivery(message: &OwnedMessage) -> RawDelivery {
     let topic = message.topic();
     let mut delivery = RawDelivery::new(topic, message.payload().unwrap_or_default());
-    for header in headers(message) {
+    for header in readable_headers(message) {
         delivery = delivery.with_header(header.key, header.value.unwrap_or_default());
     }
 
@@ -21,19 +22,19 @@ pub(super) fn delivery(message: &OwnedMessage) -> RawDelivery {
     delivery
 }
 
-/// The record's own headers, and the further ones, which replace those of the same name.
+/// Returns the record's own headers and `extra_headers`, which replace those of the same name.
 pub(super) fn dead_letter_headers(
     message: &OwnedMessage,
-    further: &[(&str, String)],
+    extra_headers: &[(&str, String)],
 ) -> OwnedHeaders {
     let mut all = OwnedHeaders::new();
-    for header in headers(message) {
-        let is_replaced = further.iter().any(|(name, _)| *name == header.key);
+    for header in readable_headers(message) {
+        let is_replaced = extra_headers.iter().any(|(name, _)| *name == header.key);
         if !is_replaced {
             all = all.insert(header);
         }
     }
-    for (name, value) in further {
+    for (name, value) in extra_headers {
         all = all.insert(Header {
             key: name,
             value: Some(value),
@@ -43,7 +44,7 @@ pub(super) fn dead_letter_headers(
 }
 
 /// Returns a record's headers. Those whose name is not UTF-8 make rdkafka panic, and are skipped.
-fn headers(message: &OwnedMessage) -> Vec<Header<'_, &[u8]>> {
+fn readable_headers(message: &OwnedMessage) -> Vec<Header<'_, &[u8]>> {
     let Some(headers) = message.headers() else {
         return Vec::new();
     };

@@ -44,6 +44,7 @@ impl Segment {
     pub(super) fn position(&self) -> i64 {
         if let Some(earlier) = &self.earlier {
             let position = lock(earlier).position();
+            // The earlier segment's offsets from `start` on were truncated, so they do not count.
             if position < self.start {
                 return position;
             }
@@ -51,6 +52,7 @@ impl Segment {
         self.unsettled.first().copied().unwrap_or(self.end)
     }
 
+    /// Marks an offset as acknowledged, so that the position can move past it.
     pub(super) fn settle(&mut self, offset: i64) {
         self.unsettled.remove(&offset);
     }
@@ -94,7 +96,8 @@ pub(super) enum Place {
 }
 
 impl Partitions {
-    /// Records a received message.
+    /// Tracks an offset as unacknowledged. The first offset of a partition begins a new segment,
+    /// and so does one that shows a truncated log.
     pub(super) fn receive(&self, partition: &Partition, offset: i64) -> Tracked {
         let mut partitions = lock(&self.0);
         let place = match partitions.get(partition) {
@@ -112,7 +115,8 @@ impl Partitions {
         Tracked { segment, place }
     }
 
-    /// Returns the offset to commit for each partition in which it has changed since the last call.
+    /// Returns each partition whose position has changed since the last call, with that position.
+    /// The positions are marked as stored, so the caller must pass them to librdkafka.
     pub(super) fn take_changed_positions(&self) -> Vec<(Partition, i64)> {
         let mut changed = Vec::new();
         for (partition, segment) in lock(&self.0).iter() {

@@ -18,9 +18,10 @@ const ORIGINAL_PREFIX: &str = "inboxd-original-";
 /// The prefix of a dead letter's `Nats-Msg-Id`. The id lets NATS drop a copy that is sent twice.
 const DEAD_LETTER_ID_PREFIX: &str = "inboxd-dead-letter:";
 
-pub(super) fn delivery(message: StreamMessage, stream_id: &str) -> RawDelivery {
+/// Builds the delivery of a message. A `Nats-Msg-Id` that is not a valid id counts as missing.
+pub(super) fn to_delivery(message: StreamMessage, stream_id: &str) -> RawDelivery {
     let mut delivery = RawDelivery::new(message.subject.as_str(), message.payload);
-    delivery.headers = restore(&message.headers);
+    delivery.headers = restore_headers(&message.headers);
     delivery.id_property = delivery
         .header(ID_HEADER)
         .and_then(|id| MessageId::new(id).ok());
@@ -32,7 +33,7 @@ pub(super) fn delivery(message: StreamMessage, stream_id: &str) -> RawDelivery {
 /// The headers of a delivery's dead letter. `id` is the same for each copy of that dead letter.
 pub(super) fn for_dead_letter(
     delivery: &RawDelivery,
-    further: &[(&'static str, String)],
+    extra_headers: &[(&'static str, String)],
     id: &str,
 ) -> Result<HeaderMap, BoxError> {
     let mut headers = HeaderMap::new();
@@ -45,7 +46,7 @@ pub(super) fn for_dead_letter(
         }
     }
 
-    for (name, value) in further {
+    for (name, value) in extra_headers {
         headers.insert(*name, value.parse::<HeaderValue>()?);
     }
     headers.insert(ID_HEADER, format!("{DEAD_LETTER_ID_PREFIX}{id}"));
@@ -53,7 +54,7 @@ pub(super) fn for_dead_letter(
 }
 
 /// Lists the headers of a message. Those of a replayed dead letter get their original names back.
-fn restore(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
+fn restore_headers(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
     let mut restored = Vec::new();
     let mut originals = Vec::new();
     for (name, values) in headers.iter() {

@@ -107,7 +107,7 @@ impl NatsSource {
         let stream = self.find_stream().await?;
         let consumer = self.find_consumer(&stream).await?;
         let info = consumer.cached_info();
-        self.check_dead_letters(&info.config).await?;
+        self.check_dead_letter_subject(&info.config).await?;
 
         let stream_id = stream_id(&stream)?;
         let stored = StoredMessages {
@@ -115,7 +115,8 @@ impl NatsSource {
             stream: self.stream.clone(),
             filters: subjects::filters(&info.config),
         };
-        stored.search_unparsable(info, &mut self.searched).await?;
+        // Search before pulling, because such a message would break the client's connection.
+        stored.check_parsable(info, &mut self.searched).await?;
         let order = if demand.is_ordered {
             Some(Order::new(consumer.clone(), stored)?)
         } else {
@@ -139,6 +140,7 @@ impl NatsSource {
         })
     }
 
+    /// Looks up the stream. The error is permanent if it is missing or its name is not valid.
     async fn find_stream(&self) -> Result<Stream, SourceError> {
         let error = match self.context.get_stream(&self.stream).await {
             Ok(stream) => return Ok(stream),
@@ -184,28 +186,28 @@ impl NatsSource {
     }
 
     /// Checks that a stream stores the dead letters, and that this consumer does not receive them.
-    async fn check_dead_letters(&self, config: &Config) -> Result<(), SourceError> {
+    async fn check_dead_letter_subject(&self, config: &Config) -> Result<(), SourceError> {
         let subject = &self.dead_letter_subject;
         if !subjects::is_literal(subject) {
-            return Err(self.bad_subject("must have no wildcard and no empty part"));
+            return Err(self.subject_error("must have no wildcard and no empty part"));
         }
 
         let found = self.context.stream_by_subject(subject).await;
         let stream = found.map_err(|error| match error.kind() {
             GetStreamByNameErrorKind::NotFound | GetStreamByNameErrorKind::InvalidSubject => {
-                self.bad_subject("belongs to no stream; correct it, or create a stream for it")
+                self.subject_error("belongs to no stream; correct it, or create a stream for it")
             }
             // The request has failed, which may pass.
             _ => error.into(),
         })?;
 
-        if stream == self.stream && subjects::is_received(config, subject) {
-            return Err(self.bad_subject("leads back to this consumer; choose another subject"));
+        if stream == self.stream && subjects::consumer_receives(config, subject) {
+            return Err(self.subject_error("leads back to this consumer; choose another subject"));
         }
         Ok(())
     }
 
-    fn bad_subject(&self, reason: &str) -> SourceError {
+    fn subject_error(&self, reason: &str) -> SourceError {
         let subject = &self.dead_letter_subject;
         SourceError::permanent(format!("the dead-letter subject {subject:?} {reason}"))
     }
@@ -260,7 +262,7 @@ impl Source for NatsSource {
             sequence: fetched.message.sequence,
             link: Arc::clone(&subscription.link),
         };
-        let delivery = headers::delivery(fetched.message, &subscription.link.stream_id);
+        let delivery = headers::to_delivery(fetched.message, &subscription.link.stream_id);
         Ok(Some(Received::new(delivery, receipt)))
     }
 
@@ -300,11 +302,12 @@ impl Receipt for NatsReceipt {
     async fn dead_letter(
         &self,
         delivery: &RawDelivery,
-        further: &[(&'static str, String)],
+        extra_headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         let link = &self.link;
+        // The id is the same in every attempt, so NATS drops a dead letter that is sent twice.
         let id = format!("{}:{}:{}", link.stream_id, link.consumer, self.sequence);
-        let headers = headers::for_dead_letter(delivery, further, &id)?;
+        let headers = headers::for_dead_letter(delivery, extra_headers, &id)?;
         let subject = link.dead_letter_subject.clone();
         let payload = delivery.payload.clone().into();
 

@@ -52,6 +52,7 @@ impl Order {
         };
 
         let sequence = fetched.message.sequence;
+        // Return a missed message first, and hold the delivery back for the next call.
         if self.has_gap
             && let Some(message) = self.stored.first_in(self.passed + 1..sequence).await?
         {
@@ -75,6 +76,7 @@ impl Order {
     /// Waits for the next delivery, and notes whether others were missed before it.
     async fn pull(&mut self, puller: &mut Puller) -> Result<Fetched, SourceError> {
         let fetched = puller.next().await?;
+        // The server numbers its deliveries without gaps, so a jump means that some went elsewhere.
         if fetched.number != Some(self.latest_number + 1) {
             self.has_gap = true;
             if fetched.message.sequence > self.passed + 1 {

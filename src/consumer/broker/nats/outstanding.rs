@@ -51,16 +51,19 @@ impl Outstanding {
         }
     }
 
-    pub(super) fn add(&self, number: u64, reply: Subject, bytes: usize) {
+    /// Tracks a fetched message until its ack is sent to `reply`.
+    pub(super) fn add(&self, consumer_sequence: u64, reply: Subject, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        lock(&self.messages).insert(number, Unacknowledged { reply, bytes });
+        lock(&self.messages).insert(consumer_sequence, Unacknowledged { reply, bytes });
     }
 
-    pub(super) async fn ack(&self, number: u64) -> Result<(), BoxError> {
-        let Some(message) = lock(&self.messages).remove(&number) else {
+    /// Stops tracking a message, and sends its ack without waiting for a confirmation.
+    pub(super) async fn ack(&self, consumer_sequence: u64) -> Result<(), BoxError> {
+        let Some(message) = lock(&self.messages).remove(&consumer_sequence) else {
             return Err("it is acknowledged already".into());
         };
         self.bytes.fetch_sub(message.bytes, Ordering::Relaxed);
+        // Wake the puller only once a full request fits, so that it does not pull one at a time.
         if self.room() >= self.usual_request_size() {
             self.has_room.notify_waiters();
         }

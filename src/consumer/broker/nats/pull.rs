@@ -53,6 +53,7 @@ pub(super) struct Puller {
 }
 
 impl Puller {
+    /// Subscribes to a new reply subject, and starts the task that pulls messages to it.
     pub(super) async fn start(
         context: jetstream::Context,
         consumer: PullConsumer,
@@ -111,19 +112,20 @@ struct Task {
 }
 
 impl Task {
+    /// Pulls messages, and keeps them alive at the server for as long as the pulling lasts.
     async fn run(mut self) {
         let outstanding = Arc::clone(&self.outstanding);
         let ack_wait = self.consumer.cached_info().config.ack_wait;
         tokio::select! {
-            () = self.fetch() => {}
+            () = self.pull_until_revoked() => {}
             () = keep_alive(&outstanding, ack_wait) => {}
         }
     }
 
     /// Pulls messages until they are handed back. An error is passed on, and revokes them.
-    async fn fetch(&mut self) {
+    async fn pull_until_revoked(&mut self) {
         while !self.outstanding.revoked.is_cancelled() {
-            if let Err(error) = self.pull().await {
+            if let Err(error) = self.pull_batch().await {
                 let _ = self.messages.send(Err(error));
                 self.outstanding.revoked.cancel();
             }
@@ -131,8 +133,9 @@ impl Task {
     }
 
     /// Sends one pull request, if the prefetch limit allows it, and receives its messages.
-    async fn pull(&mut self) -> Result<(), BoxError> {
+    async fn pull_batch(&mut self) -> Result<(), BoxError> {
         let client = &self.outstanding.client;
+        // The client reconnects silently, and deliveries may have been lost in between.
         let has_reconnected = count_connects(client) != self.connects;
         if has_reconnected || client.connection_state() != State::Connected {
             return Err("the connection is lost".into());
@@ -147,7 +150,7 @@ impl Task {
             return Ok(());
         }
 
-        let request = self.request_for(room);
+        let request = self.build_request(room);
         let requested = request.batch;
         self.consumer
             .request_batch(request, self.reply_subject.clone())
@@ -156,12 +159,13 @@ impl Task {
     }
 
     /// Builds a pull request that respects the limits of the JetStream consumer.
-    fn request_for(&self, messages: usize) -> BatchConfig {
+    fn build_request(&self, messages: usize) -> BatchConfig {
         let config = &self.consumer.cached_info().config;
         let max_payload = self.outstanding.client.server_info().max_payload;
         // The server counts the subject and the reply too, so leave room beyond the payload.
         let bytes = PULL_BYTES.max(2 * max_payload);
         let expires = match config.max_expires {
+            // Zero means that the consumer sets no limit.
             Duration::ZERO => PULL_EXPIRES,
             limit => PULL_EXPIRES.min(limit),
         };
@@ -181,7 +185,7 @@ impl Task {
                 return Err("the server does not answer".into());
             };
             if let Some(reply) = message.reply.clone() {
-                self.receive(message, reply)?;
+                self.track_and_forward(message, reply)?;
                 received += 1;
                 continue;
             }
@@ -191,6 +195,7 @@ impl Task {
                 break;
             }
             match message.description.as_deref().unwrap_or("no responders") {
+                // The request is full. Before the first message, it means that this one never fits.
                 "Message Size Exceeds MaxBytes" if received > 0 => break,
                 // Since NATS 2.10, this follows the last message of the previous request.
                 "Batch Completed" => {}
@@ -201,13 +206,18 @@ impl Task {
     }
 
     /// Tracks a message until its ack is sent to `reply`, and passes it on.
-    fn receive(&mut self, message: async_nats::Message, reply: Subject) -> Result<(), BoxError> {
+    fn track_and_forward(
+        &mut self,
+        message: async_nats::Message,
+        reply: Subject,
+    ) -> Result<(), BoxError> {
         let message = jetstream::Message {
             message,
             context: self.context.clone(),
         };
         let info = message.info()?;
         let number = info.consumer_sequence;
+        // A consumer's sequence numbers only grow, even for redeliveries.
         if number <= self.latest_number {
             return Err("the consumer was reset or created again".into());
         }
@@ -253,6 +263,7 @@ async fn keep_alive(outstanding: &Outstanding, ack_wait: Duration) {
     }
 }
 
+/// Returns how often the client has connected so far. A change reveals a reconnect.
 fn count_connects(client: &Client) -> u64 {
     client.statistics().connects.load(Ordering::Relaxed)
 }

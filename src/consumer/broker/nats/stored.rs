@@ -35,12 +35,14 @@ struct GetMessageResponse {
 }
 
 impl StoredMessages {
-    /// Returns the first message with a sequence number in the range.
+    /// Returns the first message that has a sequence number in the range and matches a filter.
+    /// Fails permanently if that message cannot be parsed.
     pub(super) async fn first_in(
         &self,
         mut range: Range<u64>,
     ) -> Result<Option<StreamMessage>, SourceError> {
         let mut first = None;
+        // A request takes only one filter. Each match shortens the range for the other filters.
         for filter in &self.filters {
             if range.is_empty() {
                 break;
@@ -55,24 +57,25 @@ impl StoredMessages {
         first.map(|message| self.parse(message)).transpose()
     }
 
-    /// Fails if an unacknowledged message after `searched` cannot be parsed. Other errors are
-    /// ignored, because the user may lack the permission to read the stream.
+    /// Fails if an unacknowledged message after `checked_up_to` cannot be parsed. Other errors are
+    /// ignored, because the user may lack the permission to read the stream. After a timeout, the
+    /// next call continues the search.
     ///
-    /// Advances `searched` to the last message that was parsed or is acknowledged.
-    pub(super) async fn search_unparsable(
+    /// Advances `checked_up_to` to the last message that was parsed or is acknowledged.
+    pub(super) async fn check_parsable(
         &self,
         consumer: &Info,
-        searched: &mut u64,
+        checked_up_to: &mut u64,
     ) -> Result<(), SourceError> {
-        *searched = consumer.ack_floor.stream_sequence.max(*searched);
+        *checked_up_to = consumer.ack_floor.stream_sequence.max(*checked_up_to);
         if consumer.num_ack_pending == 0 {
             return Ok(());
         }
 
         let end = consumer.delivered.stream_sequence + 1;
         let search = async {
-            while let Some(message) = self.first_in(*searched + 1..end).await? {
-                *searched = message.sequence;
+            while let Some(message) = self.first_in(*checked_up_to + 1..end).await? {
+                *checked_up_to = message.sequence;
             }
             Ok(())
         };
@@ -103,6 +106,7 @@ impl StoredMessages {
         }
     }
 
+    /// Converts a stored message. The error is permanent, and names the command that removes it.
     fn parse(&self, raw: RawMessage) -> Result<StreamMessage, SourceError> {
         let sequence = raw.sequence;
         // The server's JSON has the replacement character in place of bytes that are not UTF-8.

@@ -14,10 +14,10 @@ pub(super) fn filters(config: &Config) -> Vec<String> {
 }
 
 /// Whether the consumer receives the messages of this subject.
-pub(super) fn is_received(config: &Config, subject: &str) -> bool {
+pub(super) fn consumer_receives(config: &Config, subject: &str) -> bool {
     filters(config)
         .iter()
-        .any(|filter| matches(filter, subject))
+        .any(|filter| filter_matches(filter, subject))
 }
 
 /// Whether a message can be published to this subject: it has no wildcard and no empty part.
@@ -28,7 +28,7 @@ pub(super) fn is_literal(subject: &str) -> bool {
 }
 
 /// Whether a filter matches a subject. `*` matches one token, and `>` all remaining ones.
-fn matches(filter: &str, subject: &str) -> bool {
+fn filter_matches(filter: &str, subject: &str) -> bool {
     let mut tokens = subject.split('.');
     for pattern in filter.split('.') {
         match tokens.next() {

@@ -90,7 +90,9 @@ impl Link {
         })
     }
 
+    /// Begins to consume the queue, with at most `prefetch` unacknowledged messages.
     pub(super) async fn subscribe(&self, prefetch: usize) -> lapin::Result<Consumer> {
+        // AMQP's prefetch count has only 16 bits.
         let prefetch = u16::try_from(prefetch).unwrap_or(u16::MAX);
         self.channel
             .basic_qos(prefetch, BasicQosOptions::default())
@@ -124,6 +126,7 @@ impl Link {
     ) -> Result<(), BoxError> {
         // Use a new channel each time, because RabbitMQ closes it if it refuses the message.
         let channel = self.open_publishing_channel().await?;
+        // Without `mandatory`, RabbitMQ would confirm and drop a message whose queue is missing.
         let options = BasicPublishOptions {
             mandatory: true,
             ..BasicPublishOptions::default()
@@ -151,6 +154,7 @@ impl Link {
         let _ = self.connection.close(SUCCESS, NO_REPLY_TEXT.into()).await;
     }
 
+    /// Opens a channel with publisher confirms. Connects first if there is no live connection.
     async fn open_publishing_channel(&self) -> lapin::Result<Channel> {
         let mut publisher = self.publisher.lock().await;
         let connection = match publisher.take() {
@@ -158,6 +162,7 @@ impl Link {
             Some(_) | None => self.address.connect().await?,
         };
         let channel = publisher.insert(connection).create_channel().await?;
+        // The lock only guards the connection, so other copies need not wait for the next request.
         drop(publisher);
 
         channel

@@ -122,7 +122,7 @@ impl RabbitSource {
     }
 
     /// Refuses an order on a queue that may drop the messages that wait for it.
-    fn check_order(&self, demand: Demand) -> Result<(), SourceError> {
+    fn check_queue_allows_order(&self, demand: Demand) -> Result<(), SourceError> {
         if demand.is_ordered && self.delivery_limit.is_some() {
             return Err(SourceError::permanent(format!(
                 "ordered_by needs a queue without a delivery limit, or restarts would lose the \
@@ -134,8 +134,10 @@ impl RabbitSource {
         Ok(())
     }
 
-    /// Compares the returns of a message with a quarter, and three quarters, of the queue's limit.
-    fn distance_to_limit(&self, message: &AmqpMessage, link: &Arc<Link>) -> DeliveryLimit {
+    /// Returns how close a message is to being dropped by the queue. It is near from a quarter of
+    /// the limit on. From three quarters on the limit counts as reached, so that the message is
+    /// dead-lettered before the queue drops it.
+    fn delivery_limit_status(&self, message: &AmqpMessage, link: &Arc<Link>) -> DeliveryLimit {
         let Some(limit) = self.delivery_limit else {
             return DeliveryLimit::Far;
         };
@@ -239,8 +241,8 @@ impl Source for RabbitSource {
 
     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
         self.address.check().map_err(SourceError::Permanent)?;
-        self.check_order(demand)?;
-        self.prefetch.start(demand);
+        self.check_queue_allows_order(demand)?;
+        self.prefetch.reset_for_connection(demand);
         self.subscribe().await
     }
 
@@ -250,7 +252,7 @@ impl Source for RabbitSource {
             self.prefetch.record_parsed(&message);
 
             // Subscribing again returns this message, which one near the limit cannot afford.
-            let limit = self.distance_to_limit(&message, &link);
+            let limit = self.delivery_limit_status(&message, &link);
             if matches!(limit, DeliveryLimit::Far)
                 && let Some(window) = self.prefetch.better_window(&message)
             {
@@ -286,8 +288,11 @@ fn is_permanent(error: &lapin::Error) -> bool {
         ErrorKind::ProtocolError(error) => {
             let text = error.get_message().as_str();
             match error.get_id() {
+                // Another consumer's exclusive use of the queue ends when that consumer does.
                 ACCESS_REFUSED => !text.contains("exclusive use"),
+                // A queue that exists but whose node is down gets another text.
                 NOT_FOUND => text.contains("no queue"),
+                // A connection limit that is reached, or a virtual host that is down, may pass.
                 NOT_ALLOWED => !text.contains("is reached") && !text.contains("is down"),
                 _ => false,
             }

@@ -9,7 +9,7 @@ use lapin::message::Delivery as AmqpMessage;
 use crate::consumer::broker::source::Demand;
 
 /// An unparsable message is the first of the queue if this many connections in a row fail at once.
-const PARSE_FAILURES: u32 = 3;
+const MAX_PARSE_FAILURES: u32 = 3;
 
 /// The moving average of the payloads' sizes covers about this many messages.
 const AVERAGE_OVER: usize = 64;
@@ -41,9 +41,10 @@ impl Prefetch {
         self.window
     }
 
-    /// Sets the window for a new connection. It is 1 unless an order needs a constant prefetch,
-    /// because the first message may be the one that crashed the last run.
-    pub(super) fn start(&mut self, demand: Demand) {
+    /// Sets the window for a new connection. It starts at 1, because the first message may be the
+    /// one that crashed the last run. An ordered consumer needs a constant prefetch and gets all of
+    /// it, except during the search for a message that cannot be parsed.
+    pub(super) fn reset_for_connection(&mut self, demand: Demand) {
         let is_constant = demand.is_ordered && self.to_search == 0;
         self.window = if is_constant { demand.prefetch } else { 1 };
         self.demand = demand;
@@ -60,16 +61,19 @@ impl Prefetch {
 
     /// Begins or continues the search for a message that cannot be parsed.
     pub(super) fn record_parse_failure(&mut self) {
+        // The message can be anywhere in a full prefetch, so fetch that many and one more singly.
         self.to_search = self.demand.prefetch.saturating_add(1);
+        // Only with a window of 1 does the failure point to the first message of the queue.
         if self.window == 1 {
             self.parse_failures += 1;
         }
     }
 
     pub(super) fn is_unparsable_message_first(&self) -> bool {
-        self.parse_failures >= PARSE_FAILURES
+        self.parse_failures >= MAX_PARSE_FAILURES
     }
 
+    /// Adds the message to the average size, and advances the search for an unparsable message.
     pub(super) fn record_parsed(&mut self, message: &AmqpMessage) {
         let bytes = message.data.len();
         self.average_bytes = match self.average_bytes {
@@ -84,6 +88,7 @@ impl Prefetch {
     /// each change returns the prefetched messages.
     pub(super) fn better_window(&self, message: &AmqpMessage) -> Option<usize> {
         let fitting = self.fitting_window();
+        // The search for an unparsable message needs the window to stay at 1.
         if self.to_search > 0 || fitting == self.window {
             return None;
         }
@@ -91,6 +96,8 @@ impl Prefetch {
         let is_worthwhile = if fitting < self.window {
             fitting <= self.window / SHRINK_FACTOR
         } else if self.has_shrunk && message.redelivered {
+            // This may be one of the large messages that shrank the window. Growing for it could
+            // return the same messages for ever.
             false
         } else {
             fitting / GROWTH_FACTOR >= self.window || fitting == self.demand.prefetch
@@ -100,11 +107,14 @@ impl Prefetch {
 
     /// The number of messages of the average size that the consumer's limits allow.
     fn fitting_window(&self) -> usize {
+        // A changing prefetch would let a quorum queue reorder the returned messages.
         if self.demand.is_ordered {
             return self.demand.prefetch;
         }
+        // Payloads can be empty, so avoid a division by zero.
         let average_bytes = self.average_bytes.unwrap_or(0).max(1);
         let by_size = self.demand.prefetch_bytes / average_bytes;
+        // Never return 0, which means no limit to RabbitMQ.
         by_size.min(self.demand.prefetch).max(1)
     }
 }

@@ -56,7 +56,8 @@ const TEXT_PROPERTIES: [TextProperty; 6] = [
     },
 ];
 
-/// How often a quorum queue has taken this message back. Other queues do not count.
+/// How often a quorum queue has taken this message back. It is 0 for other types of queue, which
+/// keep no count.
 pub(super) fn delivery_count(message: &AmqpMessage) -> u32 {
     // On a first delivery, the header can only be left over from another queue.
     if message.redelivered
@@ -78,8 +79,8 @@ pub(super) fn take_delivery(message: &mut AmqpMessage) -> RawDelivery {
     let properties = &message.properties;
 
     let mut delivery = RawDelivery::new(topic, mem::take(&mut message.data));
-    delivery.headers = headers(properties);
-    delivery.timestamp = timestamp(properties);
+    delivery.headers = read_headers(properties);
+    delivery.timestamp = read_timestamp(properties);
     delivery.id_property = properties
         .message_id()
         .as_ref()
@@ -87,12 +88,13 @@ pub(super) fn take_delivery(message: &mut AmqpMessage) -> RawDelivery {
     delivery
 }
 
-fn timestamp(properties: &BasicProperties) -> Option<DateTime<Utc>> {
+fn read_timestamp(properties: &BasicProperties) -> Option<DateTime<Utc>> {
     let seconds = (*properties.timestamp())?;
     DateTime::from_timestamp(i64::try_from(seconds).ok()?, 0)
 }
 
-fn headers(properties: &BasicProperties) -> Vec<(String, Vec<u8>)> {
+/// Lists the text properties and then the headers, as a handler sees them.
+fn read_headers(properties: &BasicProperties) -> Vec<(String, Vec<u8>)> {
     let mut headers = Vec::new();
     for property in &TEXT_PROPERTIES {
         if let Some(text) = (property.get)(properties) {
@@ -101,23 +103,23 @@ fn headers(properties: &BasicProperties) -> Vec<(String, Vec<u8>)> {
     }
     if let Some(table) = properties.headers() {
         for (name, value) in table.inner() {
-            flatten(name.to_string(), value, &mut headers);
+            push_flattened(name.to_string(), value, &mut headers);
         }
     }
     headers
 }
 
 /// Adds a value to the headers. The items of an array or a table get names such as `x-death.0`.
-fn flatten(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>) {
+fn push_flattened(name: String, value: &AMQPValue, headers: &mut Vec<(String, Vec<u8>)>) {
     match value {
         AMQPValue::FieldArray(array) => {
             for (index, item) in array.as_slice().iter().enumerate() {
-                flatten(format!("{name}.{index}"), item, headers);
+                push_flattened(format!("{name}.{index}"), item, headers);
             }
         }
         AMQPValue::FieldTable(table) => {
             for (key, item) in table.inner() {
-                flatten(format!("{name}.{key}"), item, headers);
+                push_flattened(format!("{name}.{key}"), item, headers);
             }
         }
         scalar => headers.push((name, to_bytes(scalar))),
@@ -149,34 +151,39 @@ fn to_bytes(scalar: &AMQPValue) -> Vec<u8> {
 
 /// Copies a message's properties, except its delivery count, `expiration` (the copy would expire),
 /// `user-id` (RabbitMQ would refuse it), and `CC` and `BCC` (they would route it to other queues).
-pub(super) fn for_copy(own: &BasicProperties, further: &[(&str, String)]) -> BasicProperties {
+pub(super) fn for_copy(
+    original: &BasicProperties,
+    extra_headers: &[(&str, String)],
+) -> BasicProperties {
     let mut copy = BasicProperties::default()
-        .with_headers(headers_for_copy(own, further))
+        .with_headers(headers_for_copy(original, extra_headers))
         .with_delivery_mode(PERSISTENT);
     for property in &TEXT_PROPERTIES {
-        if let Some(text) = (property.get)(own) {
+        if let Some(text) = (property.get)(original) {
             copy = (property.set)(copy, text.clone());
         }
     }
-    if let Some(id) = own.message_id() {
+    if let Some(id) = original.message_id() {
         copy = copy.with_message_id(id.clone());
     }
-    if let Some(timestamp) = own.timestamp() {
+    if let Some(timestamp) = original.timestamp() {
         copy = copy.with_timestamp(*timestamp);
     }
     copy
 }
 
-fn headers_for_copy(own: &BasicProperties, further: &[(&str, String)]) -> FieldTable {
+/// Copies the headers, and adds `extra_headers`. `CC` and `BCC` are left out, because they would
+/// route the copy to other queues. So is the delivery count, which starts again for the copy.
+fn headers_for_copy(original: &BasicProperties, extra_headers: &[(&str, String)]) -> FieldTable {
     let mut headers = FieldTable::default();
-    if let Some(table) = own.headers() {
+    if let Some(table) = original.headers() {
         for (name, value) in table.inner() {
             if !matches!(name.as_str(), "CC" | "BCC" | DELIVERY_COUNT) {
                 headers.insert(name.clone(), value.clone());
             }
         }
     }
-    for (name, value) in further {
+    for (name, value) in extra_headers {
         headers.insert((*name).into(), AMQPValue::LongString(value.as_str().into()));
     }
     headers

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::service::{
     adopt::{
-        facts::{Definitions, statements},
+        facts::{Definitions, catalog_statements},
         switch::{IN_TRANSIT, move_sequences, rename},
     },
     error::Result,
@@ -37,7 +37,7 @@ struct IndexName {
 }
 
 /// Reads the inbox, and returns all statements that run under its exclusive lock.
-pub(super) async fn read_statements(
+pub(super) async fn plan_locked_statements(
     session: &mut Session,
     parent: &Parent,
     day: &Relation,
@@ -50,7 +50,7 @@ pub(super) async fn read_statements(
         .await?;
 
     let mut index_names = preparation.index_names;
-    for key in keys::names(&expected.table, &expected.day) {
+    for key in keys::plan_renames(&expected.table, &expected.day) {
         index_names.push(IndexName {
             from: day.name.sibling(key.from),
             to: Identifier(key.to),
@@ -59,7 +59,7 @@ pub(super) async fn read_statements(
 
     // A property may be refused. All other statements must succeed.
     let mut properties = Vec::new();
-    let mut all = vec![detach(parent, day), triggers::drop_from(&day.name)];
+    let mut all = vec![detach_only_day(parent, day), triggers::drop_from(&day.name)];
     // The indexes move to the table's schema with it, where the inbox still has their names.
     for (number, index) in index_names.iter().enumerate() {
         let in_transit = format!("{IN_TRANSIT}_{}_{number}", day.oid);
@@ -68,15 +68,17 @@ pub(super) async fn read_statements(
     }
     all.extend(replace_parent(table, &day.name));
 
-    properties.extend(statements(&preparation.statements));
-    properties.extend(statements(&definitions.properties));
-    properties.extend(storage_parameters(table, expected));
-    properties.extend(recorded_parts(table, expected));
-    all.extend(properties.iter().map(unless_refused));
+    properties.extend(catalog_statements(&preparation.statements));
+    properties.extend(catalog_statements(&definitions.properties));
+    properties.extend(replace_storage_parameters(table, expected));
+    properties.extend(set_recorded_parts(table, expected));
+    all.extend(properties.iter().map(skip_if_refused));
     Ok(all)
 }
 
-fn detach(parent: &Parent, day: &Relation) -> Sql {
+/// Detaches the day, and fails if the inbox has another partition. The parent is dropped next, and
+/// would take that partition with it.
+fn detach_only_day(parent: &Parent, day: &Relation) -> Sql {
     sql!(
         "alter table {table} detach partition {day};
 if exists (select from pg_inherits where inhparent = {oid}) then
@@ -105,7 +107,9 @@ fn replace_parent(table: &QualifiedName, day: &QualifiedName) -> Vec<Sql> {
     ]
 }
 
-fn storage_parameters(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
+/// Resets the day's storage parameters and sets the expected ones. Empty if neither has any.
+fn replace_storage_parameters(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
+    // A name such as `toast.autovacuum_enabled` is quoted part by part.
     let parameter =
         |name: &str| Sql::join(name.split('.').map(|part| Identifier(part.into())), ".");
     let mut changes = Vec::new();
@@ -127,7 +131,7 @@ fn storage_parameters(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
 }
 
 /// Sets the parts that only an ordinary table can have, and that need no new index.
-fn recorded_parts(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
+fn set_recorded_parts(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
     let mut statements = vec![sql!(
         "alter table {table} set without cluster, replica identity default",
         table
@@ -137,6 +141,7 @@ fn recorded_parts(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
     statements
 }
 
+/// The statement that gives the table one part. `None` for a kind that is not set here.
 fn set_recorded_part(table: &QualifiedName, part: &Part) -> Option<Sql> {
     let name = Identifier(part.name.clone());
     let index = table.sibling(&part.name);
@@ -187,7 +192,7 @@ fn set_recorded_part(table: &QualifiedName, part: &Part) -> Option<Sql> {
 
 /// Skips a statement whose object is gone or whose name is taken, so that the comparison can list
 /// all differences at once, and the operator can accept them.
-fn unless_refused(statement: &Sql) -> Sql {
+fn skip_if_refused(statement: &Sql) -> Sql {
     sql!(
         "begin execute {statement};
 exception when syntax_error_or_access_rule_violation or invalid_schema_name then

@@ -32,7 +32,7 @@ struct Unvalidated {
 }
 
 /// Returns some clashes for each unique key of the target, with their rows. It reads all days.
-pub(super) async fn with_keys(
+pub(super) async fn check_unique_keys(
     session: &mut Session,
     inbox: &Inbox,
     target: &Target<'_>,
@@ -67,7 +67,7 @@ pub(super) async fn with_keys(
 }
 
 /// Finds the constraints that are `not valid`, and that would refuse a row when it moves.
-pub(super) async fn with_constraints(
+pub(super) async fn check_unvalidated_constraints(
     session: &mut Session,
     inbox: &Inbox,
     target: &Target<'_>,
@@ -79,6 +79,7 @@ pub(super) async fn with_constraints(
 
     let mut findings = Vec::new();
     for Unvalidated { name, condition } in constraints {
+        // Only a check has a condition that the rows can be tested against.
         let Some(condition) = condition else {
             findings.push(Finding::change(
                 format!("the constraint {name} is `not valid`, so it may refuse a moved row"),
@@ -112,7 +113,7 @@ async fn count_broken_rows(
     let role = Role::owner(&inbox.parent.owner);
     let mut rows = 0;
     for day in inbox.parent.attached() {
-        if target.is(&day.name) {
+        if target.keeps(&day.name) {
             continue;
         }
         let query = sql!(
@@ -129,11 +130,15 @@ async fn count_broken_rows(
 
 /// Explains why rows could not be moved. A row can clash with one that was inserted after the undo
 /// began, and the error then names both.
-pub(super) async fn explain(session: &mut Session, inbox: &Inbox, error: Error) -> Error {
+pub(super) async fn explain_move_error(
+    session: &mut Session,
+    inbox: &Inbox,
+    error: Error,
+) -> Error {
     // If the search fails too, the first error is the one to report.
     if error.kind == ErrorKind::InvalidData
         && let Ok(Some(target)) = pin::likely_target(session, inbox).await
-        && let Ok(clashes) = with_keys(session, inbox, &target).await
+        && let Ok(clashes) = check_unique_keys(session, inbox, &target).await
     {
         let mut report = Report::default();
         report.add(clashes);

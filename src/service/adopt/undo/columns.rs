@@ -15,6 +15,8 @@ impl ColumnChanges {
     /// Compares the recorded columns with the present ones. `present` has the columns of the inbox
     /// by their numbers, with `None` for a dropped one.
     pub(super) fn between(recorded: &[String], present: &[Option<String>]) -> Self {
+        // The adoption adds `inbox_day` last, so the columns before it are those of the old table.
+        // If their number is the same, each column still has its recorded position.
         let recorded_count = recorded.iter().position(|name| name == DAY_COLUMN);
         let recorded_count = recorded_count.unwrap_or(recorded.len());
         let present_count = present
@@ -45,13 +47,13 @@ impl ColumnChanges {
 
     /// Rewrites the definition of an index, as PostgreSQL prints it. `None` if it has a dropped
     /// column, because PostgreSQL then drops the whole index.
-    pub(super) fn follow(&self, definition: &str) -> Option<String> {
+    pub(super) fn rewrite_definition(&self, definition: &str) -> Option<String> {
         let mut result = String::new();
         let mut rest = definition;
         while !rest.is_empty() {
             let (token, after) = rest.split_at(token_length(rest));
             match self.names.get(token) {
-                Some(name) if is_column_between(&result, after) => result += name.as_ref()?,
+                Some(name) if is_column_position(&result, after) => result += name.as_ref()?,
                 Some(_) | None => result += token,
             }
             rest = after;
@@ -66,7 +68,7 @@ fn token_length(text: &str) -> usize {
         return 0;
     };
     if is_in_word(first) {
-        return text.find(|one| !is_in_word(one)).unwrap_or(text.len());
+        return text.find(|next| !is_in_word(next)).unwrap_or(text.len());
     }
     if first != '"' && first != '\'' {
         return first.len_utf8();
@@ -89,8 +91,9 @@ fn is_in_word(character: char) -> bool {
 
 /// Whether a name at this place is a column. It could also be a type, a function, a collation, an
 /// operator class or a parameter. PostgreSQL prints the keywords of expressions in capitals.
-fn is_column_between(before: &str, after: &str) -> bool {
+fn is_column_position(before: &str, after: &str) -> bool {
     let introducers = ["::", ".", "USING ", "COLLATE ", "EXTRACT("];
+    // A name that directly follows an operand is an operator class or part of a type name.
     let follows_operand = before.strip_suffix(' ').is_some_and(|previous| {
         previous.ends_with(|last| matches!(last, 'a'..='z' | '0'..='9' | '_' | '"' | ')'))
     });
@@ -159,7 +162,7 @@ mod tests {
             ),
         ] {
             let renamed = changes(&format!("{old},inbox_day"), "new,inbox_day");
-            assert_eq!(renamed.follow(before).as_deref(), Some(after));
+            assert_eq!(renamed.rewrite_definition(before).as_deref(), Some(after));
         }
     }
 
@@ -174,7 +177,7 @@ mod tests {
             ("a,c,inbox_day,b", None),
             ("a,x,inbox_day", Some("(a, b)")),
         ] {
-            let result = changes("a,b,c,inbox_day", present).follow("(a, b)");
+            let result = changes("a,b,c,inbox_day", present).rewrite_definition("(a, b)");
             assert_eq!(result.as_deref(), expected, "{present}");
         }
     }

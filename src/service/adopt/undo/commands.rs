@@ -8,9 +8,9 @@ use crate::service::{
     run::command::Command,
 };
 
-/// The undo as the operator has started it.
+/// The command that resumes the undo, with the flags that the operator has given.
 pub(super) fn resume(undo: &Undo) -> Command {
-    let mut command = for_inbox(undo, "adopt --undo");
+    let mut command = command_for_inbox(undo, "adopt --undo");
     if undo.lock_timeout != SHORT_LOCK_TIMEOUT {
         let milliseconds = undo.lock_timeout.as_millis();
         command = command.with(format!("--lock-timeout {milliseconds}ms"));
@@ -25,15 +25,16 @@ pub(super) fn resume(undo: &Undo) -> Command {
 }
 
 pub(super) fn cancel(undo: &Undo) -> Command {
-    for_inbox(undo, "adopt --undo --cancel")
+    command_for_inbox(undo, "adopt --undo --cancel")
 }
 
-/// The adoption with the key and the policy of this inbox, which end with it.
+/// The command that adopts the table again. It spells out the key and the policy, because the undo
+/// deletes them.
 pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> Command {
     let policy = inbox.policy();
     let default = Policy::default();
 
-    let mut flags = vec![("key", list(&inbox.key.names()))];
+    let mut flags = vec![("key", comma_separated(&inbox.key.names()))];
     if let Some(retention) = policy.retention {
         flags.push(("retention", format::duration_argument(retention)));
     }
@@ -51,7 +52,7 @@ pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> Command {
         OnExpiry::Keep => flags.push(("on-expiry", "keep".into())),
     }
     if !policy.consumer_roles.is_empty() {
-        flags.push(("consumer-roles", list(&policy.consumer_roles)));
+        flags.push(("consumer-roles", comma_separated(&policy.consumer_roles)));
     }
     if policy.partition_schema != default.partition_schema {
         flags.push(("partition-schema", policy.partition_schema.0.clone()));
@@ -60,20 +61,20 @@ pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> Command {
         flags.push(("keep-while", condition.clone()));
     }
 
-    let mut command = for_inbox(undo, "adopt");
+    let mut command = command_for_inbox(undo, "adopt");
     for (flag, value) in flags {
         command = command.with(format!("--{flag} {}", format::shell_word(&value)));
     }
     command
 }
 
-fn for_inbox(undo: &Undo, subcommand: &str) -> Command {
+fn command_for_inbox(undo: &Undo, subcommand: &str) -> Command {
     Command::for_database(&undo.context.database)
         .with(subcommand)
         .with_inbox(&undo.name)
 }
 
-fn list(names: &[Identifier]) -> String {
+fn comma_separated(names: &[Identifier]) -> String {
     let names: Vec<&str> = names.iter().map(|name| name.0.as_str()).collect();
     names.join(",")
 }

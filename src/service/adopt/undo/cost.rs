@@ -24,15 +24,16 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    /// Counts the rows, and reads all those days for that.
+    /// Counts the rows that must move. It scans every day but the target.
     pub(super) async fn count(
         session: &mut Session,
         inbox: &Inbox,
         target: &Target<'_>,
     ) -> Result<Self> {
+        // This row keeps the query valid, and its sums zero, if there is no other day.
         let mut sizes = vec![sql!("select 0, 0")];
         for day in inbox.parent.attached() {
-            if !target.is(&day.name) {
+            if !target.keeps(&day.name) {
                 sizes.push(sql!(
                     "select count(*), (select sum(pg_total_relation_size(relid))
                        from pg_partition_tree({oid}::oid::regclass)) from {day}",
@@ -54,6 +55,7 @@ impl Moves {
     /// What the operator should know before the rows move.
     pub(super) fn notes(&self) -> Vec<String> {
         let rows = format::count(self.rows, "row");
+        // The added second rounds up, so that the estimate is never zero.
         let time = format::elapsed(TimeDelta::seconds(self.rows / ROWS_PER_SECOND + 1));
         let space = format::bytes(self.bytes);
         vec![

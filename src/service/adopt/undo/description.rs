@@ -208,7 +208,7 @@ impl Kind {
     }
 
     /// Whether such a part has the name of an index, and ends with that index.
-    fn is_of_index(self) -> bool {
+    fn is_named_after_index(self) -> bool {
         matches!(
             self,
             Self::Key
@@ -225,8 +225,9 @@ impl Kind {
 }
 
 impl Part {
-    pub(super) fn is_of_index(&self, index: &str) -> bool {
-        self.kind.is_of_index() && self.name == index
+    /// Whether this part is the named index or key, or one of its properties.
+    pub(super) fn belongs_to_index(&self, index: &str) -> bool {
+        self.kind.is_named_after_index() && self.name == index
     }
 }
 
@@ -266,11 +267,11 @@ impl Description {
 
     /// Adds a part, in the place of one with the same kind and name.
     pub(super) fn set(&mut self, part: Part) {
-        self.remove(|old| old.kind == part.kind && old.name == part.name);
+        self.remove_where(|old| old.kind == part.kind && old.name == part.name);
         self.parts.insert(part);
     }
 
-    pub(super) fn remove(&mut self, matches: impl Fn(&Part) -> bool) {
+    pub(super) fn remove_where(&mut self, matches: impl Fn(&Part) -> bool) {
         self.parts.retain(|part| !matches(part));
     }
 
@@ -278,7 +279,7 @@ impl Description {
     pub(super) fn with_index_names(&self, renames: &[Rename]) -> Self {
         let mut renamed = Self::default();
         for mut part in self.parts().cloned() {
-            if let Some(rename) = renames.iter().find(|one| part.is_of_index(&one.from)) {
+            if let Some(rename) = renames.iter().find(|one| part.belongs_to_index(&one.from)) {
                 part.name.clone_from(&rename.to);
             }
             renamed.parts.insert(part);
@@ -344,6 +345,7 @@ impl fmt::Display for Difference {
             (Some(expected), Some(actual)) => write!(f, " is `{actual}` instead of `{expected}`"),
             (Some(expected), None) => write!(f, " is lost: `{expected}`"),
             (None, Some(actual)) => write!(f, " is added: `{actual}`"),
+            // `differences` never builds this, because one of the two tables has the part.
             (None, None) => Ok(()),
         }
     }

@@ -39,6 +39,8 @@ pub(super) struct Expected {
 }
 
 impl Expected {
+    /// Reads the inbox, the day and the record of the adoption, and derives the ordinary table from
+    /// them. Without a record, the table gets the keys of the day.
     pub(super) async fn read(
         session: &mut Session,
         parent: &Parent,
@@ -59,10 +61,11 @@ impl Expected {
             .iter()
             .any(|publication| publication.is_via_root);
         let is_full_ours = is_recorded && is_published;
-        let mut table = merge(&inbox, &recorded, is_full_ours);
+        let mut table = merge_descriptions(&inbox, &recorded, is_full_ours);
 
-        table.remove(|part| part.kind == Kind::StorageParameters);
-        if let Some(definition) = storage_parameters(&recorded, &day, partition.is_adopted()) {
+        table.remove_where(|part| part.kind == Kind::StorageParameters);
+        if let Some(definition) = merge_storage_parameters(&recorded, &day, partition.is_adopted())
+        {
             table.set(Part {
                 kind: Kind::StorageParameters,
                 name: String::new(),
@@ -112,7 +115,11 @@ impl Expected {
 
 /// Adds the recorded parts to those of the inbox. If both have a part, the inbox has the newer one.
 /// `is_full_ours` means that a run, and not a migration, has set a replica identity of `full`.
-fn merge(inbox: &Description, recorded: &Description, is_full_ours: bool) -> Description {
+fn merge_descriptions(
+    inbox: &Description,
+    recorded: &Description,
+    is_full_ours: bool,
+) -> Description {
     let mut table = recorded.clone();
     for part in inbox.parts() {
         table.set(part.clone());
@@ -121,13 +128,13 @@ fn merge(inbox: &Description, recorded: &Description, is_full_ours: bool) -> Des
     // An inbox gets the identity of its table, except that it cannot use an index.
     match inbox.sole_definition(Kind::ReplicaIdentity) {
         FULL if is_full_ours => {
-            table.remove(|part| part.kind == Kind::ReplicaIdentity);
+            table.remove_where(|part| part.kind == Kind::ReplicaIdentity);
             for part in recorded.of_kind(Kind::ReplicaIdentity) {
                 table.set(part.clone());
             }
         }
-        Some(_) => table.remove(|part| part.kind == Kind::IdentityIndex),
-        None => table.remove(|part| part.kind == Kind::ReplicaIdentity),
+        Some(_) => table.remove_where(|part| part.kind == Kind::IdentityIndex),
+        None => table.remove_where(|part| part.kind == Kind::ReplicaIdentity),
     }
     table
 }
@@ -148,11 +155,12 @@ fn keys_of_day(day: &Description, day_name: &QualifiedName, inbox: &QualifiedNam
 
 /// An inbox has no storage parameters, so an operator changes them on its days. The table gets the
 /// recorded ones in their order, with the values of the day, and then the day's further ones.
-fn storage_parameters(
+fn merge_storage_parameters(
     recorded: &Description,
     day: &Description,
     is_adopted: bool,
 ) -> Option<String> {
+    // The day is the old table itself, so it has its parameters and any later change to them.
     if is_adopted {
         return day
             .sole_definition(Kind::StorageParameters)
@@ -169,6 +177,7 @@ fn storage_parameters(
             None => parameters.push((name, value)),
         }
     }
+    // The description lists the parameters of the TOAST table last.
     parameters.sort_by_key(|(name, _)| name.starts_with("toast."));
 
     let settings: Vec<String> = parameters
@@ -205,7 +214,7 @@ mod tests {
             ("full", "full", true, "full"),
             ("full", "default", false, "default"),
         ] {
-            let table = merge(&identity(inbox), &identity(recorded), is_published);
+            let table = merge_descriptions(&identity(inbox), &identity(recorded), is_published);
             assert_eq!(table, identity(expected), "{recorded}, then {inbox}");
         }
     }
@@ -218,7 +227,7 @@ mod tests {
         let describe = |list| Description::of(&[(Kind::StorageParameters, "", list)]);
 
         assert_eq!(
-            storage_parameters(&describe(recorded), &describe(day), false).unwrap(),
+            merge_storage_parameters(&describe(recorded), &describe(day), false).unwrap(),
             "vacuum_truncate=true, fillfactor=70, parallel_workers=2, toast.vacuum_truncate=false"
         );
     }

@@ -36,7 +36,8 @@ impl<'a> GiveBack<'a> {
         Err(Error::new(ErrorKind::Refused, message))
     }
 
-    /// Returns the differences that the operator has accepted.
+    /// Makes the day the ordinary table, and retries while the inbox is busy. Returns the
+    /// differences that the operator has accepted.
     pub(super) async fn apply(&self, session: &mut Session) -> Result<Vec<Difference>> {
         let parent = &self.inbox.parent;
         match retries::while_busy(session, self, parent, WaitsFor::Users, LOCK_RETRIES).await {
@@ -51,10 +52,13 @@ impl<'a> GiveBack<'a> {
         format!("make {} an ordinary table", self.inbox.name())
     }
 
-    async fn step(&self, session: &mut Session, expected: &Expected) -> Result<AdoptionStep> {
+    /// Builds the one transaction that replaces the inbox. The comparison comes last, so that it
+    /// sees the publications too, and a difference rolls everything back.
+    async fn plan_step(&self, session: &mut Session, expected: &Expected) -> Result<AdoptionStep> {
         let parent = &self.inbox.parent;
         let source = Source::read(session, parent).await?;
-        let locked = carry_over::read_statements(session, parent, self.day, expected).await?;
+        let locked =
+            carry_over::plan_locked_statements(session, parent, self.day, expected).await?;
         let comparison = Comparison::prepare(session).await?;
 
         let condition = keep_while::function(&self.inbox.object_names(), &self.inbox.stored);
@@ -74,7 +78,7 @@ impl<'a> GiveBack<'a> {
         let mut step = AdoptionStep::exclusive(self.title(), parent, lock_timeout, before, locked);
         let ending = &mut step.script.as_login;
         for membership in &source.memberships {
-            ending.push(membership.add(&parent.name));
+            ending.push(membership.add_table_statement(&parent.name));
         }
         if !self.undo.accepts_differences {
             ending.push(comparison.require_result(self.day, &expected.table));
@@ -82,8 +86,9 @@ impl<'a> GiveBack<'a> {
         Ok(step)
     }
 
-    /// Lists the differences. The detail of the comparison's error has the parts that it found.
-    fn explain(&self, expected: &Expected, error: &Error) -> Result<Error> {
+    /// Turns the comparison's error, whose detail has the parts that it found, into an error that
+    /// lists the differences. Fails only if that detail cannot be parsed, which is a bug.
+    fn explain_differences(&self, expected: &Expected, error: &Error) -> Result<Error> {
         let found = error.detail.as_deref().unwrap_or_default();
         let actual: Description = serde_json::from_str(found).map_err(Error::bug)?;
 
@@ -104,17 +109,18 @@ impl retries::Attempt for GiveBack<'_> {
 
     async fn attempt(&self, session: &mut Session) -> Result<Vec<Difference>> {
         let expected = Expected::read(session, &self.inbox.parent, self.day).await?;
-        let step = self.step(session, &expected).await?;
+        let step = self.plan_step(session, &expected).await?;
         match session.execute(&step.script).await {
             Ok(()) => {}
             Err(error) if error.kind == ErrorKind::Busy => return Err(error),
             Err(error) if error.kind == ErrorKind::TableDiffers => {
-                return Err(self.explain(&expected, &error)?);
+                return Err(self.explain_differences(&expected, &error)?);
             }
             Err(error) => return Err(error.context(step.title)),
         }
 
         if !self.undo.accepts_differences {
+            // The transaction has compared the result itself, and found no difference.
             return Ok(Vec::new());
         }
         let actual = Description::read(session, self.day.oid).await?;
@@ -142,16 +148,17 @@ impl Comparison {
     /// Returns a statement that fails if the inbox has changed, so that the step is retried. It
     /// also makes the server plan the query before any insert waits.
     fn require_unchanged(&self, inbox: &Parent, expected: &Description) -> Sql {
-        self.statement(inbox.oid, expected, sql!("serialization_failure"))
+        self.compare_or_raise(inbox.oid, expected, sql!("serialization_failure"))
     }
 
     /// Returns a statement that fails with [`ErrorKind::TableDiffers`] unless the day has become
     /// the expected table.
     fn require_result(&self, day: &Relation, expected: &Description) -> Sql {
-        self.statement(day.oid, expected, sql!("sqlstate 'IX010'"))
+        self.compare_or_raise(day.oid, expected, sql!("sqlstate 'IX010'"))
     }
 
-    fn statement(&self, table_oid: u32, expected: &Description, condition: Sql) -> Sql {
+    /// A statement that raises the PL/pgSQL `condition` unless the table has the expected parts.
+    fn compare_or_raise(&self, table_oid: u32, expected: &Description, condition: Sql) -> Sql {
         sql!(
             sql_file!("adopt/compare"),
             table = table_oid.to_string(),
@@ -163,7 +170,7 @@ impl Comparison {
 }
 
 /// Undoes an adoption that was interrupted before it replaced the table.
-pub(super) fn remove_column(
+pub(super) fn remove_column_step(
     table: &Parent,
     function: &QualifiedName,
     lock_timeout: Duration,
@@ -173,16 +180,18 @@ pub(super) fn remove_column(
         table = table.name,
         function
     );
+    let before_lock = Vec::new();
     AdoptionStep::exclusive(
         "remove the column inbox_day",
         table,
         lock_timeout,
-        Vec::new(),
+        before_lock,
         vec![locked],
     )
 }
 
-/// Drops the guard's functions, sequence and filters, once no inbox uses them.
+/// Drops the guard's functions, sequence and filters, once no inbox uses them. A failure is only
+/// logged, because the table is ordinary by then.
 ///
 /// This has a transaction of its own. After a rollback to a savepoint, a consumer keeps its lock on
 /// the sequence but not on the table, so a wait for it with the table locked would deadlock.

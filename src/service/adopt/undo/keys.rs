@@ -29,14 +29,14 @@ impl KeyChanges {
     pub(super) fn plan(expected: &Expected, partition: &Relation, key: &Key) -> Self {
         let has_same_index = |keys: &Description, wanted: &Part| {
             keys.of_kind(Kind::Key)
-                .any(|other| index_of(other) == index_of(wanted))
+                .any(|other| index_definition(other) == index_definition(wanted))
         };
         let created = expected.table.of_kind(Kind::Key).filter(|old| {
             expected.implied_keys.contains(&old.name) || has_same_index(&expected.day, old)
         });
-        let on_messages = key.find_index(&partition.unique_indexes);
+        let message_key_index = key.find_index(&partition.unique_indexes);
         let dropped = expected.day.of_kind(Kind::Key).filter(|own| {
-            on_messages.is_some_and(|index| index.name.name == own.name)
+            message_key_index.is_some_and(|index| index.name.name == own.name)
                 || has_same_index(&expected.table, own)
         });
 
@@ -44,7 +44,9 @@ impl KeyChanges {
             dropped: dropped.cloned().collect(),
             created: created.cloned().collect(),
         };
-        if forms(&changes.dropped, &expected.day) == forms(&changes.created, &expected.table) {
+        if comparable_definitions(&changes.dropped, &expected.day)
+            == comparable_definitions(&changes.created, &expected.table)
+        {
             return Self::default();
         }
         changes
@@ -57,9 +59,17 @@ impl KeyChanges {
     /// The day as it will be after these changes.
     pub(super) fn preview(&self, expected: &Expected) -> Description {
         let mut day = expected.day.clone();
-        day.remove(|part| self.dropped.iter().any(|key| part.is_of_index(&key.name)));
+        day.remove_where(|part| {
+            self.dropped
+                .iter()
+                .any(|key| part.belongs_to_index(&key.name))
+        });
         for part in expected.table.parts() {
-            if self.created.iter().any(|key| part.is_of_index(&key.name)) {
+            if self
+                .created
+                .iter()
+                .any(|key| part.belongs_to_index(&key.name))
+            {
                 day.set(part.clone());
             }
         }
@@ -94,18 +104,19 @@ exception when insufficient_privilege or undefined_object then end",
 
 /// Finds the key of the day that gets the name of each expected one. Among equal keys, one that has
 /// the name already keeps it.
-pub(super) fn names(table: &Description, day: &Description) -> Vec<Rename> {
+pub(super) fn plan_renames(table: &Description, day: &Description) -> Vec<Rename> {
     let mut unnamed: Vec<&Part> = day.of_kind(Kind::Key).collect();
     let mut wanted: Vec<&Part> = table.of_kind(Kind::Key).collect();
+    // Keys that have their name already go first, so that no equal key takes their index.
     wanted.sort_by_key(|key| !unnamed.contains(key));
 
     let mut renames = Vec::new();
     for key in wanted {
-        let same = unnamed.iter().position(|own| *own == key);
-        let equal = unnamed
+        let same_name_too = unnamed.iter().position(|own| *own == key);
+        let same_definition = unnamed
             .iter()
             .position(|own| own.definition == key.definition);
-        if let Some(position) = same.or(equal) {
+        if let Some(position) = same_name_too.or(same_definition) {
             renames.push(Rename {
                 from: unnamed.remove(position).name.clone(),
                 to: key.name.clone(),
@@ -116,7 +127,10 @@ pub(super) fn names(table: &Description, day: &Description) -> Vec<Rename> {
 }
 
 /// The definitions and the tablespaces of some keys, in an order that allows a comparison.
-fn forms<'a>(keys: &'a [Part], table: &'a Description) -> Vec<(&'a str, Option<&'a str>)> {
+fn comparable_definitions<'a>(
+    keys: &'a [Part],
+    table: &'a Description,
+) -> Vec<(&'a str, Option<&'a str>)> {
     let mut forms = Vec::new();
     for key in keys {
         let tablespace = table.definition(Kind::IndexTablespace, &key.name);
@@ -127,13 +141,13 @@ fn forms<'a>(keys: &'a [Part], table: &'a Description) -> Vec<(&'a str, Option<&
 }
 
 /// The definition of a key's index, from `USING` on.
-fn index_of(key: &Part) -> &str {
+fn index_definition(key: &Part) -> &str {
     let start = key.definition.find("USING ").unwrap_or_default();
     &key.definition[start..]
 }
 
 /// The words for the key in `add constraint`. `None` if it is only an index.
-fn constraint_of(key: &Part) -> Option<Sql> {
+fn constraint_keywords(key: &Part) -> Option<Sql> {
     if key.definition.starts_with("primary key ") {
         Some(sql!("primary key"))
     } else if key.definition.starts_with("unique constraint ") {
@@ -144,7 +158,7 @@ fn constraint_of(key: &Part) -> Option<Sql> {
 }
 
 fn drop_key(day: &QualifiedName, key: &Part) -> Sql {
-    if constraint_of(key).is_some() {
+    if constraint_keywords(key).is_some() {
         let name = Identifier(key.name.clone());
         sql!("alter table {day} drop constraint {name}", day, name)
     } else {
@@ -158,9 +172,9 @@ fn create_key(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql
         "create unique index {name} on {day} {definition}",
         name,
         day,
-        definition = Sql::from_catalog(index_of(key)),
+        definition = Sql::from_catalog(index_definition(key)),
     )];
-    if let Some(constraint) = constraint_of(key) {
+    if let Some(constraint) = constraint_keywords(key) {
         statements.push(sql!(
             "alter table {day} add constraint {name} {constraint} using index {name}",
             day,

@@ -78,7 +78,7 @@ impl Undo {
     pub(crate) async fn assess(&self, session: &mut Session) -> Result<Report> {
         let table = catalog::table(session, &self.name).await?;
         let mut report = Report::default();
-        report.add(refusals::check_shape(&table));
+        report.add(refusals::check_can_be_undone(&table));
         if !table.is_guarded() || !report.is_ready() {
             return Ok(report);
         }
@@ -97,7 +97,7 @@ impl Undo {
         };
         report.add(refusals::check_day_dependents(session, &inbox, &target).await?);
         report.add(refusals::check_differences(session, self, &inbox, &target).await?);
-        self.look_at_rows(session, &inbox, &source, &target, &mut report)
+        self.assess_moves(session, &inbox, &source, &target, &mut report)
             .await?;
 
         report.notes.push(PREPARED_STATEMENTS.into());
@@ -111,7 +111,7 @@ impl Undo {
     }
 
     /// Adds the cost of the rows that must move, and what stands in their way. It reads all days.
-    async fn look_at_rows(
+    async fn assess_moves(
         &self,
         session: &mut Session,
         inbox: &Inbox,
@@ -128,10 +128,10 @@ impl Undo {
         if !self.accepts_moves {
             report.add(refusals::check_publications(source));
         }
-        // That defect is a refusal already, and would make these queries fail.
+        // Forced row security is reported above, and would make these queries fail.
         if !inbox.defects.contains(&Defect::ForcedRowSecurity) {
-            report.add(clashes::with_keys(session, inbox, target).await?);
-            report.add(clashes::with_constraints(session, inbox, target).await?);
+            report.add(clashes::check_unique_keys(session, inbox, target).await?);
+            report.add(clashes::check_unvalidated_constraints(session, inbox, target).await?);
         }
         report.notes.extend(moves.notes());
         report.notes.push(format!(
@@ -152,8 +152,9 @@ impl Undo {
 
         let table = catalog::table(session, &self.name).await?;
         let source = Source::read(session, &table).await?;
+        // An adoption that was interrupted before its switch has only a column to take back.
         if let Some(function) = source.day_function(&table) {
-            let step = give_back::remove_column(&table, &function, self.lock_timeout);
+            let step = give_back::remove_column_step(&table, &function, self.lock_timeout);
             step.apply(session, &table).await?;
             return Ok(Undone {
                 has_changed: true,
@@ -166,18 +167,22 @@ impl Undo {
             return Ok(Undone::default());
         }
 
-        self.pin(session, &progress).await?;
-        match self.finish(session, &progress).await {
+        self.pin_inbox(session, &progress).await?;
+        match self.finish_after_pin(session, &progress).await {
             Ok(undone) => {
                 give_back::drop_guard(session, &table).await;
                 Ok(undone)
             }
-            Err(error) => Err(self.add_ways_on(error)),
+            Err(error) => Err(self.add_resume_and_cancel_hint(error)),
         }
     }
 
-    /// The steps after the pin.
-    async fn finish(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<Undone> {
+    /// Removes all days but the pinned one, and makes that one the ordinary table.
+    async fn finish_after_pin(
+        &self,
+        session: &mut Session,
+        progress: &impl Fn(&str),
+    ) -> Result<Undone> {
         let inbox = self.remove_other_days(session, progress).await?;
 
         progress(&format!("make {} an ordinary table", self.name));
@@ -189,8 +194,8 @@ impl Undo {
         })
     }
 
-    /// Adds the operator's two choices to an error that leaves the inbox pinned.
-    fn add_ways_on(&self, mut error: Error) -> Error {
+    /// Adds the commands that resume and cancel the undo to an error that leaves the inbox pinned.
+    fn add_resume_and_cancel_hint(&self, mut error: Error) -> Error {
         let resume = commands::resume(self);
         let forward = match error.kind {
             ErrorKind::TableDiffers => {
@@ -199,7 +204,8 @@ impl Undo {
             _ => format!("Remove the cause and run {resume}"),
         };
         if error.kind == ErrorKind::Database {
-            // The server's hint for a table that others depend on is `drop … cascade`.
+            // The server's hint for a table that others depend on is `drop … cascade`, which
+            // would destroy those objects.
             error.hint = None;
         }
 
@@ -234,7 +240,7 @@ impl Undo {
     }
 
     /// Sends all new rows to one day, unless an earlier undo has done that.
-    async fn pin(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<()> {
+    async fn pin_inbox(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<()> {
         let mut inbox = self.lock_and_observe(session).await?;
         if Pin::choose(session, &inbox).await?.is_none() {
             advisory_locks::release_run_lock(session).await?;
@@ -279,7 +285,7 @@ impl Undo {
             advisory_locks::release_run_lock(session).await?;
 
             if day.stage == Stage::Attached {
-                move_rows::empty_day(session, &inbox, day, progress).await?;
+                move_rows::move_all_rows(session, &inbox, day, progress).await?;
             }
             progress(&format!("drop the empty day {}", day.name));
             self.drop_empty_day(session, &inbox.parent, day).await?;
@@ -299,7 +305,8 @@ impl Undo {
         result.map_err(|error| error.context(format!("drop {}", day.name)))
     }
 
-    /// Takes the run lock, and stores the inbox's days so that a detached one is found again.
+    /// Takes the run lock, which the caller must release, and returns the inbox as it is now. It
+    /// also stores the inbox's days, so that a detached one is found again.
     async fn lock_and_observe(&self, session: &mut Session) -> Result<Inbox> {
         advisory_locks::acquire_run_lock(session).await?;
         let observation = self.context.observe(session).await?;
@@ -309,7 +316,7 @@ impl Undo {
 
     /// The statement that adds an event about this inbox to the history.
     fn event(&self, text: String) -> Sql {
-        self.context.event(Some(&self.name), text)
+        self.context.event_statement(Some(&self.name), text)
     }
 }
 
@@ -347,10 +354,10 @@ async fn detach_and_drop(session: &mut Session, inbox: &Inbox, name: &QualifiedN
     }
 
     // A load that bypasses the guard can add rows to any day. They move in the next round.
-    let last = if pin::has_rows(session, &inbox.parent, name).await? {
+    let attach_or_drop = if pin::has_rows(session, &inbox.parent, name).await? {
         Action::Attach(day.into())
     } else {
         Action::Drop(day.into())
     };
-    steps::apply(session, &last, inbox).await
+    steps::apply(session, &attach_or_drop, inbox).await
 }

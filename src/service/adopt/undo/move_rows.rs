@@ -69,8 +69,9 @@ struct Batch {
     last: Option<Address>,
 }
 
-/// Moves rows until the day has none. Rows that consumers are using are visited again.
-pub(super) async fn empty_day(
+/// Moves rows until the day has none. Rows that consumers are using are visited again. Fails if
+/// rows are left and none has moved for [`MAX_STANDSTILL`].
+pub(super) async fn move_all_rows(
     session: &mut Session,
     inbox: &Inbox,
     day: &Partition,
@@ -86,8 +87,8 @@ pub(super) async fn empty_day(
     progress(&format!("move the rows of {}", day.name));
     let mut mover = Mover::new(inbox, state, day);
     loop {
-        for leaf in leaves(session, day).await? {
-            mover.pass(session, &leaf, progress).await?;
+        for leaf in read_leaves(session, day).await? {
+            mover.move_rows_of_leaf(session, &leaf, progress).await?;
         }
         if !has_rows(session, &inbox.parent, &day.name).await? {
             return Ok(());
@@ -103,7 +104,7 @@ pub(super) async fn empty_day(
     }
 }
 
-async fn leaves(session: &mut Session, day: &Partition) -> Result<Vec<Leaf>> {
+async fn read_leaves(session: &mut Session, day: &Partition) -> Result<Vec<Leaf>> {
     let query = sql!(
         "select json_agg(json_build_object(
            'name', relid, 'pages', pg_relation_size(relid) / current_setting('block_size')::int))
@@ -130,6 +131,7 @@ impl<'a> Mover<'a> {
             inbox,
             state,
             day,
+            // The time for a row is not known yet. `next_batch_rows` lets the batches grow.
             batch_rows: 1,
             moved_rows: 0,
             last_move: Instant::now(),
@@ -137,8 +139,8 @@ impl<'a> Mover<'a> {
         }
     }
 
-    /// Visits each page of a table once.
-    async fn pass(
+    /// Visits each page of a leaf once, and moves the rows that no consumer is using.
+    async fn move_rows_of_leaf(
         &mut self,
         session: &mut Session,
         leaf: &Leaf,
@@ -163,7 +165,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Moves some rows between two addresses. Returns the address of the last moved row if more
-    /// rows may follow it.
+    /// rows may follow it. Returns `None` if the range is done, or was skipped because it is busy.
     async fn move_batch(
         &mut self,
         session: &mut Session,
@@ -172,13 +174,13 @@ impl<'a> Mover<'a> {
         before: Address,
     ) -> Result<Option<Address>> {
         let role = Role::owner(&self.inbox.parent.owner);
-        let statement = self.statement(leaf, after, before);
+        let statement = self.batch_statement(leaf, after, before);
         let batch: Batch = match session.fetch_json(&role, statement, MAX_STANDSTILL).await {
             Ok(batch) => batch,
             // A consumer was in the way. The next pass visits these pages again.
             Err(error) if error.kind == ErrorKind::Busy => return Ok(None),
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
-            Err(error) => return Err(clashes::explain(session, self.inbox, error).await),
+            Err(error) => return Err(clashes::explain_move_error(session, self.inbox, error).await),
         };
 
         self.batch_rows = next_batch_rows(self.batch_rows, &batch);
@@ -189,7 +191,7 @@ impl<'a> Mover<'a> {
         Ok(batch.last)
     }
 
-    fn statement(&self, leaf: &Leaf, after: Address, before: Address) -> Sql {
+    fn batch_statement(&self, leaf: &Leaf, after: Address, before: Address) -> Sql {
         let key = &self.inbox.key;
         let fields = key_sql::fields(key, "stored");
         let hash = key_sql::hash(key, &fields, self.state.seed);

@@ -44,7 +44,7 @@ impl Original {
             .await?;
         let mut parts = Description::read(session, table.oid).await?;
         // Plain indexes are recorded too, so that the undo recognises one that was renamed.
-        parts.remove(|part| part.kind.follows_to_inbox() && part.kind != Kind::Index);
+        parts.remove_where(|part| part.kind.follows_to_inbox() && part.kind != Kind::Index);
 
         let implied_keys = source
             .unique_indexes
@@ -59,7 +59,7 @@ impl Original {
     }
 
     /// The statement that stores this record with the inbox.
-    pub(in crate::service::adopt) fn record(&self, inbox: &QualifiedName) -> Sql {
+    pub(in crate::service::adopt) fn record_statement(&self, inbox: &QualifiedName) -> Sql {
         sql!(
             "comment on trigger inboxd_guard on {inbox} is {comment}",
             inbox,
@@ -87,31 +87,34 @@ impl Original {
             )
         })?;
 
-        original.follow_columns(&ColumnChanges::between(&original.columns, &stored.columns));
-        original.follow_indexes(present);
+        original.apply_column_changes(&ColumnChanges::between(&original.columns, &stored.columns));
+        original.apply_index_changes(present);
         Ok(Some(original))
     }
 
-    fn follow_columns(&mut self, changes: &ColumnChanges) {
+    /// Renames the columns in the recorded keys and indexes, and forgets those that have lost one.
+    fn apply_column_changes(&mut self, changes: &ColumnChanges) {
         let keys = self.parts.of_kind(Kind::Key);
         let indexes: Vec<Part> = keys
             .chain(self.parts.of_kind(Kind::Index))
             .cloned()
             .collect();
         for index in indexes {
-            match changes.follow(&index.definition) {
+            match changes.rewrite_definition(&index.definition) {
                 Some(definition) => self.parts.set(Part {
                     definition,
                     ..index
                 }),
-                None => self.parts.remove(|part| part.is_of_index(&index.name)),
+                None => self
+                    .parts
+                    .remove_where(|part| part.belongs_to_index(&index.name)),
             }
         }
     }
 
     /// Applies the renames and drops of indexes to the record. An index counts as renamed if the
     /// inbox has one with a new name and the same definition.
-    fn follow_indexes(&mut self, present: &Description) {
+    fn apply_index_changes(&mut self, present: &Description) {
         let recorded: Vec<Part> = self.parts.of_kind(Kind::Index).cloned().collect();
         let mut renames = Vec::new();
         for index in &recorded {
@@ -127,11 +130,14 @@ impl Original {
                     from: index.name.clone(),
                     to: renamed.name.clone(),
                 }),
-                None => self.parts.remove(|part| part.is_of_index(&index.name)),
+                None => self
+                    .parts
+                    .remove_where(|part| part.belongs_to_index(&index.name)),
             }
         }
 
         self.parts = self.parts.with_index_names(&renames);
-        self.parts.remove(|part| part.kind == Kind::Index);
+        // Plain indexes were recorded only for this comparison. The inbox has their definitions.
+        self.parts.remove_where(|part| part.kind == Kind::Index);
     }
 }

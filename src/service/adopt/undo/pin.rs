@@ -55,7 +55,7 @@ impl<'a> Target<'a> {
     pub(super) fn known_differences(&self) -> Vec<Difference> {
         let table = &self.expected.table;
         let day = self.key_changes.preview(&self.expected);
-        let day = day.with_index_names(&keys::names(table, &day));
+        let day = day.with_index_names(&keys::plan_renames(table, &day));
 
         let mut differences = table.differences(&day);
         differences.retain(|difference| match difference.kind.treatment() {
@@ -66,8 +66,9 @@ impl<'a> Target<'a> {
         differences
     }
 
-    /// Whether this day stays. The rows of all others move, and those days are dropped.
-    pub(super) fn is(&self, day: &QualifiedName) -> bool {
+    /// Whether `day` is the one that stays. The rows of all others move, and those days are
+    /// dropped. A stand-in keeps no day, because the real target does not exist yet.
+    pub(super) fn keeps(&self, day: &QualifiedName) -> bool {
         !self.is_stand_in && self.partition.name == *day
     }
 }
@@ -101,12 +102,12 @@ impl<'a> Pin<'a> {
         let Some(state) = &inbox.guard else {
             return Ok(None);
         };
-        let settled = if state.is_pinned {
+        let fixed_day = if state.is_pinned {
             Some(state.open.first_open)
         } else {
             day_of_adopted_table(inbox)
         };
-        if let Some(day) = settled {
+        if let Some(day) = fixed_day {
             let Some(partition) = partition_of(inbox, day) else {
                 return Ok(None);
             };
@@ -192,6 +193,7 @@ fn partition_of(inbox: &Inbox, day: Day) -> Option<&Relation> {
     })
 }
 
+/// Whether a day has a row. The timeout is long, because an emptied day is read to its end.
 pub(super) async fn has_rows(
     session: &mut Session,
     inbox: &Parent,

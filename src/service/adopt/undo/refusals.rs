@@ -25,7 +25,9 @@ struct DayDependent {
     uses_day_column: bool,
 }
 
-pub(super) fn check_shape(table: &Parent) -> Option<Finding> {
+/// Refuses a UUIDv7 inbox, an inbox that inboxd does not manage, and a table whose owner is not
+/// available. An ordinary table passes, because an interrupted adoption can be undone too.
+pub(super) fn check_can_be_undone(table: &Parent) -> Option<Finding> {
     match table.partition_by() {
         Some(PartitionBy::MessageId) => Some(Finding::refusal(
             "it is partitioned by UUIDv7 ids, so it has its real key and needs no undo",
@@ -57,9 +59,9 @@ pub(super) async fn check_surroundings(
         .filter_map(check_dependent)
         .collect();
     for membership in &source.memberships {
-        findings.extend(refusals::check_membership(table, membership));
+        findings.extend(refusals::check_may_alter_publication(table, membership));
     }
-    findings.extend(inbox.partitions.iter().filter_map(check_day));
+    findings.extend(inbox.partitions.iter().filter_map(check_day_can_be_dropped));
 
     for schema in [&table.name.schema, &inbox.object_names().prefix.schema] {
         if !catalog::may_create_in(session, &table.owner.name, schema).await? {
@@ -91,7 +93,7 @@ pub(super) async fn check_day_dependents(
 
     let mut findings = Vec::new();
     for dependent in dependents {
-        if !target.is(&dependent.day) || dependent.uses_day_column {
+        if !target.keeps(&dependent.day) || dependent.uses_day_column {
             let cause = format!("{} depends on the day {}", dependent.name, dependent.day);
             findings.push(Finding::change(cause, CREATE_AGAIN));
         }
@@ -203,13 +205,13 @@ fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     Some(Finding::change(cause, CREATE_AGAIN))
 }
 
-fn check_day(day: &Partition) -> Option<Finding> {
+fn check_day_can_be_dropped(day: &Partition) -> Option<Finding> {
     let finding = |cause: &str, remedy: &str| {
         Finding::change(format!("the partition {} {cause}", day.name), remedy)
     };
     match day.stage {
         Stage::Gone => None,
-        // A hold, and a removal by inboxd, decide in all other stages.
+        // In any other stage, a hold stops the undo, and a day that inboxd is removing does not.
         _ if day.is_held() => Some(finding("is on hold", "End the hold with `inboxd release`")),
         _ if day.is_removing() => None,
         Stage::Detaching(_) | Stage::Detached(_) => Some(finding(

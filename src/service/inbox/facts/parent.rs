@@ -112,6 +112,7 @@ impl Parent {
         objects.function(&objects.names.guard())
     }
 
+    /// The state in the comment on the guard's function. `None` if it is missing or unreadable.
     pub(crate) fn guard_state(&self) -> Option<GuardState> {
         let comment = self.guard_function()?.comment.as_ref()?;
         marker::decode(comment)
@@ -162,6 +163,7 @@ impl Parent {
             .collect()
     }
 
+    /// The policy in the column comment. `None` if it is missing, invalid, or from a newer inboxd.
     pub(crate) fn stored_policy(&self) -> Option<StoredPolicy> {
         marker::decode(self.policy_comment.as_ref()?).filter(StoredPolicy::is_valid)
     }
@@ -207,6 +209,7 @@ impl Parent {
         self.is_guarded() || self.citus == Citus::Absent
     }
 
+    /// Whether the partition has the trigger that records a `truncate`, as inboxd creates it.
     pub(crate) fn has_change_trigger(&self, day: &Relation) -> bool {
         self.objects.as_ref().is_some_and(|objects| {
             day.triggers
@@ -215,7 +218,7 @@ impl Parent {
     }
 
     /// The triggers that call one of inboxd's functions, but that somebody has renamed.
-    pub(crate) fn stray_triggers(&self) -> impl Iterator<Item = &Trigger> {
+    pub(crate) fn renamed_triggers(&self) -> impl Iterator<Item = &Trigger> {
         self.triggers.iter().filter(|trigger| {
             !trigger.has_our_name()
                 && self
@@ -287,7 +290,8 @@ impl Parent {
         }
     }
 
-    /// Whether `replica identity full` would make updates fail once the table is published.
+    /// Whether the table has a generated column on PostgreSQL 18 or later. Such a column is not
+    /// published by default, so `replica identity full` would make updates fail.
     pub(crate) fn has_unpublished_column(&self) -> bool {
         self.server_version >= POSTGRESQL_18
             && self.columns.iter().any(|column| column.is_generated)

@@ -31,6 +31,8 @@ pub(crate) struct Trigger {
 }
 
 impl Trigger {
+    /// The triggers that the guard needs on the parent table: one finds duplicates, and two reject
+    /// updates of the key and of `inbox_day`.
     pub(crate) fn of_guard(names: &ObjectNames) -> [Self; 3] {
         [
             Self::new("inboxd_guard", names.guard(), ROW | BEFORE | INSERT),
@@ -43,6 +45,7 @@ impl Trigger {
         ]
     }
 
+    /// The statement triggers that reject an update or a delete by `ctid` alone.
     pub(crate) fn of_ctid_check(names: &ObjectNames) -> [Self; 2] {
         [
             Self::new("inboxd_update", names.check_ctid(), UPDATE),
@@ -63,6 +66,7 @@ impl Trigger {
         }
     }
 
+    /// A trigger that always fires and has no condition. `kind` has the bits of `tgtype`.
     fn new(name: &str, function: QualifiedName, kind: u8) -> Self {
         Self {
             name: Identifier(name.into()),

@@ -56,7 +56,7 @@ pub(crate) async fn explain(
     mut error: Error,
 ) -> Error {
     // The original error matters more than a failure to find its cause.
-    let blockers = of_statement(session, inbox, waits_for, waited)
+    let blockers = find_statement_blockers(session, inbox, waits_for, waited)
         .await
         .unwrap_or_default();
 
@@ -74,7 +74,7 @@ pub(crate) async fn explain(
 }
 
 /// Returns the transactions that were open for at least half of a statement's wait.
-async fn of_statement(
+async fn find_statement_blockers(
     session: &mut Session,
     inbox: &Parent,
     waits_for: WaitsFor,
@@ -104,13 +104,14 @@ async fn of_statement(
         half = waited / 2,
     );
 
-    let mut blockers = read(session, &matches).await?;
+    let mut blockers = read_locks(session, &matches).await?;
+    // There is a row for each lock, but a transaction should be named only once.
     blockers.dedup_by(|a, b| a.id == b.id);
     if blockers.iter().all(|blocker| blocker.since.is_some()) {
         return Ok(blockers);
     }
     // The server hides when another role's transaction began, so watch whether it lasts.
-    lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2)).await
+    keep_lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2)).await
 }
 
 /// Returns the transactions that have blocked inserts for a second by holding or awaiting a lock.
@@ -118,13 +119,13 @@ pub(crate) async fn of_inserts(session: &mut Session, inboxes: &[&Parent]) -> Re
     let matches = sql!(
         "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
     );
-    let mut blockers = read(session, &matches).await?;
+    let mut blockers = read_locks(session, &matches).await?;
     blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.locks(inbox)));
-    lasting(session, &matches, blockers, LONG_LOCK).await
+    keep_lasting(session, &matches, blockers, LONG_LOCK).await
 }
 
 /// Watches the blockers for `time`, and returns those whose transactions are still open.
-async fn lasting(
+async fn keep_lasting(
     session: &mut Session,
     matches: &Sql,
     mut blockers: Vec<Blocker>,
@@ -133,14 +134,14 @@ async fn lasting(
     let start = Instant::now();
     while !blockers.is_empty() && start.elapsed() < time {
         sleep(POLL_INTERVAL).await;
-        let present = read(session, matches).await?;
+        let present = read_locks(session, matches).await?;
         blockers.retain(|blocker| present.iter().any(|other| other.id == blocker.id));
     }
     Ok(blockers)
 }
 
 /// Returns the locks of other transactions that meet the SQL condition `matches`.
-async fn read(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
+async fn read_locks(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
     let query = sql!(
         "select array(select to_json(lock) from ({locks}) as lock where {matches})",
         locks = sql!(sql_file!("catalog/blockers")),

@@ -37,6 +37,7 @@ pub(crate) struct Connections {
     pub(crate) used_by_inboxd: u64,
 }
 
+/// Reads how many connections are allowed, and how many are in use.
 pub(crate) async fn connections(session: &mut Session) -> Result<Connections> {
     let query = sql!(sql_file!("catalog/connections"));
     session.fetch_one(&Role::Login, query).await
@@ -64,8 +65,8 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
     Ok(state)
 }
 
-/// Measures the rate of transactions since the last checkpoint. `None` if that is too recent, or
-/// if a hosted server does not reveal it.
+/// Measures the rate of transactions since the last checkpoint. `None` if that is too recent, or if
+/// the query fails for any reason: a hosted server may not reveal the checkpoint.
 pub(crate) async fn recent_wraparound(session: &mut Session) -> Option<Wraparound> {
     let file = sql_file!("catalog/wraparound");
     let mut rows = session.read_catalog(file, &[]).await.ok()?;

@@ -34,7 +34,7 @@ pub(crate) struct Statistics {
 
 impl Statistics {
     /// A number that differs whenever the table was written to or vacuumed.
-    fn changes(&self) -> i64 {
+    fn change_counter(&self) -> i64 {
         self.inserted + self.deleted + self.dead + self.vacuums
     }
 }
@@ -51,6 +51,7 @@ pub(crate) async fn update(
     let mut rows: Vec<Statistics> = Vec::new();
     let mut request = Request::default();
     for inbox in inboxes {
+        // The coordinator's tables are empty, so only the workers have these numbers.
         if inbox.parent.is_distributed() {
             if has_catalog_changed {
                 rows.extend(citus::statistics::<Statistics>(session, &inbox.parent).await);
@@ -70,6 +71,7 @@ pub(crate) async fn update(
         }
     }
     if has_catalog_changed {
+        // All tables were read again. Forget those that no longer exist.
         known.clear();
     }
     known.extend(rows.into_iter().map(|row| (row.oid, row)));
@@ -111,14 +113,16 @@ impl Request {
         }
     }
 
+    /// Adds a table whose counters are always read, without its size.
     fn add(&mut self, table: u32) {
         self.tables.push(table);
         self.changes.push(None);
     }
 
+    /// Adds a table that the query skips if its counters are still those of `last`.
     fn add_if_changed(&mut self, table: u32, last: Option<&Statistics>) {
         self.tables.push(table);
-        self.changes.push(last.map(Statistics::changes));
+        self.changes.push(last.map(Statistics::change_counter));
     }
 
     fn add_with_size(&mut self, table: u32) {

@@ -29,12 +29,12 @@ enum Extent {
 
 /// Reads the tables with a "Managed by inboxd" comment, and the tables in `names`.
 pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Result<Candidates> {
-    let mut candidates = read(session, names, Extent::All).await?;
+    let mut candidates = read_tables(session, names, Extent::All).await?;
     // The server returns a function's current body, but its comment as of the query's snapshot.
     // During a concurrent run, an intact guard can therefore look damaged. So read the catalog
     // again until the guard's state stops changing.
     while candidates.tables.iter().any(has_other_day_function) {
-        let again = read(session, names, Extent::All).await?;
+        let again = read_tables(session, names, Extent::All).await?;
         let old_states = candidates.tables.iter().map(Parent::guard_state);
         let new_states = again.tables.iter().map(Parent::guard_state);
         if old_states.eq(new_states) {
@@ -50,10 +50,11 @@ pub(crate) async fn find_table(
     session: &mut Session,
     name: &QualifiedName,
 ) -> Result<Option<Parent>> {
-    let mut found = read(session, std::slice::from_ref(name), Extent::OnlyNames).await?;
+    let mut found = read_tables(session, std::slice::from_ref(name), Extent::OnlyNames).await?;
     Ok(found.tables.pop())
 }
 
+/// Like [`find_table`], but fails if the table does not exist.
 pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent> {
     find_table(session, name)
         .await?
@@ -68,11 +69,11 @@ pub(crate) async fn version(session: &mut Session, names: &[QualifiedName]) -> R
         sequences = sql!(sql_file!("catalog/sequences")),
     );
     session
-        .read_prepared(query, &[("names", to_json(names))])
+        .read_prepared(query, &[("names", names_as_json(names))])
         .await
 }
 
-async fn read(
+async fn read_tables(
     session: &mut Session,
     names: &[QualifiedName],
     extent: Extent,
@@ -95,26 +96,29 @@ async fn read(
         Extent::All => "off",
         Extent::OnlyNames => "on",
     };
-    let inputs = [("names", to_json(names)), ("only_names", only_names.into())];
+    let inputs = [
+        ("names", names_as_json(names)),
+        ("only_names", only_names.into()),
+    ];
     let mut rows: Rows = session.read_prepared(query, &inputs).await?;
 
     for table in &mut rows.candidates.tables {
         table.publications = publications_of(table, &rows.candidates.publications);
-        table.roles = take(&mut rows.roles, table.oid);
-        table.exhausted_sequences = take(&mut rows.exhausted_sequences, table.oid);
+        table.roles = take_rows_of(&mut rows.roles, table.oid);
+        table.exhausted_sequences = take_rows_of(&mut rows.exhausted_sequences, table.oid);
     }
     Ok(rows.candidates)
 }
 
 /// Removes the rows of one table, and returns their values.
-fn take<T>(rows: &mut Vec<(u32, T)>, table: u32) -> Vec<T> {
+fn take_rows_of<T>(rows: &mut Vec<(u32, T)>, table: u32) -> Vec<T> {
     rows.extract_if(.., |(parent, _)| *parent == table)
         .map(|(_, value)| value)
         .collect()
 }
 
 /// Formats names as the catalog queries expect them: `[["public", "inbox"]]`.
-fn to_json(names: &[QualifiedName]) -> String {
+fn names_as_json(names: &[QualifiedName]) -> String {
     let pairs = names.iter().map(|name| json!([name.schema, name.name]));
     Value::Array(pairs.collect()).to_string()
 }

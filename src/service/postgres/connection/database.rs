@@ -88,6 +88,7 @@ impl Database {
         self.turns().try_take()
     }
 
+    /// The turns of this database's server. Databases whose URL was never read share one set.
     fn turns(&self) -> Turns {
         Turns::of_server(self.server().unwrap_or_default())
     }
@@ -113,6 +114,7 @@ impl Database {
             if let Some(host) = hosts.next() {
                 attempts.spawn(self.clone().connect_to(Arc::clone(&url), host));
             }
+            // A slow attempt keeps running, while the next round starts the next host.
             let Ok(finished) = timeout(HEAD_START, attempts.join_next()).await else {
                 self.heartbeat.beat();
                 continue;
@@ -122,17 +124,20 @@ impl Database {
                 Some(Ok(Ok(session))) => read_only = read_only.or(Some(session)),
                 Some(Ok(Err(error))) => errors.push(error),
                 Some(Err(panic)) => errors.push(Error::bug(panic)),
-                None => return read_only.ok_or_else(|| combine(errors)),
+                None => return read_only.ok_or_else(|| combine_errors(errors)),
             }
         }
     }
 
+    /// Connects to one host, and names that host in any error. The arguments are owned, because the
+    /// attempt runs as a task of its own.
     async fn connect_to(self, url: Arc<ConnectionString>, host: Host) -> Result<Session> {
         self.open_in_time(&url, &host)
             .await
             .map_err(|error| error.context(format!("connect to {host}")))
     }
 
+    /// Opens a session within the URL's `connect_timeout`, which includes the [`OPEN_RETRIES`].
     async fn open_in_time(&self, url: &ConnectionString, host: &Host) -> Result<Session> {
         let attempt = || self.open(url, host);
         let open = attempt
@@ -145,6 +150,7 @@ impl Database {
         }
     }
 
+    /// Makes one attempt to open a session. Refuses a read-only server if the URL requires writes.
     async fn open(&self, url: &ConnectionString, host: &Host) -> Result<Session> {
         let endpoint = Endpoint {
             url: Arc::clone(&self.url),
@@ -163,7 +169,7 @@ impl Database {
 }
 
 /// Combines the errors of all hosts into one. It keeps their kind if they agree on it.
-fn combine(mut errors: Vec<Error>) -> Error {
+fn combine_errors(mut errors: Vec<Error>) -> Error {
     if errors.len() == 1 {
         return errors.remove(0);
     }

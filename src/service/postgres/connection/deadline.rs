@@ -59,7 +59,8 @@ pub(super) struct Deadline<'a> {
 }
 
 impl Deadline<'_> {
-    /// Waits for a statement's response. After an error, the caller must close the connection.
+    /// Waits for a statement's response. If it is lost or overdue, terminates the backend and
+    /// fails. The caller must then close the connection.
     pub(super) async fn wait_for<T>(
         &self,
         response: impl Future<Output = T>,
@@ -80,7 +81,8 @@ impl Deadline<'_> {
         Err(Error::new(ErrorKind::Unreachable, message))
     }
 
-    /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
+    /// Returns once the backend is idle, gone or unreachable, so that no response will arrive. If
+    /// [`Self::yields`] is set, each check also cancels a statement that holds up a migration.
     async fn wait_until_lost(&self) {
         let is_working = sql!(
             "case when {yields} and exists (

@@ -21,6 +21,7 @@ impl Endpoint {
             && let Ok(current) = url.options(&self.host)
             && current.get_username() == self.options.get_username()
         {
+            // Keep the mode that worked: the session may have fallen back to no TLS.
             return current.ssl_mode(self.options.get_ssl_mode());
         }
         self.options.clone()

@@ -21,16 +21,16 @@ pub(crate) async fn require_own_backend(
     connection: &mut PgConnection,
     options: &PgConnectOptions,
 ) -> Result<()> {
-    let first = backend(connection).await?;
+    let first = query_backend(connection).await?;
     if first.is_direct {
         return Ok(());
     }
 
     // In transaction mode, either a second client gets our backend, or we get another one next.
-    let second_client = async { backend(&mut options.connect().await?).await };
+    let second_client = async { query_backend(&mut options.connect().await?).await };
     let other = timeout(SECOND_CLIENT_TIMEOUT, second_client).await;
     let is_shared = matches!(other, Ok(Ok(other)) if other.pid == first.pid);
-    if is_shared || backend(connection).await?.pid != first.pid {
+    if is_shared || query_backend(connection).await?.pid != first.pid {
         return Err(Error::refused(
             "a pooler in transaction mode is not supported",
             "Connect directly, or through a pooler in session mode",
@@ -46,7 +46,7 @@ struct Reached {
 }
 
 /// Returns the backend that a statement on this connection reaches now.
-async fn backend(connection: &mut PgConnection) -> sqlx::Result<Reached> {
+async fn query_backend(connection: &mut PgConnection) -> sqlx::Result<Reached> {
     let row = sqlx::raw_sql(BACKEND).fetch_one(connection).await?;
     Ok(Reached {
         pid: row.try_get(0)?,

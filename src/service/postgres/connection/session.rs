@@ -49,6 +49,7 @@ pub(crate) struct Backend {
 }
 
 impl Session {
+    /// Connects, refuses a pooler in transaction mode, and applies inboxd's session settings.
     pub(super) async fn open(mut endpoint: Endpoint, heartbeat: Heartbeat) -> Result<Self> {
         let mut connection = connect(&mut endpoint.options).await?;
         pooler::require_own_backend(&mut connection, &endpoint.options).await?;
@@ -59,6 +60,7 @@ impl Session {
             prepared: HashMap::new(),
             turn: None,
             yields_to_migrations: false,
+            // A placeholder: reading the real values below needs a session.
             backend: Backend::default(),
         };
 
@@ -89,6 +91,8 @@ impl Session {
         self.turn = None;
     }
 
+    /// Executes the script's parts in order, and stops at the first error. Earlier parts stay
+    /// committed.
     pub(crate) async fn execute(&mut self, script: &Script) -> Result<()> {
         for part in &script.parts {
             match part {
@@ -136,7 +140,8 @@ impl Session {
             .await
     }
 
-    /// Runs a query from `sql/catalog` that returns one row about `table`.
+    /// Runs a query from `sql/catalog` that returns one row about `table`. Fails if there is no
+    /// row, which means that the table was dropped.
     pub(crate) async fn describe<T: DeserializeOwned>(
         &mut self,
         file: &'static str,
@@ -216,6 +221,7 @@ impl Session {
         query: Sql,
         statement_timeout: Duration,
     ) -> Result<T> {
+        // The script has no parts: it only carries the role and the timeouts.
         let script =
             Script::new(role.clone(), Vec::new()).with_timeouts(LOCK_TIMEOUT, statement_timeout);
         let json = self.transact(&script, &[query], Returns::Value).await?;
@@ -231,6 +237,7 @@ impl Session {
         returns: Returns,
     ) -> Result<Option<String>> {
         let mut transaction = vec![script.settings(Scope::Transaction)];
+        // Only statements without a result can be DDL, which needs the workarounds of `citus.rs`.
         let may_change_shards = self.backend.has_citus && returns == Returns::Nothing;
         if may_change_shards {
             transaction.push(citus::limit_locks_on_workers(script.lock_timeout));
@@ -252,6 +259,7 @@ impl Session {
     /// Sends one query string, whose statements the server runs as one transaction. Returns the
     /// first column of the last row.
     async fn send(&mut self, query: &Sql, statement_timeout: Duration) -> Result<Option<String>> {
+        // Take the connection out, so that it is closed if this future is dropped or times out.
         let Some(mut connection) = self.connection.take() else {
             return Err(Error::new(
                 ErrorKind::Unreachable,
@@ -282,6 +290,7 @@ async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<PgConnection> {
     match options.connect().await {
         Err(error) if prefers_tls && may_be_due_to_tls(&error) => {
             *options = options.clone().ssl_mode(PgSslMode::Disable);
+            // If this fails too, report the error of the first attempt.
             options.connect().await.map_err(|_| error)
         }
         result => result,

@@ -40,6 +40,7 @@ pub(crate) struct Turn {
 }
 
 impl Turns {
+    /// Returns the process-wide turns of a server, and registers them on the first call.
     pub(super) fn of_server(server: String) -> Self {
         let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
         servers.entry(server).or_insert_with(Self::new).clone()

@@ -41,6 +41,7 @@ pub(crate) struct Host {
 }
 
 impl ConnectionString {
+    /// Parses a URL. `variable` looks up the environment variables that supply what the URL omits.
     pub(crate) fn parse(
         text: &str,
         variable: impl Fn(&str) -> Option<String>,
@@ -48,11 +49,11 @@ impl ConnectionString {
         let parameters = parameters::read(text, &variable)?;
         let get = |key| parameters.get(key).map(String::as_str);
         let (ssl_mode, root_certificate) =
-            tls(get("sslmode"), get("sslrootcert"), variable("HOME"))?;
+            choose_tls(get("sslmode"), get("sslrootcert"), variable("HOME"))?;
         Ok(Self {
-            hosts: hosts(get("host"), get("port"))?,
+            hosts: parse_hosts(get("host"), get("port"))?,
             requires_writes: get("target_session_attrs").is_some_and(|value| value != "any"),
-            connect_timeout: connect_timeout(get("connect_timeout"))?,
+            connect_timeout: parse_connect_timeout(get("connect_timeout"))?,
             password: get("password").map(SecretString::from),
             ssl_mode,
             root_certificate,
@@ -79,6 +80,7 @@ impl ConnectionString {
 
         let mut options = PgConnectOptions::from_url(&url)?.ssl_mode(self.ssl_mode);
         if is_socket {
+            // libpq ignores `sslmode` on a Unix socket.
             options = options
                 .socket(host.name_or_default_socket())
                 .ssl_mode(PgSslMode::Disable);
@@ -122,12 +124,12 @@ impl Host {
 }
 
 /// Pairs the comma-separated host names with their ports. A single port applies to all hosts.
-fn hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, String> {
+fn parse_hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, String> {
     let names: Vec<&str> = names.unwrap_or_default().split(',').collect();
     let ports: Vec<u16> = ports
         .unwrap_or_default()
         .split(',')
-        .map(port)
+        .map(parse_port)
         .collect::<Result<_, _>>()?;
     if ports.len() != 1 && ports.len() != names.len() {
         return Err("give one port, or one for each host".into());
@@ -144,7 +146,7 @@ fn hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, String> 
     Ok(hosts)
 }
 
-fn port(text: &str) -> Result<u16, &'static str> {
+fn parse_port(text: &str) -> Result<u16, &'static str> {
     if text.is_empty() {
         return Ok(DEFAULT_PORT);
     }
@@ -152,7 +154,7 @@ fn port(text: &str) -> Result<u16, &'static str> {
         .map_err(|_| "port must be a number up to 65535")
 }
 
-fn connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
+fn parse_connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
     match seconds.map(str::parse) {
         None => Ok(DEFAULT_CONNECT_TIMEOUT),
         // In libpq, 0 means no limit. inboxd never waits without one.
@@ -163,7 +165,7 @@ fn connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
 }
 
 /// Chooses the TLS mode and the root certificate by the rules of libpq.
-fn tls(
+fn choose_tls(
     mode: Option<&str>,
     root: Option<&str>,
     home: Option<String>,
@@ -188,6 +190,7 @@ fn tls(
         ("require" | "verify-ca" | "verify-full", Some(file)) if !file.exists() => {
             return Err("the file of sslrootcert does not exist".into());
         }
+        // As in libpq, `require` verifies the server if there is a root certificate.
         ("require" | "verify-ca", Some(_)) => PgSslMode::VerifyCa,
         ("verify-ca", None) => return Err("sslmode=verify-ca needs sslrootcert".into()),
         ("verify-full", _) => PgSslMode::VerifyFull,

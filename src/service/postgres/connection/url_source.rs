@@ -45,7 +45,7 @@ impl UrlSource {
     }
 
     pub(crate) fn unusable(setting: &str, cause: &str) -> Self {
-        Self::Unusable(no_url(setting, cause))
+        Self::Unusable(no_url_error(setting, cause))
     }
 
     /// Returns the URL for a new connection.
@@ -61,7 +61,7 @@ impl UrlSource {
     pub(super) fn last_read(&self) -> Option<Arc<ConnectionString>> {
         match self {
             Self::Fixed(url) => Some(Arc::clone(url)),
-            Self::File(file) => file.last_read().clone(),
+            Self::File(file) => file.lock_last_read().clone(),
             Self::Unusable(_) => None,
         }
     }
@@ -74,16 +74,17 @@ impl From<ConnectionString> for UrlSource {
 }
 
 impl UrlFile {
+    /// Reads the URL from the file, and remembers it as the last valid one.
     fn read(&self) -> Result<Arc<ConnectionString>> {
         let url = self
-            .parse()
-            .map_err(|cause| no_url(&self.setting, &cause))?;
+            .parse_file()
+            .map_err(|cause| no_url_error(&self.setting, &cause))?;
         let url = Arc::new(url);
-        *self.last_read() = Some(Arc::clone(&url));
+        *self.lock_last_read() = Some(Arc::clone(&url));
         Ok(url)
     }
 
-    fn parse(&self) -> Result<ConnectionString, String> {
+    fn parse_file(&self) -> Result<ConnectionString, String> {
         let text = fs::read_to_string(&self.path)
             .map_err(|error| format!("cannot read the file: {error}"))?;
         let text = text.trim();
@@ -93,13 +94,13 @@ impl UrlFile {
         ConnectionString::parse(text, |name| self.variables.get(name).cloned())
     }
 
-    fn last_read(&self) -> MutexGuard<'_, Option<Arc<ConnectionString>>> {
+    fn lock_last_read(&self) -> MutexGuard<'_, Option<Arc<ConnectionString>>> {
         self.last_read
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn no_url(setting: &str, cause: &str) -> Error {
+fn no_url_error(setting: &str, cause: &str) -> Error {
     Error::new(ErrorKind::NoUrl, format!("{setting}: {cause}"))
 }

@@ -9,6 +9,7 @@ use crate::service::{
     postgres::{Sql, sql, sql_file},
 };
 
+/// Returns the statement that marks a table as inboxd's. It overwrites any other comment.
 pub(crate) fn mark(partition: &QualifiedName) -> Sql {
     sql!(
         "comment on table {partition} is {MARKER}",
@@ -17,6 +18,7 @@ pub(crate) fn mark(partition: &QualifiedName) -> Sql {
     )
 }
 
+/// Returns the statement that removes a table's comment, so that inboxd no longer manages it.
 pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
     sql!("comment on table {partition} is null", partition)
 }
@@ -35,6 +37,8 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
     statements
 }
 
+/// Returns the statement that stores the policy, and keeps the user's own lines of the comment. It
+/// fails if the comment has changed since `table` was read.
 pub(crate) fn replace_policy(table: &Parent, stored: &StoredPolicy) -> Sql {
     let old = table.policy_comment.as_deref();
     let new = stored.to_comment(old);
@@ -48,10 +52,13 @@ pub(crate) fn remove_policy(table: &Parent) -> Sql {
     replace_comment(&table.name, table.range_column.as_ref(), old, &new)
 }
 
+/// Returns the statement that stores a partition's state in its table comment. It fails if the
+/// comment has changed since `partition` was read.
 pub(crate) fn replace_marker(partition: &Partition, new: &PartitionMarker) -> Sql {
+    let no_column = None;
     replace_comment(
         &partition.name,
-        None,
+        no_column,
         partition.comment.as_deref(),
         &new.to_comment(),
     )

@@ -21,6 +21,7 @@ pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
             statements.push(create_parent(inbox, sql!("primary key (message_id)")));
         }
         PartitionBy::InboxDay => {
+            // The guard comes first, because the default of `inbox_day` calls its day function.
             statements.extend(guard::create(inbox, today));
             statements.extend([
                 create_parent(inbox, partitions::day_column(inbox)),
@@ -42,6 +43,7 @@ pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
     Script::transaction(Role::owner(&inbox.parent.owner), statements)
 }
 
+/// Returns the `create table` of the inbox. `last_line` is its primary key or its day column.
 fn create_parent(inbox: &Inbox, last_line: Sql) -> Sql {
     sql!(
         "create table {inbox} (

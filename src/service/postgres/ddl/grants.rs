@@ -84,6 +84,7 @@ struct Objects {
     schema: Option<String>,
 }
 
+/// Returns the statement that revokes the privileges of all roles but the owner on these objects.
 fn revoke_all(objects: Objects) -> Sql {
     sql!(
         sql_file!("privileges/revoke_all"),

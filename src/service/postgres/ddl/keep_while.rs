@@ -10,7 +10,8 @@ use crate::service::{
     postgres::{Role, Session, Sql, ToSql, sql, sql_file},
 };
 
-/// Fails if the condition is not valid SQL for this table. The check reads no rows.
+/// Returns a statement that fails if the condition is not valid SQL for this table. It reads no
+/// rows.
 pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
     // The alias rejects a condition that uses the inbox's name, which would fail on a partition.
     let query = format!(
@@ -24,7 +25,8 @@ pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
     )
 }
 
-/// Creates the `keep_while` function. The condition must be one that an operator has given.
+/// Returns the statements that create the `keep_while` function, or none without a condition. The
+/// condition is run as SQL, so it must come from an operator, never from the stored policy.
 pub(crate) fn compile(inbox: &Inbox, condition: Option<&str>) -> Vec<Sql> {
     let Some(condition) = condition else {
         return Vec::new();
@@ -63,7 +65,7 @@ pub(crate) async fn needs_compiling(
 /// Returns statements that fail if a row of the partition matches `keep_while`, if that is set.
 pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
     match inbox.policy().keep_while {
-        Some(_) => vec![call(inbox, partition)],
+        Some(_) => vec![fail_if_kept(inbox, partition)],
         None => Vec::new(),
     }
 }
@@ -76,8 +78,9 @@ pub(crate) fn function(names: &ObjectNames, stored: &StoredPolicy) -> QualifiedN
         .sibling(format!("keep_while_{}", stored.id.simple()))
 }
 
-/// Whether the stored condition keeps a day now. It reads the day, and changes nothing. If the
-/// condition cannot be evaluated, as by a role that is not the owner, the answer is `false`.
+/// Whether the stored condition keeps a day now. It reads the day, and changes nothing. Fails only
+/// if the database is unreachable. After any other error, such as that of a role that is not the
+/// owner, the answer is `false`.
 pub(crate) async fn keeps(
     session: &mut Session,
     inbox: &Inbox,
@@ -86,16 +89,17 @@ pub(crate) async fn keeps(
     if inbox.policy().keep_while.is_none() {
         return Ok(false);
     }
-    let statements = vec![call(inbox, day)];
+    let statements = vec![fail_if_kept(inbox, day)];
     match session.execute_as(&inbox.parent.owner, statements).await {
         Ok(()) => Ok(false),
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+        // The function reports a matching row by raising this error.
         Err(error) => Ok(error.kind == ErrorKind::UnfinishedWork),
     }
 }
 
 /// Returns a statement that fails if a row of the day matches the condition.
-fn call(inbox: &Inbox, day: &QualifiedName) -> Sql {
+fn fail_if_kept(inbox: &Inbox, day: &QualifiedName) -> Sql {
     let function = function(&inbox.object_names(), &inbox.stored);
     sql!(
         "select {function}({day}::regclass)",

@@ -23,6 +23,7 @@ pub(crate) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
 pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql> {
     vec![
         sql!("lock table {table} in share update exclusive mode", table),
+        // The lock lasts until the commit ends, so the commit must not wait for a standby.
         sql!("set local synchronous_commit = off"),
         sql!(
             "set local statement_timeout = {SHORT_LOCK_TIMEOUT}",
@@ -34,6 +35,7 @@ pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql
             mode = Sql::fixed(mode)
         ),
         sql!("set local statement_timeout = {LOCK_TIMEOUT}", LOCK_TIMEOUT),
+        // Inserts are waiting from here on, so give up quickly on any further lock.
         sql!("set local lock_timeout = '5ms'"),
     ]
 }
@@ -85,6 +87,8 @@ pub(crate) async fn execute(session: &mut Session, table: &Parent, mut part: Par
     session.execute(&script).await
 }
 
+/// Returns how long a change of the partitions may wait for each lock.
+///
 /// An attach or detach also locks the tables linked by foreign keys and any default partition. A
 /// plain detach locks the inbox too. Other sessions queue behind each lock until the last one is
 /// granted, so the 80 ms limit is divided among the locks.
@@ -94,6 +98,7 @@ fn lock_timeout(table: &Parent) -> Duration {
         locks += 1;
     }
     if locks == 0 {
+        // No lock blocks inserts, so the short limit is not needed.
         return LOCK_TIMEOUT;
     }
     // A timeout of zero would mean no limit.

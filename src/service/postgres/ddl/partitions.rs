@@ -126,11 +126,11 @@ pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {
     let column = &inbox.parent.range_column;
     let mut within = vec![sql!("{column} is not null", column)];
     if let Bound::At(_) = range.from {
-        let from = literal(range.from, inbox.partition_by);
+        let from = bound_literal(range.from, inbox.partition_by);
         within.push(sql!("{column} >= {from}", column, from));
     }
     if let Bound::At(_) = range.to {
-        let to = literal(range.to, inbox.partition_by);
+        let to = bound_literal(range.to, inbox.partition_by);
         within.push(sql!("{column} < {to}", column, to));
     }
     Sql::join(within, " and ")
@@ -141,13 +141,13 @@ pub(crate) fn attach_partition(target: &Target, inbox: &Inbox) -> Sql {
         "alter table {inbox} attach partition {partition}\n  for values from ({from}) to ({to})",
         inbox = inbox.name(),
         partition = target.partition,
-        from = literal(target.range.from, inbox.partition_by),
-        to = literal(target.range.to, inbox.partition_by)
+        from = bound_literal(target.range.from, inbox.partition_by),
+        to = bound_literal(target.range.to, inbox.partition_by)
     )
 }
 
 /// Formats a bound as a value of the column by which the inbox is partitioned.
-fn literal(bound: Bound, partition_by: PartitionBy) -> Sql {
+fn bound_literal(bound: Bound, partition_by: PartitionBy) -> Sql {
     match (bound, partition_by) {
         (Bound::Min, _) => sql!("minvalue"),
         (Bound::Max, _) => sql!("maxvalue"),

@@ -21,7 +21,11 @@ struct Rights {
     login_may_create: bool,
 }
 
-async fn rights(session: &mut Session, schema: &Identifier, owner: &Identifier) -> Result<Rights> {
+async fn read_rights(
+    session: &mut Session,
+    schema: &Identifier,
+    owner: &Identifier,
+) -> Result<Rights> {
     let query = sql!(
         "select current_database() as database,
            (select has_schema_privilege({owner}, oid, 'create')
@@ -35,13 +39,14 @@ async fn rights(session: &mut Session, schema: &Identifier, owner: &Identifier) 
     session.fetch_one(&Role::Login, query).await
 }
 
-/// Returns a script that creates the schema for `owner`, or `None` if a usable one exists.
+/// Returns a script that creates the schema for `owner`, or `None` if a usable one exists. Fails if
+/// the owner may not use the existing schema, or if neither it nor the login role may create one.
 pub(crate) async fn create(
     session: &mut Session,
     schema: &Identifier,
     owner: &Identifier,
 ) -> Result<Option<Script>> {
-    let rights = rights(session, schema, owner).await?;
+    let rights = read_rights(session, schema, owner).await?;
     let role = match rights.owner_may_use {
         Some(true) => return Ok(None),
         Some(false) => {
@@ -73,7 +78,7 @@ pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<O
     create(session, &schema, &inbox.parent.owner.name).await
 }
 
-/// Chooses the schema for the partitions of a new inbox, and fails if its names are taken there.
+/// Sets the partition schema in a new inbox's policy, and fails if its names are taken there.
 ///
 /// Unless a setting names a schema, it is `inboxd_partitions`. If that schema is not usable, the
 /// inbox `sales.inbox` gets `inboxd_partitions_sales`. `planned` has the prefixes of other inboxes
@@ -85,7 +90,7 @@ pub(crate) async fn choose(
     planned: &[QualifiedName],
 ) -> Result<()> {
     if settings.partition_schema.is_none() && !is_usable(session, inbox, planned).await? {
-        inbox.stored.policy.partition_schema = own_schema(&inbox.name().schema);
+        inbox.stored.policy.partition_schema = dedicated_schema_name(&inbox.name().schema);
     }
     if planned.contains(&inbox.object_names().prefix) {
         let message = format!("another inbox has the same name as {}", inbox.name());
@@ -103,16 +108,16 @@ async fn is_usable(
 ) -> Result<bool> {
     let prefix = inbox.object_names().prefix;
     let schema = Identifier(prefix.schema.clone());
-    let rights = rights(session, &schema, &inbox.parent.owner.name).await?;
+    let rights = read_rights(session, &schema, &inbox.parent.owner.name).await?;
     if rights.owner_may_use == Some(false) || planned.contains(&prefix) {
         return Ok(false);
     }
-    Ok(user_of_names(session, inbox).await?.is_none())
+    Ok(find_table_using_names(session, inbox).await?.is_none())
 }
 
 /// The schema for the partitions of the inboxes in `table_schema`. It ends in a hash if the name
 /// would be too long, or not a valid setting.
-fn own_schema(table_schema: &str) -> Identifier {
+fn dedicated_schema_name(table_schema: &str) -> Identifier {
     // A name has at most 63 bytes, and `inboxd_partitions_` takes 18.
     const MAX_SUFFIX_BYTES: usize = 45;
     let usual = Policy::default().partition_schema.0;
@@ -125,7 +130,7 @@ fn own_schema(table_schema: &str) -> Identifier {
 }
 
 /// Finds another table that uses the names that a new inbox needs.
-async fn user_of_names(session: &mut Session, inbox: &Inbox) -> Result<Option<String>> {
+async fn find_table_using_names(session: &mut Session, inbox: &Inbox) -> Result<Option<String>> {
     #[derive(Deserialize)]
     struct Row {
         name: Option<String>,
@@ -142,7 +147,7 @@ async fn user_of_names(session: &mut Session, inbox: &Inbox) -> Result<Option<St
 }
 
 async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    let Some(other) = user_of_names(session, inbox).await? else {
+    let Some(other) = find_table_using_names(session, inbox).await? else {
         return Ok(());
     };
     let name = inbox.name();

@@ -39,14 +39,14 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     let base = filter_to_copy(session, &guard).await?;
     let buckets = match &base {
         Some(base) => base.buckets,
-        None => count_buckets(session, &guard).await?,
+        None => choose_bucket_count(session, &guard).await?,
     };
     let latest_day = match &guard.state.filter {
         Some(current) => current.latest_day,
         None => recount_latest_day(session, &guard).await?,
     };
     let filter = Filter {
-        number: free_number(&guard),
+        number: next_free_number(&guard),
         buckets,
         until: guard.state.closed_before,
         attachments: guard.parent.attached().map(Relation::attachment).collect(),
@@ -63,7 +63,7 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     let now = server.now.max(clock::now());
     guard.state.use_filter(filter, now, oldest);
     statements.extend(guard.save());
-    scan(session, &guard.parent, statements).await
+    execute_scan(session, &guard.parent, statements).await
 }
 
 /// Fails if a filter cannot be built from all days within `temp_file_limit`. If that is in doubt,
@@ -82,16 +82,18 @@ pub(crate) async fn try_full_build(session: &mut Session, guard: &Guard) -> Resu
         return Ok(());
     }
 
-    let buckets = count_buckets(session, guard).await?;
+    let buckets = choose_bucket_count(session, guard).await?;
     let filter = Filter {
-        number: free_number(guard),
+        number: next_free_number(guard),
         buckets,
         until: guard.state.closed_before,
+        // The guard never uses this filter, so it needs no attachments and no latest day.
         ..Filter::default()
     };
-    let mut statements = create_and_fill(guard, &filter, None);
+    let no_base = None;
+    let mut statements = create_and_fill(guard, &filter, no_base);
     statements.extend(lock_limits::drop_table(&guard.names.filter(filter.number)));
-    scan(session, &guard.parent, statements).await
+    execute_scan(session, &guard.parent, statements).await
 }
 
 /// Drops a filter table, unless the guard uses it. Fails at once if it is locked, as by a dump.
@@ -110,6 +112,7 @@ pub(crate) async fn drop_old(
 
     let mut statements = Vec::new();
     if has_filter_parent(&guard.parent) {
+        // Dropping a partition also locks its parent, and would wait for that lock.
         statements.push(sql!(
             "lock table only {parent} in access exclusive mode nowait",
             parent = guard.names.filter_parent()
@@ -148,7 +151,7 @@ fn create_and_fill(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Vec<Sq
         inbox = guard.parent.name,
         hash = key_sql::hash(&guard.key, &stored_key, guard.state.seed),
         last_bucket = new.buckets - 1,
-        from = first_day_after(base),
+        from = first_uncovered_day(base),
         until = new.until,
     ));
     statements
@@ -211,7 +214,7 @@ fn create_table(inbox: &Parent, name: &QualifiedName, options: Sql) -> Vec<Sql> 
 }
 
 /// Returns the first number after the current filter's that no table has in its name.
-fn free_number(guard: &Guard) -> u32 {
+fn next_free_number(guard: &Guard) -> u32 {
     let current = guard.state.filter.as_ref();
     let mut number = current.map_or(1, |filter| filter.number + 1);
     loop {
@@ -242,7 +245,7 @@ async fn filter_to_copy(session: &mut Session, guard: &Guard) -> Result<Option<F
          from {filter}",
         buckets = current.buckets,
         room = current.buckets * FULL_BUCKET_SIZE,
-        new = count_messages(guard, Some(current)),
+        new = message_count_query(guard, Some(current)),
         filter,
     );
     let has_room: bool = scan_value(session, parent, query).await?;
@@ -250,8 +253,9 @@ async fn filter_to_copy(session: &mut Session, guard: &Guard) -> Result<Option<F
 }
 
 /// Returns the number of buckets for a filter that is built from scratch. It is a power of two.
-async fn count_buckets(session: &mut Session, guard: &Guard) -> Result<i64> {
-    let query = count_messages(guard, None);
+async fn choose_bucket_count(session: &mut Session, guard: &Guard) -> Result<i64> {
+    let no_base = None;
+    let query = message_count_query(guard, no_base);
     let messages: i64 = scan_value(session, &guard.parent, query).await?;
 
     let mut buckets = MIN_BUCKETS;
@@ -262,11 +266,11 @@ async fn count_buckets(session: &mut Session, guard: &Guard) -> Result<i64> {
 }
 
 /// Returns a query that counts the messages of closed days that the filter `base` lacks.
-fn count_messages(guard: &Guard, base: Option<&Filter>) -> Sql {
+fn message_count_query(guard: &Guard, base: Option<&Filter>) -> Sql {
     sql!(
         "select count(*) from {inbox} where inbox_day >= {from} and inbox_day < {until}",
         inbox = guard.parent.name,
-        from = first_day_after(base),
+        from = first_uncovered_day(base),
         until = guard.state.closed_before,
     )
 }
@@ -274,7 +278,7 @@ fn count_messages(guard: &Guard, base: Option<&Filter>) -> Sql {
 /// Raises the guard's sequence to the latest day with rows, before the guard trusts it again.
 /// Returns the number of the latest day after the first open day that has rows, or 0.
 async fn recount_latest_day(session: &mut Session, guard: &Guard) -> Result<i64> {
-    scan(session, &guard.parent, vec![guard.raise_latest_day()]).await?;
+    execute_scan(session, &guard.parent, vec![guard.raise_latest_day()]).await?;
 
     let query = sql!(
         "select coalesce(max(inbox_day) - date 'epoch', 0)
@@ -286,7 +290,7 @@ async fn recount_latest_day(session: &mut Session, guard: &Guard) -> Result<i64>
 }
 
 /// Executes statements that read whole days, in one transaction.
-async fn scan(session: &mut Session, inbox: &Parent, statements: Vec<Sql>) -> Result<()> {
+async fn execute_scan(session: &mut Session, inbox: &Parent, statements: Vec<Sql>) -> Result<()> {
     let script = Script::transaction(Role::owner(&inbox.owner), statements)
         .with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT);
     session.execute(&script).await
@@ -304,7 +308,7 @@ async fn scan_value<T: DeserializeOwned>(
 }
 
 /// The first day that a filter does not cover. Without a filter, no day is covered.
-fn first_day_after(filter: Option<&Filter>) -> Sql {
+fn first_uncovered_day(filter: Option<&Filter>) -> Sql {
     match filter {
         Some(filter) => filter.until.to_sql(),
         None => sql!("'-infinity'"),

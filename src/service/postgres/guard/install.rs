@@ -55,6 +55,7 @@ pub(crate) fn create_objects(guard: &mut Guard) -> Vec<Sql> {
         ),
     ]);
 
+    // `create or replace` keeps old privileges, so restore any that the owner has lost.
     for function in guard.parent.functions() {
         if !function.owner_may_execute {
             statements.push(sql!(

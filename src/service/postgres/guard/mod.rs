@@ -39,9 +39,9 @@ impl Guard {
     /// Reads the guard's state from the catalog, since an earlier step may have changed it.
     pub(crate) async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self> {
         let parent = catalog::table(session, inbox).await?;
-        let objects = parent.objects.as_ref().ok_or_else(missing_guard)?;
-        let key = Key::of(&parent).ok_or_else(missing_guard)?;
-        let state = parent.guard_state().ok_or_else(missing_guard)?;
+        let objects = parent.objects.as_ref().ok_or_else(missing_guard_error)?;
+        let key = Key::of(&parent).ok_or_else(missing_guard_error)?;
+        let state = parent.guard_state().ok_or_else(missing_guard_error)?;
 
         Ok(Self {
             names: objects.names.clone(),
@@ -68,6 +68,9 @@ impl Guard {
     }
 
     /// Returns the statements that install the state. Open transactions may still use the old one.
+    ///
+    /// It first updates `self.state` to match: it sets the signature and the checksum, and forgets
+    /// an outdated filter and the transactions that were listed for the previous change.
     pub(crate) fn save(&mut self) -> Vec<Sql> {
         let signature = guard_signature(&self.parent, &self.key, &self.names.prefix.schema);
         if self.state.signature != signature {
@@ -77,9 +80,9 @@ impl Guard {
         }
         self.state.old_transactions = None;
 
-        let functions = self.functions();
+        let functions = self.functions_sql();
         self.state.checksum = body_checksum(&functions.to_string());
-        vec![functions, self.comment()]
+        vec![functions, self.state_comment_sql()]
     }
 
     /// Returns the statement that raises the guard's sequence to the latest day that has rows.
@@ -94,7 +97,7 @@ impl Guard {
     }
 
     /// Returns the SQL that creates the guard's functions, with the state written in as constants.
-    fn functions(&self) -> Sql {
+    fn functions_sql(&self) -> Sql {
         let state = &self.state;
         let new_key = key_sql::fields(&self.key, "new");
 
@@ -139,7 +142,7 @@ impl Guard {
     }
 
     /// Returns the statement that stores the state in the comment on the guard's function.
-    fn comment(&self) -> Sql {
+    fn state_comment_sql(&self) -> Sql {
         sql!(
             "comment on function {guard}() is {state}",
             guard = self.names.guard(),
@@ -159,6 +162,6 @@ pub(super) fn report_bypass(names: &ObjectNames) -> Sql {
     )
 }
 
-fn missing_guard() -> Error {
+fn missing_guard_error() -> Error {
     Error::refused(GuardDefect::Triggers.to_string(), "Run `inboxd run`")
 }

@@ -28,7 +28,7 @@ struct Transaction {
 
 /// Waits until no transaction that has written with an older guard is open.
 pub(crate) async fn wait_for_writers(session: &mut Session, guard: &mut Guard) -> Result<()> {
-    let old = old_transactions(session, guard).await?;
+    let old = load_or_record_old_transactions(session, guard).await?;
     wait_while(session, &guard.parent, &old, |transaction| {
         transaction.is_writer
     })
@@ -50,27 +50,32 @@ pub(crate) async fn wait_for_active_sessions(
     session: &mut Session,
     guard: &mut Guard,
 ) -> Result<()> {
-    let old = old_transactions(session, guard).await?;
+    let old = load_or_record_old_transactions(session, guard).await?;
     wait_while(session, &guard.parent, &old, |transaction| {
         transaction.is_active
     })
     .await
 }
 
-/// Returns the transactions that may use the old guard. They are listed once per guard change.
-async fn old_transactions(session: &mut Session, guard: &mut Guard) -> Result<BTreeSet<String>> {
+/// Returns the transactions that may use the old guard. The first call after a change of the guard
+/// lists them and stores them in its state, so that a later run does not wait for newer ones.
+async fn load_or_record_old_transactions(
+    session: &mut Session,
+    guard: &mut Guard,
+) -> Result<BTreeSet<String>> {
     if let Some(ids) = &guard.state.old_transactions {
         return Ok(ids.clone());
     }
 
     let ids = transaction_ids(session, &guard.parent, |_| true).await?;
     guard.state.old_transactions = Some(ids.clone());
-    let statements = vec![guard.comment()];
+    let statements = vec![guard.state_comment_sql()];
     session.execute_as(&guard.parent.owner, statements).await?;
     Ok(ids)
 }
 
-/// Waits while one of the transactions `ids` uses the inbox and meets the condition.
+/// Waits while one of the transactions `ids` uses the inbox and meets the condition. Fails with
+/// [`ErrorKind::Busy`] after [`MAX_WAIT`].
 async fn wait_while(
     session: &mut Session,
     parent: &Parent,

@@ -69,6 +69,8 @@ pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
     }
 }
 
+/// Applies one step, with the retries of its kind. A step that scans whole days is cancelled if a
+/// migration waits for it, because inserts would queue behind that migration.
 pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     let kind = kind(action, inbox);
     let work = Work { action, inbox };
@@ -89,11 +91,11 @@ impl retries::Attempt for Work<'_> {
     type Output = ();
 
     async fn attempt(&self, session: &mut Session) -> Result<()> {
-        attempt(session, self.action, self.inbox).await
+        apply_once(session, self.action, self.inbox).await
     }
 }
 
-async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
+async fn apply_once(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     match action {
         Action::StorePolicy => store_policy::apply(session, inbox).await,
         Action::Create(day) => create::apply(session, inbox, day).await,
@@ -111,8 +113,10 @@ async fn attempt(session: &mut Session, action: &Action, inbox: &Inbox) -> Resul
         Action::Adjust { table } => adjust::apply(session, inbox, table).await,
         Action::RepairGuard => repair_guard::apply(session, inbox).await,
         Action::ResetGuard { reopen } => reset_guard::apply(session, inbox, *reopen).await,
-        Action::RepairChangeTrigger => repair_triggers::on_days(session, inbox).await,
-        Action::RepairCtidCheck => repair_triggers::on_parent(session, inbox).await,
+        Action::RepairChangeTrigger => {
+            repair_triggers::restore_change_triggers(session, inbox).await
+        }
+        Action::RepairCtidCheck => repair_triggers::restore_ctid_check(session, inbox).await,
         Action::RestoreKey(day) => restore_key::apply(session, inbox, day).await,
         Action::CountDoubled => count_doubled::apply(session, inbox).await,
     }

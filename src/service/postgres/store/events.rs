@@ -135,6 +135,8 @@ impl Event {
     }
 }
 
+/// Returns the query for the newest events with an id below `before`. A filter by `inbox` also
+/// keeps the events of the whole database.
 pub(super) fn select(inbox: Option<&QualifiedName>, before: Option<i64>, limit: u32) -> Sql {
     sql!(
         "select id, at, kind, level, inboxes, description, detail, actor, reason, run

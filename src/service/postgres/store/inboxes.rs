@@ -28,6 +28,7 @@ pub(super) fn select() -> Sql {
     sql!("select policy from inboxd.inboxes")
 }
 
+/// Returns the query for the last time at which each inbox was known to refuse all duplicates.
 pub(super) fn select_exact_times() -> Sql {
     sql!(
         "select coalesce(json_agg(json_build_array(id, exact_at)), '[]') from inboxd.inboxes
@@ -58,6 +59,7 @@ pub(crate) fn end_postponement(id: Uuid) -> Sql {
     )
 }
 
+/// Stores the copy of an inbox's policy. An unchanged row is not written again.
 pub(crate) fn save(stored: &StoredPolicy) -> Sql {
     sql!(
         "insert into inboxd.inboxes as old (id, policy) values ({id}, {policy})
@@ -68,6 +70,7 @@ pub(crate) fn save(stored: &StoredPolicy) -> Sql {
     )
 }
 
+/// Records that these inboxes were known to refuse all duplicates at the time `at`.
 pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
     sql!(
         "update inboxd.inboxes set exact_at = {at} where id = any (array[{ids}]::uuid[])",

@@ -51,6 +51,7 @@ fn not_initialized(message: &str) -> Error {
 }
 
 impl<'a> Store<'a> {
+    /// Checks the control schema. Fails if it is missing, incomplete, or of an unusable version.
     pub(crate) async fn open(session: &'a mut Session) -> Result<Self> {
         let Some(schema) = ControlSchema::read(session).await? else {
             return Err(not_initialized("the schema inboxd does not exist"));
@@ -64,7 +65,8 @@ impl<'a> Store<'a> {
         })
     }
 
-    /// Creates or completes the control schema. A new schema belongs to the first inbox's owner.
+    /// Creates or completes the control schema, and shares it with the roles of these inboxes. A
+    /// new schema belongs to the first inbox's owner.
     pub(crate) async fn install(session: &mut Session, inboxes: &[&Parent]) -> Result<()> {
         if let Some(existing) = ControlSchema::read(session).await? {
             if !existing.is_complete() {
@@ -104,7 +106,9 @@ impl<'a> Store<'a> {
 
     /// Returns the latest events of all inboxes, newest first.
     pub(crate) async fn latest_events(&mut self, limit: u32) -> Result<Vec<Event>> {
-        self.read(events::select(None, None, limit)).await
+        let any_inbox = None;
+        let before_id = None;
+        self.read(events::select(any_inbox, before_id, limit)).await
     }
 
     /// Returns the policies of the inboxes that runs have seen.
@@ -142,6 +146,7 @@ impl<'a> Store<'a> {
         Ok(rows.into_iter().map(|row| (row.id, row.doubled)).collect())
     }
 
+    /// Returns the pause that is in effect. `None` if there is none, or if it has expired.
     pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {
         self.read_optional(pause::select()).await
     }
@@ -165,6 +170,7 @@ impl<'a> Store<'a> {
         self.session.fetch_one(&self.role, update).await
     }
 
+    /// Returns the record of the run with this id.
     pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>> {
         self.read_optional(runs::select_by_id(id)).await
     }
@@ -194,7 +200,8 @@ impl<'a> Store<'a> {
         self.session.execute(&script).await
     }
 
-    /// Tests whether a commit with the default `synchronous_commit` finishes within `limit`.
+    /// Tests whether a commit with the default `synchronous_commit` finishes within `limit`. Fails
+    /// only if the database is unreachable.
     pub(crate) async fn can_commit(&mut self, limit: Duration) -> Result<bool> {
         // The row lock gives the commit WAL to flush, and blocks nobody. `statement_timeout` ends
         // the wait of a commit only inside a `do` block, and then with a warning, not an error.

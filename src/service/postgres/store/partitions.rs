@@ -67,21 +67,23 @@ fn has_vanished(inbox: &Inbox, name: &QualifiedName) -> bool {
 pub(crate) fn begin_removal(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "update inboxd.partitions set is_removing = true\nwhere {row}",
-        row = row(inbox, partition)
+        row = row_condition(inbox, partition)
     )
 }
 
+/// Forgets how long a partition has been expired, so that the delay before its removal starts
+/// again.
 pub(crate) fn restart_removal_delay(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "update inboxd.partitions set expiry = null where {row}",
-        row = row(inbox, partition)
+        row = row_condition(inbox, partition)
     )
 }
 
 pub(crate) fn delete(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "delete from inboxd.partitions where {row}",
-        row = row(inbox, partition)
+        row = row_condition(inbox, partition)
     )
 }
 
@@ -96,7 +98,7 @@ pub(crate) fn delete_lost(inbox: &Inbox, day: &Partition) -> Sql {
 }
 
 /// The condition that selects a partition's row.
-fn row(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+fn row_condition(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "inbox = {id} and name = {name}",
         id = inbox.stored.id,

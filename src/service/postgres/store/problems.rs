@@ -33,6 +33,8 @@ pub(crate) struct OpenProblem {
 }
 
 impl OpenProblem {
+    /// Creates the row of an exposure. `level` and `detail` keep their defaults: they are not
+    /// stored.
     pub(crate) fn exposure(inbox: &Inbox, cause: String, since: DateTime<Utc>) -> Self {
         Self {
             key: exposure_key(inbox),

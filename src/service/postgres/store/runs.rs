@@ -78,6 +78,7 @@ impl RunRecord {
 }
 
 impl StepRecord {
+    /// Why the step failed, or why `keep_while` kept its day. `None` if it is done or postponed.
     pub(crate) fn error(&self) -> Option<&Error> {
         match &self.outcome {
             StepOutcome::Done | StepOutcome::Postponed => None,
@@ -109,6 +110,7 @@ pub(super) fn select_last_finished() -> Sql {
     select_newest(sql!("finished_at is not null"))
 }
 
+/// Returns the query for the latest runs, without those that finished with nothing to do.
 pub(super) fn select_with_work(limit: u32) -> Sql {
     let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
     select(had_work, limit)

@@ -53,6 +53,7 @@ impl ControlSchema {
         Ok(schema)
     }
 
+    /// Fails if the schema is of a newer or an incompatible version, or is still being restored.
     fn require_usable(&self) -> Result<()> {
         if self.version > Some(latest_version()) {
             return Err(Error::refused(
@@ -69,7 +70,7 @@ impl ControlSchema {
             ));
         }
         // A restore is in progress. Adding a row or object now would make the rest of it fail.
-        if !self.has_keys && TABLES.iter().any(|table| self.has(table)) {
+        if !self.has_keys && TABLES.iter().any(|table| self.has_table(table)) {
             return Err(Error::refused(
                 "the database is being restored: the schema inboxd has no primary keys yet",
                 "Let the restore finish",
@@ -79,10 +80,10 @@ impl ControlSchema {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.version == Some(latest_version()) && TABLES.iter().all(|table| self.has(table))
+        self.version == Some(latest_version()) && TABLES.iter().all(|table| self.has_table(table))
     }
 
-    fn has(&self, table: &str) -> bool {
+    fn has_table(&self, table: &str) -> bool {
         self.tables.iter().any(|name| name == table)
     }
 }
@@ -133,13 +134,13 @@ pub(super) fn share(owner: &Identifier, inboxes: &[&Parent]) -> Vec<Sql> {
     let mut statements = vec![sql!(sql_file!("privileges/let_consumers_register"))];
     for (role, access) in grants {
         if role != owner {
-            statements.push(grant(role, access));
+            statements.push(grant_access(role, access));
         }
     }
     statements
 }
 
-fn grant(role: &Identifier, access: Access) -> Sql {
+fn grant_access(role: &Identifier, access: Access) -> Sql {
     let privileges = match access {
         Access::Read => "select",
         Access::Write => "select, insert, update, delete",

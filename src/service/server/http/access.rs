@@ -39,7 +39,7 @@ const CHALLENGES: [(HeaderName, &str); 2] = [
 pub(super) type Authorized = Extension<ManagedDatabase>;
 
 /// Middleware that refuses unauthorised requests, and gives the others an [`Authorized`] handle.
-pub(super) async fn check(
+pub(super) async fn require_authorization(
     State(tokens): State<Arc<Vec<Token>>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     Extension(databases): Extension<Databases>,
@@ -48,7 +48,7 @@ pub(super) async fn check(
 ) -> Response {
     let actor = match authorize(&tokens, peer.ip(), request.method(), request.headers()) {
         Ok(actor) => actor,
-        Err(error) => return refusal(error),
+        Err(error) => return refusal_response(error),
     };
 
     // The routes about several databases only read, and need no handle.
@@ -103,7 +103,8 @@ fn authorize(
     Ok(token.name.clone())
 }
 
-fn refusal(error: ApiError) -> Response {
+/// Converts the error to a response. A 401 also gets the [`CHALLENGES`].
+fn refusal_response(error: ApiError) -> Response {
     if error.status() == StatusCode::UNAUTHORIZED {
         (AppendHeaders(CHALLENGES), error).into_response()
     } else {
@@ -139,8 +140,9 @@ fn has_secret(token: &Token, given: &SecretString) -> bool {
     given.ct_eq(expected.expose_secret().as_bytes()).into()
 }
 
+/// Whether a client on this machine has sent the request directly, and addressed it to localhost.
 fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
-    peer.to_canonical().is_loopback() && names_localhost(headers) && !is_forwarded(headers)
+    peer.to_canonical().is_loopback() && is_host_localhost(headers) && !is_forwarded(headers)
 }
 
 /// Detects proxied requests. Through a local reverse proxy, remote clients look like localhost.
@@ -148,6 +150,7 @@ fn is_forwarded(headers: &HeaderMap) -> bool {
     headers
         .keys()
         .map(|name| name.as_str())
+        // For example Forwarded, X-Forwarded-For, X-Real-IP and CF-Connecting-IP.
         .any(|name| name.contains("forwarded") || name.ends_with("-ip") || name == "via")
 }
 
@@ -159,6 +162,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     }
 
     // Over plain HTTP, browsers do not send Sec-Fetch-Site.
+    // A request without Origin comes from a client such as curl, not from a web site.
     let Some(origin) = header_text(headers, "origin") else {
         return true;
     };
@@ -170,7 +174,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
 
 /// Whether the `Host` header names this machine. This protects against DNS rebinding: a web site
 /// can point its own name at this host, but the browser still sends that name.
-fn names_localhost(headers: &HeaderMap) -> bool {
+fn is_host_localhost(headers: &HeaderMap) -> bool {
     let uri = header_text(headers, "host").and_then(|text| text.parse::<Uri>().ok());
     let Some(host) = uri.as_ref().and_then(Uri::host) else {
         return false;

@@ -93,6 +93,7 @@ pub(crate) async fn listen(listener: TcpListener, router: Router, stop: Cancella
 
 /// Half of the files that the process may open, and at most [`MAX_CONNECTIONS`].
 fn connection_limit() -> usize {
+    // `None` means that the process has no limit.
     let Some(max_files) = getrlimit(Resource::Nofile).current else {
         return MAX_CONNECTIONS;
     };
@@ -100,6 +101,8 @@ fn connection_limit() -> usize {
     half.min(MAX_CONNECTIONS)
 }
 
+/// Serves one connection until it ends. At shutdown, a request in progress gets
+/// [`SHUTDOWN_TIMEOUT`] to finish.
 async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
@@ -108,6 +111,7 @@ async fn serve_connection(
 ) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
+        // Access control needs the client's address to recognise localhost.
         request.extensions_mut().insert(ConnectInfo(peer));
         router.call(request)
     });

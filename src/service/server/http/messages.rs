@@ -19,11 +19,12 @@ pub(super) struct MessageQuery(Vec<(String, String)>);
 impl MessageQuery {
     /// The values of the key's columns, in their order.
     pub(super) fn key(&self) -> Vec<String> {
-        self.values("key").map(str::to_owned).collect()
+        self.values_of("key").map(str::to_owned).collect()
     }
 
+    /// The last `inbox` parameter, if there is one. Fails if it is not a valid table name.
     pub(super) fn inbox(&self) -> ApiResult<Option<QualifiedName>> {
-        let Some(name) = self.values("inbox").last() else {
+        let Some(name) = self.values_of("inbox").last() else {
             return Ok(None);
         };
         match name.parse::<QualifiedName>() {
@@ -34,17 +35,17 @@ impl MessageQuery {
 
     /// Removes empty values from the end. The search form has fields for the longest key of any
     /// inbox, and a shorter key leaves the last ones empty.
-    pub(super) fn trim_end(&mut self) {
+    pub(super) fn drop_trailing_empty_values(&mut self) {
         while self.0.last().is_some_and(|(_, value)| value.is_empty()) {
             self.0.pop();
         }
     }
 
     fn reason(&self) -> Option<&str> {
-        self.values("reason").last()
+        self.values_of("reason").last()
     }
 
-    fn values(&self, wanted: &str) -> impl Iterator<Item = &str> {
+    fn values_of(&self, wanted: &str) -> impl Iterator<Item = &str> {
         self.0
             .iter()
             .filter(move |(name, _)| name == wanted)

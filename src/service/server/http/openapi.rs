@@ -33,7 +33,7 @@ pub(super) fn add_error_responses(document: &mut OpenApi) {
         .content("application/problem+json", Content::new(Some(schema)))
         .build();
 
-    for operation in operations(document) {
+    for operation in operations_mut(document) {
         let responses = &mut operation.responses.responses;
         responses.insert("default".into(), error.clone().into());
         // An operation without parameters has an empty list of them.
@@ -53,14 +53,14 @@ pub(super) fn nest_databases<'a>(
     parameter.schema = Some(schema.into());
 
     let mut document = empty_document().nest("/databases/{database}", database_document);
-    for operation in operations(&mut document) {
+    for operation in operations_mut(&mut document) {
         let parameters = operation.parameters.get_or_insert_default();
         parameters.push(parameter.clone().into());
     }
     document
 }
 
-fn operations(document: &mut OpenApi) -> Vec<&mut Operation> {
+fn operations_mut(document: &mut OpenApi) -> Vec<&mut Operation> {
     let mut operations = Vec::new();
     for path in document.paths.paths.values_mut() {
         let by_method = [

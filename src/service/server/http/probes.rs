@@ -18,8 +18,11 @@ use crate::service::{
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The liveness probe. It passes during a database outage, because a restart would not help.
-pub(super) async fn alive(Extension(databases): Extension<Databases>) -> ApiResult<&'static str> {
+/// Responds with 503 if a task is stuck. It passes during a database outage, because a restart
+/// would not help. `/readyz` uses this handler too.
+pub(super) async fn liveness(
+    Extension(databases): Extension<Databases>,
+) -> ApiResult<&'static str> {
     for database in databases.iter() {
         if let Some(task) = database.watchdog.stuck_task() {
             let detail = format!("The {task} is stuck: restart inboxd");

@@ -23,10 +23,10 @@ const MAX_BODY_BYTES: usize = 16 * 1024;
 /// databases have them under `/databases/NAME/`, and the root has an overview.
 pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: CancellationToken) -> Router {
     let tokens = Arc::new(tokens);
-    let (api, mut document) = endpoints().split_for_parts();
+    let (api, mut document) = api_routes().split_for_parts();
     openapi::add_error_responses(&mut document);
     let database_routes = with_access_control(
-        api.merge(pages()),
+        api.merge(page_routes()),
         &document,
         &tokens,
         "There is no such endpoint",
@@ -34,7 +34,7 @@ pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: Cancellatio
 
     let has_names = databases.iter().any(|database| database.name().is_some());
     let root = if has_names {
-        let overview = overview(&databases, document, &tokens);
+        let overview = overview_routes(&databases, document, &tokens);
         nest_databases(overview, &databases, database_routes)
     } else {
         database_routes
@@ -54,7 +54,7 @@ pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: Cancellatio
 }
 
 /// The API of one database.
-fn endpoints() -> OpenApiRouter {
+fn api_routes() -> OpenApiRouter {
     OpenApiRouter::with_openapi(openapi::empty_document())
         .routes(routes!(inboxes::status))
         .routes(routes!(inboxes::list))
@@ -75,7 +75,7 @@ fn endpoints() -> OpenApiRouter {
 }
 
 /// The web pages of one database.
-fn pages() -> Router {
+fn page_routes() -> Router {
     Router::new()
         .route("/", get(views::overview))
         .route("/inbox", get(views::inbox))
@@ -85,7 +85,11 @@ fn pages() -> Router {
 }
 
 /// The page and the API about all databases.
-fn overview(databases: &Databases, database_document: OpenApi, tokens: &Arc<Vec<Token>>) -> Router {
+fn overview_routes(
+    databases: &Databases,
+    database_document: OpenApi,
+    tokens: &Arc<Vec<Token>>,
+) -> Router {
     let (api, mut document) = OpenApiRouter::with_openapi(openapi::empty_document())
         .routes(routes!(inboxes::status_of_all))
         .split_for_parts();
@@ -124,21 +128,23 @@ fn with_access_control(
     protected: Router,
     document: &OpenApi,
     tokens: &Arc<Vec<Token>>,
-    not_found: &'static str,
+    not_found_detail: &'static str,
 ) -> Router {
     let document = Json(Arc::new(document.clone()));
-    let access_control = middleware::from_fn_with_state(Arc::clone(tokens), access::check);
+    let access_control =
+        middleware::from_fn_with_state(Arc::clone(tokens), access::require_authorization);
 
+    // A layer applies only to the routes that were added before it.
     protected
         .layer(access_control)
-        .route("/livez", get(probes::alive))
-        .route("/readyz", get(probes::alive))
+        .route("/livez", get(probes::liveness))
+        .route("/readyz", get(probes::liveness))
         .route("/healthz", get(probes::health))
         .route("/metrics", get(probes::metrics))
         .route("/page.css", get(views::style))
         .route("/page.js", get(views::script))
         .route("/openapi.json", get(async || document))
-        .fallback(async move || ApiError::not_found(not_found))
+        .fallback(async move || ApiError::not_found(not_found_detail))
         .method_not_allowed_fallback(method_not_allowed)
 }
 

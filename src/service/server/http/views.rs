@@ -44,18 +44,21 @@ pub(super) struct ById {
     id: i64,
 }
 
+/// The overview of all databases.
 pub(super) async fn databases(Extension(databases): Extension<Databases>) -> ApiResult<Response> {
     let page = DatabasesPage::new(&databases, &snapshots(&databases).await?);
     render(StatusCode::OK, &page)
 }
 
+/// The overview of one database and its inboxes.
 pub(super) async fn overview(database: Authorized) -> ApiResult<Response> {
-    let frame = frame(&database).await?;
+    let frame = load_frame(&database).await?;
     render(StatusCode::OK, &OverviewPage { frame: &frame })
 }
 
+/// The page that shows one inbox.
 pub(super) async fn inbox(database: Authorized, input: Input<ByName>) -> ApiResult<Response> {
-    let frame = frame(&database).await?;
+    let frame = load_frame(&database).await?;
     let page = inbox_page(&frame, database, input).await;
     render_page_or_error(&frame, page)
 }
@@ -75,8 +78,8 @@ pub(super) async fn message(
     database: Authorized,
     Query(mut query): Query<MessageQuery>,
 ) -> ApiResult<Response> {
-    query.trim_end();
-    let frame = frame(&database).await?;
+    query.drop_trailing_empty_values();
+    let frame = load_frame(&database).await?;
     let key = query.key();
     // The search below reports an invalid name.
     let inbox = query.inbox().unwrap_or_default();
@@ -95,7 +98,7 @@ pub(super) async fn message(
 }
 
 pub(super) async fn history(database: Authorized, input: Input<EventQuery>) -> ApiResult<Response> {
-    let frame = frame(&database).await?;
+    let frame = load_frame(&database).await?;
     let page = history_page(&frame, database, input).await;
     render_page_or_error(&frame, page)
 }
@@ -116,8 +119,9 @@ async fn history_page(
     })
 }
 
+/// The page that shows one maintenance run.
 pub(super) async fn run(database: Authorized, input: Input<ById>) -> ApiResult<Response> {
-    let frame = frame(&database).await?;
+    let frame = load_frame(&database).await?;
     let page = run_page(&frame, database, input).await;
     render_page_or_error(&frame, page)
 }
@@ -133,7 +137,7 @@ async fn run_page(
 }
 
 /// Collects the data that all pages share.
-async fn frame(database: &ManagedDatabase) -> ApiResult<Frame> {
+async fn load_frame(database: &ManagedDatabase) -> ApiResult<Frame> {
     Ok(Frame {
         snapshot: database.snapshot().await?,
         database: database.context.database.to_string(),

@@ -55,7 +55,7 @@ struct SharedProblem<'a> {
 impl DatabasesPage {
     pub(crate) fn new(databases: &Databases, snapshots: &SnapshotsByName) -> Self {
         let frame = Frame {
-            snapshot: Arc::new(merge(snapshots)),
+            snapshot: Arc::new(merge_snapshots(snapshots)),
             database: format::count(snapshots.len(), "database"),
             is_one_of_many: false,
         };
@@ -74,6 +74,7 @@ impl DatabasesPage {
     }
 
     fn summary(&self) -> String {
+        // On this page, the frame has the number of databases in place of a name: `3 databases`.
         let all = &self.frame.database;
         let affected = self
             .rows
@@ -112,7 +113,7 @@ impl DatabasesPage {
 }
 
 /// Combines the health checks of all databases into one, for the headline and the tiles.
-fn merge(snapshots: &SnapshotsByName) -> Snapshot {
+fn merge_snapshots(snapshots: &SnapshotsByName) -> Snapshot {
     let mut merged = Snapshot::default();
     for snapshot in snapshots.values() {
         merged.status = merged.status.max(snapshot.status);
@@ -126,10 +127,12 @@ fn merge(snapshots: &SnapshotsByName) -> Snapshot {
     merged
 }
 
+/// Formats the new messages per minute of all inboxes of a database.
 fn new_per_minute(snapshot: &Snapshot) -> String {
     number(&sum(&snapshot.inboxes, |inbox| inbox.new_per_minute))
 }
 
+/// Formats the size on disk of all inboxes of a database.
 fn disk(snapshot: &Snapshot) -> String {
     size(&sum(&snapshot.inboxes, |inbox| inbox.bytes))
 }

@@ -107,6 +107,7 @@ impl Frame {
         }
     }
 
+    /// The problems that affect this inbox.
     fn problems(&self, inbox: &InboxView) -> Vec<&Problem> {
         self.snapshot
             .problems
@@ -132,6 +133,7 @@ impl Frame {
             .filter(|view| inbox.as_ref().is_none_or(|name| view.name == *name))
             .map(|view| view.key.as_slice())
             .collect();
+        // If all inboxes have the same key, one entry remains, and the labels can name its columns.
         keys.dedup();
 
         let longest_key = keys.iter().map(|key| key.len()).max().unwrap_or(1);
@@ -149,6 +151,7 @@ impl Frame {
 }
 
 impl OverviewPage<'_> {
+    /// The sentence after the headline. Only a failing inbox counts as affected.
     fn summary(&self) -> String {
         let snapshot = &self.frame.snapshot;
         let Some(observed_at) = snapshot.observed_at else {
@@ -210,7 +213,11 @@ impl InboxPage<'_> {
     /// The day that a partition's button applies to. An adopted table is one partition for many
     /// days, so if one of those is on hold, the button must release that day.
     fn day_to_act_on(&self, partition: &PartitionView) -> Option<Day> {
-        let held = self.inbox.holds.keys().find(|day| covers(partition, day));
+        let held = self
+            .inbox
+            .holds
+            .keys()
+            .find(|day| overlaps_day(partition, day));
         held.copied().or(partition.day)
     }
 
@@ -255,7 +262,7 @@ fn field_label(keys: &[&[String]], index: usize) -> String {
 }
 
 /// Whether the range of a partition includes any part of a day.
-fn covers(partition: &PartitionView, day: &Day) -> bool {
+fn overlaps_day(partition: &PartitionView, day: &Day) -> bool {
     let starts_in_time = partition.from.is_none_or(|from| from < day.end());
     let lasts_long_enough = partition.to.is_none_or(|to| day.start() < to);
     starts_in_time && lasts_long_enough

@@ -23,24 +23,24 @@ pub(super) struct Tile {
 
 pub(super) fn tiles(inboxes: &[InboxView], now: &Option<DateTime<Utc>>) -> [Tile; 5] {
     [
-        new_messages(inboxes),
-        duplicates(inboxes),
-        runway(inboxes, *now),
-        disk(inboxes),
-        dead_rows(inboxes),
+        new_messages_tile(inboxes),
+        duplicates_tile(inboxes),
+        runway_tile(inboxes, *now),
+        disk_tile(inboxes),
+        dead_rows_tile(inboxes),
     ]
 }
 
-fn new_messages(inboxes: &[InboxView]) -> Tile {
+fn new_messages_tile(inboxes: &[InboxView]) -> Tile {
     Tile {
         value: number(&sum(inboxes, |inbox| inbox.new_per_minute)),
         label: "new messages / min".into(),
         unknown: why_unknown(inboxes, Measure::NewPerMinute),
-        minutes: last_hour(inboxes),
+        minutes: total_messages_per_minute(inboxes),
     }
 }
 
-fn duplicates(inboxes: &[InboxView]) -> Tile {
+fn duplicates_tile(inboxes: &[InboxView]) -> Tile {
     Tile {
         value: number(&sum(inboxes, |inbox| inbox.duplicates_per_minute)),
         label: "duplicates skipped / min".into(),
@@ -50,7 +50,7 @@ fn duplicates(inboxes: &[InboxView]) -> Tile {
 }
 
 /// Shows how long it is until the first inbox runs out of partitions.
-fn runway(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
+fn runway_tile(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
     let shortest = inboxes
         .iter()
         .filter_map(|inbox| inbox.runway_seconds)
@@ -78,6 +78,7 @@ fn runway(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
     }
 }
 
+/// Names the missing day that ends the runway, or else the last day that has a partition.
 fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>) -> String {
     // The runway is rounded to seconds, so `end` is up to a second away from midnight.
     let before_end = end - TimeDelta::seconds(1);
@@ -93,7 +94,8 @@ fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>) -> String {
     }
 }
 
-fn disk(inboxes: &[InboxView]) -> Tile {
+/// Shows the size on disk, and how much the next removal frees.
+fn disk_tile(inboxes: &[InboxView]) -> Tile {
     let label = match partitions(inboxes).filter_map(removal_day).min() {
         Some(day) => {
             let freed = format::bytes(bytes_removed_on(inboxes, day));
@@ -109,7 +111,7 @@ fn disk(inboxes: &[InboxView]) -> Tile {
     }
 }
 
-fn dead_rows(inboxes: &[InboxView]) -> Tile {
+fn dead_rows_tile(inboxes: &[InboxView]) -> Tile {
     let label = match sum(inboxes, |inbox| inbox.vacuums) {
         Some(vacuums) => format!("dead rows; {}", format::count(vacuums, "vacuum")),
         None => "dead rows".into(),
@@ -138,7 +140,7 @@ fn why_unknown(inboxes: &[InboxView], measure: Measure) -> Option<&'static str> 
 
 /// Adds up the messages per minute of all inboxes, the oldest minute first. The lists can differ in
 /// length, and all end at the present.
-fn last_hour(inboxes: &[InboxView]) -> Vec<u64> {
+fn total_messages_per_minute(inboxes: &[InboxView]) -> Vec<u64> {
     let longest = inboxes.iter().map(|inbox| inbox.last_hour.len()).max();
     let mut totals = vec![0; longest.unwrap_or_default()];
 

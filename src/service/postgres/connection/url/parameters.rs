@@ -82,6 +82,7 @@ pub(super) fn read(
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Parameters, String> {
     let written = parse_url(url.trim()).ok_or(SYNTAX)?;
+    // PostgreSQL's protocol ends a string at a NUL, so no value can contain one.
     let has_nul = written.iter().any(|(_, value)| value.contains('\0'));
     if has_nul || may_reveal_password(url, &written) {
         return Err(SYNTAX.into());
@@ -133,6 +134,7 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
         .strip_prefix("postgres://")
         .or(url.strip_prefix("postgresql://"))?;
     let (credentials, rest) = match rest.split_once('@') {
+        // As in libpq, an `@` after the first `/` does not end the credentials.
         Some((credentials, rest)) if !credentials.contains('/') => (credentials, rest),
         _ => ("", rest),
     };
@@ -157,7 +159,7 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
     }
     pairs
         .into_iter()
-        .map(|(key, value)| Some((key.to_owned(), decode(key, value)?)))
+        .map(|(key, value)| Some((key.to_owned(), decode_value(key, value)?)))
         .collect()
 }
 
@@ -181,7 +183,7 @@ fn split_port(host: &str) -> (&str, &str) {
 }
 
 /// Percent-decodes a value. `None` if it is not UTF-8, or has an `@` that does not belong there.
-fn decode(key: &str, value: &str) -> Option<String> {
+fn decode_value(key: &str, value: &str) -> Option<String> {
     if value.contains('@') && !MAY_CONTAIN_AT.contains(&key) {
         return None;
     }
@@ -189,6 +191,7 @@ fn decode(key: &str, value: &str) -> Option<String> {
     Some(decoded.into_owned())
 }
 
+/// Fails if inboxd does not support this parameter, or this value of it.
 fn check_support(key: &str, value: &str) -> Result<(), String> {
     if let Some((_, values)) = LIMITED.iter().find(|(name, _)| *name == key) {
         if values.contains(&value) {

@@ -51,9 +51,11 @@ pub(super) async fn execute_and_attach(
     if let Some(filter) = inbox.filter()
         && filter.covers(day.range)
     {
-        reset_guard::apply(session, inbox, None).await?;
+        let day_to_reopen = None;
+        reset_guard::apply(session, inbox, day_to_reopen).await?;
     }
 
+    // An attach locks the default partition exclusively, which could abort a dump.
     if let Some(default) = inbox.parent.default_partition() {
         statements.push(lock_limits::yield_to_dump(&default.name, inbox.name()));
     }

@@ -20,6 +20,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Summary("built the filter of"),
 };
 
+/// Closes the days before `day`, and builds their filter. The module's comment explains the order.
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Result<()> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     guard

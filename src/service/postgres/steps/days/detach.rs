@@ -44,12 +44,13 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     let parent = &inbox.parent;
     let partition = &day.partition;
 
+    // The checks commit first, because a concurrent detach cannot run in a transaction.
     let mut checks = vec![lock_limits::yield_to_dump(partition, &parent.name)];
     checks.extend(check_removal(partition, inbox, Expected::Attached));
     checks.push(partitions::begin_removal(inbox, partition));
     lock_limits::execute(session, parent, Part::Transaction(checks)).await?;
 
-    let detach = detach(inbox, day);
+    let detach = detach_statement(inbox, day);
     let part = if lock_limits::needs_plain_detach(parent) {
         let mut statements = lock_limits::lock_before_detach(parent);
         statements.push(detach);
@@ -81,11 +82,14 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
 
     let mut statements = lock_limits::lock_if_unused(&day.partition);
     statements.push(limit_wait);
-    statements.push(sql!("{detach} finalize", detach = detach(inbox, day)));
+    statements.push(sql!(
+        "{detach} finalize",
+        detach = detach_statement(inbox, day)
+    ));
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
 }
 
-fn detach(inbox: &Inbox, day: &Target) -> Sql {
+fn detach_statement(inbox: &Inbox, day: &Target) -> Sql {
     sql!(
         "alter table {inbox} detach partition {day}",
         inbox = inbox.name(),

@@ -35,6 +35,7 @@ pub(crate) async fn drop_day(session: &mut Session, inbox: &Inbox, day: &Target)
     check_and_execute(session, inbox, day, statements).await
 }
 
+/// Stops managing a detached day: removes inboxd's trigger and comment, and leaves the rows.
 pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let table = &day.partition;
     let mut statements = lock_limits::lock_if_unused(table);
@@ -42,7 +43,8 @@ pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target)
     check_and_execute(session, inbox, day, statements).await
 }
 
-/// Checks again that the day may be removed, and executes `removal` in the same transaction.
+/// Checks again that the day may be removed, and executes `removal` in the same transaction. If a
+/// row matches `keep_while`, it reattaches the day and still returns that error.
 async fn check_and_execute(
     session: &mut Session,
     inbox: &Inbox,

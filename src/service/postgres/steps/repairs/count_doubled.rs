@@ -34,7 +34,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
 
     let statements = vec![
         doubled::save_count(inbox, messages),
-        event(inbox, messages).insert(),
+        count_event(inbox, messages).insert(),
     ];
     store::write(session, statements).await
 }
@@ -59,7 +59,7 @@ pub(crate) fn doubled_messages(inbox: &Inbox) -> Sql {
     )
 }
 
-fn event(inbox: &Inbox, messages: i64) -> Event {
+fn count_event(inbox: &Inbox, messages: i64) -> Event {
     let name = inbox.name();
     let description = format!(
         "Counted after an exposure: {} has {}",

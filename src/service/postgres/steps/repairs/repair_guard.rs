@@ -28,11 +28,13 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
 
 /// Fails if a repair would discard an intact filter, and could not build a new one.
 pub(crate) async fn require_room_for_filter(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    // Without a filter, or with a damaged guard, the repair has no intact filter to lose.
     if inbox.filter().is_none() || inbox.guard_defects().next().is_some() {
         return Ok(());
     }
 
     let guard = Guard::load(session, inbox.name()).await?;
+    // The trial scans all days. Inserts would queue behind a migration that waits for it.
     session.yields_to_migrations = true;
     let result = filter::try_full_build(session, &guard).await;
     session.yields_to_migrations = false;
@@ -86,7 +88,7 @@ fn repaired_state(inbox: &Inbox, today: Day) -> GuardState {
 fn repairs_that_block_readers(inbox: &Inbox) -> Vec<Sql> {
     let table = inbox.name();
     let mut statements = Vec::new();
-    for trigger in inbox.parent.stray_triggers() {
+    for trigger in inbox.parent.renamed_triggers() {
         statements.push(sql!(
             "drop trigger {name} on {table}",
             name = trigger.name,

@@ -17,12 +17,13 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Repair,
 };
 
-pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> {
+pub(crate) async fn restore_change_triggers(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
 
     let function = Part::Transaction(triggers::create_change_function(inbox));
     lock_limits::execute(session, &inbox.parent, function).await?;
 
+    // Each day gets its own transaction, so that inserts wait for only one lock at a time.
     for day in inbox.days_without_change_trigger().unwrap_or_default() {
         let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
         statements.extend(triggers::create_on_day(inbox, day));
@@ -31,7 +32,7 @@ pub(crate) async fn on_days(session: &mut Session, inbox: &Inbox) -> Result<()> 
     Ok(())
 }
 
-pub(crate) async fn on_parent(session: &mut Session, inbox: &Inbox) -> Result<()> {
+pub(crate) async fn restore_ctid_check(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore(session, inbox).await?;
 
     let mut statements = lock_limits::lock_briefly(inbox.name(), "share row exclusive");

@@ -31,6 +31,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<D
     guard.change(session, search_all_days).await?;
     writers::wait_for_writers(session, &mut guard).await?;
 
+    // The guard must accept the day in all transactions before the default may choose it.
     if let Some(today) = reopen {
         guard
             .change(session, |state| state.accept_from(today))

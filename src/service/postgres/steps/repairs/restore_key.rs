@@ -46,6 +46,7 @@ async fn build_index(
     day: &QualifiedName,
     index: &QualifiedName,
 ) -> Result<()> {
+    // An interrupted concurrent build leaves an invalid index of this name, so drop it first.
     let drop_index = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
     let create_index = Part::Standalone(sql!(
         "create unique index concurrently {name} on {day} ({key})",
@@ -54,11 +55,13 @@ async fn build_index(
         key = inbox.key.names(),
     ));
 
-    let build = script(inbox, vec![drop_index.clone(), create_index]);
+    let build = script_with_scan_timeout(inbox, vec![drop_index.clone(), create_index]);
     let result = session.execute(&build).await;
     if result.is_err() {
         // Drop the invalid index. If that fails too, the next attempt drops it.
-        let _ = session.execute(&script(inbox, vec![drop_index])).await;
+        let _ = session
+            .execute(&script_with_scan_timeout(inbox, vec![drop_index]))
+            .await;
     }
     result
 }
@@ -82,10 +85,10 @@ async fn add_primary_key(
         name = Identifier(index.name.clone()),
     ));
 
-    let script = script(inbox, vec![Part::Transaction(statements)]);
+    let script = script_with_scan_timeout(inbox, vec![Part::Transaction(statements)]);
     retries::execute(session, &script, &inbox.parent, LOCK_RETRIES).await
 }
 
-fn script(inbox: &Inbox, parts: Vec<Part>) -> Script {
+fn script_with_scan_timeout(inbox: &Inbox, parts: Vec<Part>) -> Script {
     Script::new(Role::owner(&inbox.parent.owner), parts).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT)
 }
