@@ -2,20 +2,41 @@
 
 Nothing here is timed. The clock jumps, and checkpoints and autovacuum follow the clock.
 """
+import os
 import signal
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 
 import autovacuum
 from server import private_server, progress
-from tables import COMPARED, ORDINARY, PARTMAN, define_uuid_v7
+from tables import COMPARED, INBOXD, NEWEST_FILTER, ORDINARY, PARTMAN, define_uuid_v7
 
 DAY_MINUTES = 24 * 60
+WARM_UP_STEP_MINUTES = 4 * 60
 MESSAGES_PER_DUPLICATE = 1000  # the duplicate comes a day after its original
-SNAPSHOT_DAYS = 2
 MIN_BUFFERS = 128
+PAGE_BYTES = 8192
 SETTINGS = autovacuum.SETTINGS | {
-    "fsync": "off", "checkpoint_timeout": "1d", "bgwriter_lru_maxpages": 0, "wal_buffers": "16MB",
-    "shared_preload_libraries": "pg_stat_statements"}
+    "fsync": "off", "checkpoint_timeout": "1d", "bgwriter_lru_maxpages": 0, "wal_buffers": "16MB"}
+# These shrink with the model. Otherwise `analyze` would read whole tables, and the filter's build
+# would need no temporary files.
+SCALED_SETTINGS = {"default_statistics_target": 1, "work_mem": "64kB"}
+
+
+@dataclass(frozen=True)
+class Period:
+    """The conditions of some measured days."""
+
+    divisor: int  # shared_buffers is the ordinary table's index, divided by this
+    checkpoint_minutes: int
+
+    @staticmethod
+    def parse(text):
+        divisor, minutes = map(int, text.split(":"))
+        if divisor < 1 or minutes < 1 or 60 % minutes and minutes != 360:
+            raise ValueError(text)
+        return Period(divisor, minutes)
 
 
 class Simulation:
@@ -33,7 +54,7 @@ class Simulation:
         server.start(**SETTINGS, shared_buffers=max(self.per_day // 20, 4000))
         define_uuid_v7(server, self.per_day)
         table.create(server, self.options.retention)
-        server.sql("create extension pg_stat_statements", f"""
+        server.sql(f"""
             create procedure deliver(first bigint, last bigint, inout twice int = 0)
             language plpgsql as $$ begin
                 for n in first .. last loop
@@ -50,44 +71,31 @@ class Simulation:
     def warm_up(self):
         """Lives until rows have expired, and new ones have taken their space."""
         with self.server.session(self.table) as sql:
-            step = max(60, min(self.options.checkpoints))
-            for first, end in self.advance(sql, self.options.retention * 3 // 2, step):
+            days = self.options.retention * 3 // 2
+            for first, end in self.advance(sql, days, WARM_UP_STEP_MINUTES):
                 sql(*self.table.fill(first, end))
                 if self.minute % DAY_MINUTES == 0:
                     sql("checkpoint")
 
-    def measure(self, buffers):
-        server, options = self.server, self.options
-        server.stop(signal.SIGINT)
-        server.start(**SETTINGS, shared_buffers=buffers)
-        with server.session(self.table) as sql:
-            usual = {minutes: self.simulate(sql, options.days, minutes)
-                     for minutes in options.checkpoints}
-            start = self.minute / DAY_MINUTES
-            snapshot = self.with_snapshots(sql) if options.snapshot else Counter()
-        return {"per_day": self.per_day, "buffers": buffers, "usual": usual, "snapshot": snapshot,
-                "measured_from": start - options.days * len(usual), "snapshot_from": start,
-                "samples": self.samples}
+    def measure(self, index_pages):
+        """Returns what each period has used, and the hourly samples of all periods."""
+        self.samples = []
+        periods = []
+        for period in self.options.periods:
+            buffers = max(index_pages // period.divisor, MIN_BUFFERS)
+            self.server.stop(signal.SIGINT)
+            self.server.start(**SETTINGS, **SCALED_SETTINGS, shared_buffers=buffers)
+            with self.server.session(self.table) as sql:
+                used = self.simulate(sql, period.checkpoint_minutes)
+            periods.append(vars(period) | {"buffer_bytes": buffers * PAGE_BYTES} | used)
+        return {"per_day": self.per_day, "retention": self.options.retention,
+                "periods": periods, "samples": self.samples}
 
-    def with_snapshots(self, sql):
-        """Two days with a snapshot each, and two without.
-
-        The ordinary table is vacuumed every second night, which a single snapshot could miss.
-        """
-        used, minutes = Counter(), self.options.checkpoints[-1]
-        with self.server.session() as other:
-            for _ in range(SNAPSHOT_DAYS):
-                other("begin isolation level repeatable read", "select")
-                used.update(self.simulate(sql, 1, minutes))
-                other("commit")
-        used.update(self.simulate(sql, SNAPSHOT_DAYS, minutes))
-        return used
-
-    def simulate(self, sql, days, checkpoint_minutes):
+    def simulate(self, sql, checkpoint_minutes):
         """Sends each message in a transaction of its own. Returns what these days have used."""
         used = Counter()
         used.subtract(self.counters(sql))
-        for first, end in self.advance(sql, days, checkpoint_minutes):
+        for first, end in self.advance(sql, self.options.days, checkpoint_minutes):
             twice = int(sql(f"call deliver({first}, {end - 1})", "checkpoint"))
             used.update(messages=end - first, twice=twice)
         used.update(self.counters(sql))
@@ -100,7 +108,6 @@ class Simulation:
             self.server.clock.set(days=0, hours=(self.minute + 2) / 60)
             is_midnight = self.minute % DAY_MINUTES == 0
             if is_midnight and self.minute:
-                progress(f"day {self.minute // DAY_MINUTES}")
                 self.table.clean_at_night(self.server, self.options.retention)
             self.table.clean_each_step(sql, self.options.retention)
             if self.minute % 60 == 0:
@@ -111,48 +118,64 @@ class Simulation:
             yield first, self.minute * self.per_day // DAY_MINUTES
 
     def sample(self, sql):
-        size, dead = sql("select pg_stat_force_next_flush()", """
-            select sum(pg_total_relation_size(oid)), sum(pg_stat_get_dead_tuples(oid)) from pg_class
-            where relnamespace = current_schema::regnamespace and relkind = 'r'""").split("|")
-        self.samples.append(
-            {"day": self.minute / DAY_MINUTES, "bytes": int(size), "dead": int(dead)})
+        figures = sql("select pg_stat_force_next_flush()", f"""
+            select sum(pg_total_relation_size(oid)), sum(pg_stat_get_dead_tuples(oid)),
+                max(pg_indexes_size(oid)), coalesce(pg_total_relation_size(({NEWEST_FILTER})), 0)
+            from pg_class where relnamespace = current_schema::regnamespace and relkind = 'r'""")
+        names = "bytes", "dead", "index_bytes", "filter_bytes"
+        self.samples.append(dict(zip(names, map(int, figures.split("|")))))
 
     def counters(self, sql):
-        wal, read, cleanup_read, evictions = map(int, sql("""
+        """All I/O of the server so far, by any process."""
+        # The checkpointer reports its writes after a checkpoint, and so before the next one ends.
+        figures = sql("checkpoint", "checkpoint", "select pg_stat_force_next_flush()", f"""
             select pg_current_wal_insert_lsn() - '0/0',
-                coalesce(sum(shared_blks_read) filter (where query ~ '^call deliver'), 0),
-                coalesce(sum(shared_blks_read) filter (where query !~ '^call deliver'), 0),
-                (select dealloc from pg_stat_statements_info)
-            from pg_stat_statements""").split("|"))
-        assert not evictions, "pg_stat_statements is full: use fewer --days"
+                div(sum(read_bytes), {PAGE_BYTES}), div(sum(write_bytes), {PAGE_BYTES}),
+                (select div(sum(temp_bytes), {PAGE_BYTES}) from pg_stat_database)
+            from pg_stat_io where object <> 'wal'""")
+        wal, read, written, temporary = map(int, figures.split("|"))
+        # pg_stat_io leaves out temporary files. Each of their pages is written and read.
         return autovacuum.work(self.server, self.table) + Counter(
-            wal=wal, read=read, cleanup_read=cleanup_read)
+            wal=wal, read=read + temporary, written=written + temporary, temporary=temporary)
+
+
+def live(table, per_day, options, index_pages=None):
+    """One run of one table. Without `index_pages`, memory follows from the table's own index."""
+    progress(f"{per_day:,} messages a day: {table.name}")
+    with private_server(options.folder) as server:
+        simulation = Simulation(server, table, per_day, options)
+        simulation.create()
+        simulation.warm_up()
+        index_pages = index_pages or int(
+            server.sql(f"select pg_indexes_size('inbox') / {PAGE_BYTES}", table=table))
+        return simulation.measure(index_pages) | {"index_pages": index_pages}
 
 
 def measure(options):
-    """Returns the runs of each table."""
-    tables = [table for table in COMPARED if table is ORDINARY or table.schema in options.tables]
-    results = {table.name: [] for table in tables}
-    for per_day in options.per_day:
-        for table in tables:
-            progress(f"{per_day:,} messages a day: {table.name}")
-            with private_server(options.folder) as server:
-                simulation = Simulation(server, table, per_day, options)
-                simulation.create()
-                simulation.warm_up()
-                if table is ORDINARY:
-                    pages = int(server.sql("select pg_indexes_size('inbox') / 8192", table=table))
-                results[table.name].append(simulation.measure(max(pages // 4, MIN_BUFFERS)))
-    return results
+    """Returns the runs of each table. The ordinary table goes first, because it sets the memory."""
+    others = [table for table in COMPARED if table.schema in options.tables]
+    pool = ThreadPoolExecutor(os.cpu_count())
+    try:
+        runs = {ORDINARY: [pool.submit(live, ORDINARY, per_day, options)
+                           for per_day in options.per_day]}
+        runs |= {table: [] for table in others}
+        for per_day, ordinary in zip(options.per_day, runs[ORDINARY]):
+            index_pages = ordinary.result()["index_pages"]
+            for table in others:
+                runs[table].append(pool.submit(live, table, per_day, options, index_pages))
+        return {table.name: [run.result() for run in started] for table, started in runs.items()}
+    finally:
+        pool.shutdown(cancel_futures=True)
 
 
 def check(results):
     """Fails if a counter is broken, which would otherwise look like a good result."""
     for name, run in ((name, run) for name, runs in results.items() for run in runs):
-        used = sum(run["usual"].values(), run["snapshot"])
-        assert used["wal"], f"{name}: no WAL in {used}"
+        used = sum(map(Counter, run["periods"]), Counter())
+        assert used["wal"] and used["read"] and used["written"], f"{name}: no I/O in {used}"
         assert bool(used["twice"]) == (name == PARTMAN.name), f"{name}: duplicates in {used}"
         if name == ORDINARY.name:
-            assert used["read"] and used["cleanup_read"], f"no reads in {used}"
             assert used["vacuum_read"] and used["vacuum_dirtied"], f"no vacuum in {used}"
             assert any(sample["dead"] for sample in run["samples"]), "no dead rows"
+        if name == INBOXD.name:
+            assert all(sample["filter_bytes"] for sample in run["samples"]), "no filter"

@@ -3,7 +3,6 @@ import subprocess
 from statistics import median
 
 BLUE, GREY = "0x0072b2", "0xb0b7bf"
-COLOURS = {"inboxd": BLUE, "nightly DELETE": "0xd55e00", "small deletes": "0xe6b000"}
 
 
 def number(value):
@@ -39,18 +38,3 @@ def bars(path, title, panels):
             "$bars using 4:0:6 with labels left offset 0.6,0",
             "unset ytics"]
     draw(path, 320, commands)
-
-
-def lines(path, title, panels, shaded):
-    """Panels above each other. Each maps names to pairs of a day and a value."""
-    commands = [f'set multiplot layout {len(panels)},1 title "{title}" '
-                "margins 0.09,0.78,0.12,0.9 spacing 0.08",
-                "set border 3; set key at screen 0.99,0.9 Left reverse",
-                f"set object rectangle from {shaded[0]}, graph 0 to {shaded[1]}, graph 1 "
-                "back fillcolor '#eeeeee' fillstyle solid noborder"]
-    for heading, curves in panels.items():
-        commands += [data(f"curve{index}", points) for index, points in enumerate(curves.values())]
-        commands += [f'set ylabel "{heading}"', "plot [] [0:] " + ", ".join(
-            f'$curve{index} with lines lw 2 lc rgb {COLOURS.get(name, GREY)} title "{name}"'
-            for index, name in enumerate(curves)), "unset key; set xlabel 'day'"]
-    draw(path, 480, commands)

@@ -2,10 +2,15 @@
 from statistics import mean, median
 
 import plots
-from days import SNAPSHOT_DAYS
-from tables import INBOXD, INBOXD_V7, ORDINARY, ORDINARY_V7, SMALL_DELETES
+from tables import (INBOXD, INBOXD_V7, KEY_TABLE, ORDINARY, ORDINARY_V7, RIVALS,
+                    SEARCHING_TRIGGER)
 
-RATIOS = (INBOXD, ORDINARY), (INBOXD, SMALL_DELETES), (INBOXD_V7, ORDINARY_V7)
+RATIOS = ((INBOXD, ORDINARY), (INBOXD, SEARCHING_TRIGGER), (INBOXD, KEY_TABLE),
+          (INBOXD_V7, ORDINARY_V7))
+
+# The rule for memory, as in docs/performance.md and src/service/adopt/memory.rs, for a UUID.
+INDEX_BYTES_PER_MESSAGE = 50
+FILTER_BYTES_PER_MESSAGE = 10
 
 
 def cell(values, number=plots.number):
@@ -24,29 +29,26 @@ def markdown(title, columns, rows):
     return f"### {title}\n\n" + "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
-def per_thousand(counter, snapshot=False):
+def per_thousand(period, *counters, scale=1):
+    """A figure of a run: the sum of these counters in one period, for 1,000 messages."""
     def figure(run):
-        periods = [run["snapshot"]] if snapshot else run["usual"].values()
-        return mean(1000 * used.get(counter, 0) / used["messages"] for used in periods)
+        used = run["periods"][period]
+        return 1000 * scale * sum(used.get(name, 0) for name in counters) / used["messages"]
     return figure
 
 
-def peak(what, scale, snapshot=False):
-    """The highest sample, divided by the messages of a day."""
-    return lambda run: scale / run["per_day"] * max(
-        sample[what] for sample in run["samples"] if sample["day"] >= run["measured_from"]
-        and (sample["day"] >= run["snapshot_from"]) == snapshot)
+def in_all_periods(counter):
+    return lambda run: mean(per_thousand(period, counter)(run)
+                            for period in range(len(run["periods"])))
 
 
-def wal(minutes):
-    return lambda run: run["usual"][minutes]["wal"] / run["usual"][minutes]["messages"]
+def peak(what, scale):
+    """A figure of a run: the highest sample, divided by the messages of a day."""
+    return lambda run: scale / run["per_day"] * max(sample[what] for sample in run["samples"])
 
 
-def vacuum_columns(snapshot):
-    return {"pages that vacuum reads": per_thousand("vacuum_read", snapshot),
-            "pages that it dirties": per_thousand("vacuum_dirtied", snapshot),
-            "most dead rows": peak("dead", 1000, snapshot),
-            "largest size, kB": peak("bytes", 1, snapshot)}
+def period_name(period):
+    return f"1/{period['divisor']}, {period['checkpoint_minutes']} min"
 
 
 def render_days(results, folder):
@@ -61,39 +63,67 @@ def render_days(results, folder):
                  for table, base in RATIOS if {table.name, base.name} <= results.keys()]
         return markdown(title, columns, rows)
 
-    def series(what, scale):
-        return {name: [(sample["day"], sample[what] * scale) for sample in runs[-1]["samples"]]
-                for name, runs in results.items() if "UUIDv7" not in name}
+    periods = list(map(period_name, results[ORDINARY.name][0]["periods"]))
 
-    last = results[ORDINARY.name][-1]
-    intervals = list(last["usual"])
-    plots.bars(folder / "costs.svg", "For 1,000 messages, over whole days (median and range)", {
-        "pages that vacuum reads": values(per_thousand("vacuum_read")),
-        f"kB of WAL, {intervals[0]} min checkpoints": values(wal(intervals[0])),
-        "pages that inserts read": values(per_thousand("read"))})
-    vacuum = [section("Vacuum and size, for 1,000 messages a day", vacuum_columns(False))]
-    if last["snapshot"]:
-        vacuum.append(section("The same, with a snapshot open on two of four days",
-                              vacuum_columns(True)))
-        plots.lines(
-            folder / "days.svg",
-            f"{last['per_day']:,} messages a day. A snapshot is open on each grey day",
-            {"dead rows, thousands": series("dead", 1e-3), "size, MB": series("bytes", 1e-6)},
-            shaded=(last["snapshot_from"], last["snapshot_from"] + SNAPSHOT_DAYS))
+    def by_period(title, *counters, scale=1):
+        return section(f"{title}, for 1,000 messages, by memory and checkpoints", {
+            name: per_thousand(period, *counters, scale=scale)
+            for period, name in enumerate(periods)})
+
+    plots.bars(folder / "costs.svg",
+               "Pages read and written for 1,000 messages, by memory and checkpoints",
+               {name: values(per_thousand(period, "read", "written"))
+                for period, name in enumerate(periods)})
+    sections = [
+        by_period("Pages read and written", "read", "written"),
+        by_period("Pages read", "read"),
+        by_period("Pages written", "written"),
+        by_period("kB of WAL", "wal", scale=1 / 1000),
+        section("Vacuum, size and duplicates, for 1,000 messages a day", {
+            "pages that vacuum reads": in_all_periods("vacuum_read"),
+            "pages that it dirties": in_all_periods("vacuum_dirtied"),
+            "most dead rows": peak("dead", 1000),
+            "largest size, kB": peak("bytes", 1),
+            "processed twice": in_all_periods("twice")})]
+    if INBOXD.name in results:
+        sections.append(render_memory(results[INBOXD.name]))
+    return "\n".join(sections)
+
+
+def render_memory(runs):
+    """Checks the rule for memory against the measured sizes, and against the pages read."""
+    def rule_bytes(run):
+        filter_bytes = FILTER_BYTES_PER_MESSAGE * run["retention"]
+        return run["per_day"] * (INDEX_BYTES_PER_MESSAGE + filter_bytes)
+
+    def filter_bytes(run):
+        retained = run["per_day"] * run["retention"]
+        return [sample["filter_bytes"] / retained for sample in run["samples"]]
+
+    def needed_bytes(run):
+        return [sample["index_bytes"] + sample["filter_bytes"] for sample in run["samples"]]
+
+    sizes = [
+        ["a day's index, bytes for each of its messages",
+         cell(list(map(peak("index_bytes", 1), runs)))],
+        ["the filter, bytes for each retained message",
+         cell([size for run in runs for size in filter_bytes(run)])],
+        ["both together ÷ the rule",
+         cell([size / rule_bytes(run) for run in runs for size in needed_bytes(run)])]]
+    reads = [[period_name(used),
+              cell([run["periods"][period]["buffer_bytes"] / rule_bytes(run) for run in runs]),
+              cell(list(map(per_thousand(period, "read"), runs)))]
+             for period, used in enumerate(runs[0]["periods"])]
     return "\n".join([
-        *vacuum,
-        section("Bytes of WAL for each message, by the time between checkpoints",
-                {f"{minutes} minutes": wal(minutes) for minutes in intervals}),
-        section("Reads and duplicates, for 1,000 messages",
-                {"pages that inserts read": per_thousand("read"),
-                 "pages that the cleanup reads": per_thousand("cleanup_read"),
-                 "processed twice": per_thousand("twice")})])
+        markdown("inboxd's memory, over all days", ["measured"], sizes),
+        markdown("inboxd's reads", ["shared_buffers ÷ the rule", "pages for 1,000 messages"],
+                 reads)])
 
 
 def render_nights(title, nights):
     labels = {"seconds": "the run that builds the filter, s",
               "longest_ms": "longest message meanwhile, ms",
-              "control_ms": "longest message in as much time afterwards, ms",
+              "control_ms": "longest message afterwards, ms",
               "memory_mb": "peak memory of the service, MB"}
     columns = {}
     for name, is_copy in ("filter copied", True), ("built from all days", False):
@@ -104,21 +134,45 @@ def render_nights(title, nights):
         for what, label in labels.items()])
 
 
-def render_speed(results, folder):
-    sections, panels = [], {}
+def render_loads(title, loads):
+    """A row for each load, and a column for each table. Its key does not change the column."""
+    loads = {load: {name.split(", ")[-1]: turns for name, turns in by_table.items()}
+             for load, by_table in loads.items()}
+    names = list(dict.fromkeys(name for by_table in loads.values() for name in by_table))
+    names.sort(key=lambda name: next(
+        (place for place, table in enumerate(RIVALS) if table.name == name), -1))
+
+    def figures(turns, what):
+        return [turn[what] for turn in turns]
+
+    def shares(by_table, name, base):
+        if not {name, base} <= by_table.keys():
+            return ""
+        return ratios(figures(by_table[name], "rate"), figures(by_table[base], "rate"))
+
+    def section(heading, what):
+        return markdown(f"{title}: {heading}", names, [
+            [load, *(cell(figures(by_table[name], what)) if name in by_table else ""
+                     for name in names)] for load, by_table in loads.items()])
+
+    base = names[0]
+    pairs = [(name, base) for name in names[1:]]
+    if SEARCHING_TRIGGER.name in names:
+        pairs.append((INBOXD.name, SEARCHING_TRIGGER.name))
+    return "\n".join([
+        markdown(f"{title}: ratios of the rates", [" ÷ ".join(pair) for pair in pairs], [
+            [load, *(shares(by_table, *pair) for pair in pairs)]
+            for load, by_table in loads.items()]),
+        section("messages a second", "rate"),
+        section("the server's CPU time for a message, µs", "cpu_us"),
+        section("p99, ms", "p99_ms")])
+
+
+def render_speed(results, _folder):
+    sections = []
     for retention, result in results.items():
         title = f"{result['messages']:,} messages in {retention} days"
-        rows, panels[title] = [], {}
-        for name, runs in result["loads"].items():
-            panels[title][name] = [rival["rate"] / base["rate"] for base, rival in runs]
-            bases, rivals = zip(*runs)
-            rows.append([name, cell(panels[title][name]),
-                         *(cell([turn[what] for turn in turns])
-                           for what in ("rate", "p99_ms", "cpu_us") for turns in (rivals, bases))])
-        share, other = f"share of the {result['base']}'s rate", result["base"].split()[0]
-        sections.append(markdown(title, [
-            share, "messages/s", other, "p99, ms", other, "CPU time, µs", other], rows))
+        sections.append(render_loads(title, result["loads"]))
         if result["nights"]:
             sections.append(render_nights(f"{title}, at night", result["nights"]))
-    plots.bars(folder / "speed.svg", f"{share.capitalize()} (median and range)", panels)
     return "\n".join(sections)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 BIN = Path(os.environ.get("INBOXD_TEST_PG_BINDIR", "/usr/lib/postgresql/15/bin"))
+BIN_18 = Path("/var/tmp/inboxd-postgresql-18/bin")  # see `tests/setup postgresql 18`
 MEMORY_MB = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2**20
 
 
@@ -101,13 +102,14 @@ class Server:
                        check=True, stdout=self.log, stderr=self.log, env=self.environment,
                        cwd=self.folder, **self.user)
 
-    def start(self, **settings):
+    def start(self, wrapper=(), **settings):
+        """`wrapper` is a command that runs the server, such as valgrind."""
         settings = {"listen_addresses": "", "unix_socket_directories": self.folder,
                     "timezone": "UTC", "shared_buffers": f"{MEMORY_MB // 4}MB",
                     "max_wal_size": "16GB"} | settings  # so that only time starts a checkpoint
         options = [f"--{name}={value}" for name, value in settings.items()]
         self.process = subprocess.Popen(
-            [self.programs / "postgres", "-D", self.folder / "data", *options],
+            [*wrapper, self.programs / "postgres", "-D", self.folder / "data", *options],
             env=self.environment | self.clock.environment,
             stdout=self.log, stderr=self.log, cwd=self.folder, process_group=0, **self.user)
         while subprocess.run(["pg_isready", "-q"], env=self.environment).returncode:
@@ -137,6 +139,11 @@ class Server:
             output = psql.stdout.read().strip()
         wait(psql)
         return output
+
+    def sql_file(self, path, table, **variables):
+        options = [f"--set={name}={value}" for name, value in variables.items()]
+        wait(self.spawn(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", *options, "-f", path], table,
+                        stdout=self.log, stderr=self.log))
 
     def inboxd(self, *arguments, database="postgres"):
         wait(self.start_inboxd(*arguments, database=database))

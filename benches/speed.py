@@ -1,9 +1,8 @@
-"""Times inserts. An ordinary table and its rival take turns on one server, at noon.
+"""Times inserts. An ordinary table and its rivals take turns on one server, at noon.
 
 Then come nights, in which the service builds a filter while messages go on.
 """
 import contextlib
-import itertools
 import os
 import re
 import signal
@@ -15,6 +14,7 @@ from pathlib import Path
 
 import tables
 from server import Server, private_server, progress, wait, wait_until
+from tables import NEWEST_FILTER
 
 NUMBER = ":number::bigint"
 WITH_WORK = """
@@ -31,47 +31,52 @@ SELECT_FIRST = f"""
 UPDATE = f"""
     update inbox set topic = 'done' where message_id = {tables.RANDOM.values.format(NUMBER)};"""
 
-NEWEST_FILTER = """
-    select max(oid)::regclass from pg_class
-    where relname like '%filter%' and relkind = 'r'
-        and relnamespace = current_schema::regnamespace"""
+SORTED = "order by 1, 2"
+CONTROL_SECONDS = 30  # the most time for which messages are watched after a night's run
 
 
 @dataclass(frozen=True)
 class Load:
     name: str
     script: str = "{insert};"
-    pair: tuple = (tables.ORDINARY, tables.INBOXD)
+    compared: tuple = tables.RIVALS  # the first is the base for the others
     batch: int = 1
     is_replay: bool = False
     is_update: bool = False
-    is_unguarded: bool = False
 
 
+PAIR = tables.ORDINARY, tables.INBOXD
+EXACT = tuple(table for table in tables.RIVALS if table is not tables.PARTMAN)
 LOADS = {
     "work": Load("message with its work", WITH_WORK),
-    "unguarded": Load("with work, guard disabled", WITH_WORK, is_unguarded=True),
-    "partman": Load("with work, pg_partman", WITH_WORK, (tables.ORDINARY, tables.PARTMAN)),
-    "v7": Load("with work, UUIDv7", WITH_WORK, (tables.ORDINARY_V7, tables.INBOXD_V7)),
-    "new": Load("new UUID"),
-    "text": Load("new text key", pair=(tables.ORDINARY_TEXT, tables.INBOXD_TEXT)),
+    "new": Load("new id alone"),
     "batch": Load("batch of 200", batch=200),
-    "select": Load("select, then insert", SELECT_FIRST),
-    "replay": Load("replay of yesterday", is_replay=True),
-    "update": Load("update by key", UPDATE, is_update=True),
+    "replay": Load("replay of yesterday", compared=EXACT, is_replay=True),
+    "select": Load("select, then insert", SELECT_FIRST, PAIR),
+    "update": Load("update by key", UPDATE, PAIR, is_update=True),
+    "v7": Load("UUIDv7 with its work", WITH_WORK, (tables.ORDINARY_V7, tables.INBOXD_V7)),
+    "text": Load("new text key alone", compared=(tables.ORDINARY_TEXT, tables.INBOXD_TEXT)),
 }
 
 
+def choose_loads(options):
+    """The loads that the options name, each with the tables that take turns."""
+    loads = [LOADS[name] for name in options.loads]
+    if options.baseline:
+        return [replace(load, compared=(tables.BASELINE, tables.INBOXD))
+                for load in loads if tables.INBOXD in load.compared]
+    if not options.rivals:
+        return [replace(load, compared=(load.compared[0], load.compared[-1])) for load in loads]
+    return loads
+
+
 class Comparison:
-    def __init__(self, server, retention, options):
+    """A server with the given tables. Each has all days of the retention, and half of today."""
+
+    def __init__(self, server, compared, retention, options):
         self.server, self.retention, self.options = server, retention, options
         self.per_day = options.messages // retention
-        self.loads = [LOADS[name] for name in options.loads]
-        if options.baseline:
-            self.loads = [replace(load, pair=(tables.BASELINE, tables.INBOXD))
-                          for load in self.loads if load.pair == Load.pair]
-        used = itertools.chain([tables.INBOXD], *(load.pair for load in self.loads))
-        self.next_number = dict.fromkeys(used, retention * self.per_day + self.per_day // 2)
+        self.next_number = dict.fromkeys(compared, retention * self.per_day + self.per_day // 2)
 
     def fill(self):
         server = self.server
@@ -89,7 +94,7 @@ class Comparison:
             progress(f"filling day {day} of {self.retention}")
             server.clock.set(days=day, hours=0.1)
             # Sorted keys are faster. Those of today leave the index as full as in real life.
-            order = "order by 1, 2" if day < self.retention else ""
+            order = SORTED if day < self.retention else ""
             for table, noon in self.next_number.items():
                 table.clean_at_night(server, self.retention)
                 first = day * self.per_day
@@ -98,19 +103,16 @@ class Comparison:
             server.sql("vacuum analyze", table=table)
         server.stop(signal.SIGINT)
         server.clock.set(days=self.retention, hours=12)
-        if self.options.fsync == "on":
-            os.sync()
-        server.start(fsync=self.options.fsync)
 
     def compare(self, load):
-        """Returns the ordinary table's turn and the rival's, for each run."""
+        """Returns the turns of each table."""
         progress(load.name)
-        runs = []
+        turns = {table.name: [] for table in load.compared}
         for run in range(self.options.runs):
-            order = load.pair[::-1] if run % 2 else load.pair  # the machine's speed may drift
-            turns = {table: self.take_turn(table, load, run) for table in order}
-            runs.append([turns[table] for table in load.pair])
-        return runs
+            # The order changes, because the machine's speed may drift.
+            for table in load.compared[::-1] if run % 2 else load.compared:
+                turns[table.name].append(self.take_turn(table, load, run))
+        return turns
 
     def take_turn(self, table, load, run):
         options, first = self.options, self.next_number[table]
@@ -127,21 +129,19 @@ class Comparison:
         new = 0 if load.is_replay or load.is_update else sent
         self.next_number[table] += new
         expected_rows = self.count_rows(table) + new
-        off, on = table.without_guard() if load.is_unguarded else ("select", "select")
-        self.server.sql(off, table=table)
         self.warm(table)
         before = self.server.cpu_seconds()
         with self.send(table, load, first, f"--transactions={statements}") as (_, result):
             pass
         result["cpu_us"] = (self.server.cpu_seconds() - before) * 1e6 / sent
-        self.server.sql(on, table=table)
         wait_until(lambda: self.count_rows(table) == expected_rows, f"{new} new rows", seconds=60)
         return result
 
     def count_rows(self, table):
         """Reads the statistics, which a session updates soon after its end."""
-        return int(self.server.sql("""select sum(n_tup_ins - n_tup_del) from pg_stat_user_tables
-                                      where schemaname = current_schema""", table=table))
+        return int(self.server.sql("""
+            select sum(n_tup_ins - n_tup_del) from pg_stat_user_tables
+            where schemaname = current_schema and relname <> 'inbox_keys'""", table=table))
 
     def warm(self, table):
         """Loads indexes and filter, as if the server had no other table."""
@@ -198,13 +198,15 @@ class Comparison:
         rows = self.server.sql("select count(*) from inbox where inbox_day = current_date",
                                table=table)
         first = -(run + 1) * self.per_day  # no turn has used negative numbers
-        self.server.sql(*table.fill(first + int(rows), first + self.per_day), table=table)
+        self.server.sql("set work_mem = '256MB'",
+                        *table.fill(first + int(rows), first + self.per_day, SORTED), table=table)
         self.server.clock.set(days=self.retention + 1 + run, hours=0.1)
         known = self.count_fingerprints()
         night["longest_ms"] = self.longest_message_ms(lambda: night.update(self.serve()))
         # A filter that is built from all days leaves out those that were removed.
         night["is_copy"] = self.count_fingerprints() >= known + self.per_day
-        night["control_ms"] = self.longest_message_ms(lambda: time.sleep(night["seconds"]))
+        control_seconds = min(night["seconds"], CONTROL_SECONDS)
+        night["control_ms"] = self.longest_message_ms(lambda: time.sleep(control_seconds))
         return night
 
     def count_fingerprints(self):
@@ -236,15 +238,18 @@ def measure(options):
     if options.messages < least:
         raise SystemExit(f"a day has too few messages for all turns: use --messages {least}")
     Server.baseline = options.baseline and options.baseline.resolve()
+    loads = choose_loads(options)
+    compared = [tables.INBOXD, *(table for load in loads for table in load.compared)]
     results = {}
     for retention in options.retention:
         with private_server(options.folder) as server:
-            comparison = Comparison(server, retention, options)
+            comparison = Comparison(server, compared, retention, options)
             comparison.fill()
+            if options.fsync == "on":
+                os.sync()
+            server.start(fsync=options.fsync)
             results[retention] = {
                 "messages": options.messages,
-                "base": "other build" if options.baseline else "ordinary table",
-                "loads": {load.name: comparison.compare(load) for load in comparison.loads},
-                "nights": [comparison.spend_night(run)
-                           for run in range(0 if options.baseline else options.runs)]}
+                "loads": {load.name: comparison.compare(load) for load in loads},
+                "nights": [comparison.spend_night(night) for night in range(options.nights)]}
     return results

@@ -4,7 +4,13 @@ Each is called `inbox`, in a schema of its own. Messages are numbered, and a key
 number, so that all tables get the same messages and any message can be delivered again.
 """
 from dataclasses import dataclass
+from pathlib import Path
 
+from server import wait
+
+RECIPES = Path(__file__).resolve().parent / "recipes"
+# pg_partman is plain SQL, so any version of the server can load Debian's package.
+PARTMAN_FILES = "/usr/share/postgresql/15"
 OTHER_COLUMNS = "topic varchar(255) not null, processed_at timestamptz not null default now()"
 
 
@@ -60,10 +66,6 @@ class Table:
         """Statements that insert new messages in bulk."""
         return (self.insert("n", f"from generate_series({first}, {end - 1}) as n {order}"),)
 
-    def without_guard(self):
-        """A statement that switches the guard off, and one that switches it on again."""
-        return "select", "select"
-
 
 class NightlyDelete(Table):
     def clean_at_night(self, server, retention):
@@ -77,7 +79,10 @@ class SmallDeletes(Table):
         server.sql("create index on inbox (processed_at)", table=self)
 
     def clean_each_step(self, sql, retention):
-        sql(f"delete from inbox where processed_at < now() - interval '{retention} days'")
+        # With the model's coarse statistics, the planner would sometimes ignore the index.
+        sql("set enable_seqscan = off",
+            f"delete from inbox where processed_at < now() - interval '{retention} days'",
+            "reset enable_seqscan")
 
 
 class Partman(Table):
@@ -86,6 +91,7 @@ class Partman(Table):
             create schema {self.schema};
             create table inbox ({self.key.definition}, {OTHER_COLUMNS},
                 primary key ({self.key.columns}, processed_at)) partition by range (processed_at);
+            set extension_control_path = '{PARTMAN_FILES}';
             create extension pg_partman schema public;
             select create_parent('{self.schema}.inbox', 'processed_at', 'native', 'daily');
             update part_config set retention = '{retention} days', retention_keep_table = false,
@@ -93,6 +99,57 @@ class Partman(Table):
 
     def clean_at_night(self, server, retention):
         server.sql("select run_maintenance()")
+
+
+class ByHand(Table):
+    """One of the recipes in `recipes/`. Its file has the name of its schema."""
+
+    def create(self, server, retention):
+        server.sql(f"create schema {self.schema}", table=self)
+        server.sql_file(RECIPES / f"{self.schema}.sql", self)
+        self.clean_at_night(server, retention)
+        self.check_exactness(server)
+
+    def clean_at_night(self, server, retention):
+        server.sql_file(RECIPES / "daily.sql", self, retention=retention)
+
+    def fill(self, first, end, order=""):
+        """The trigger is left out, because it is slow and a lock for each row would overflow."""
+        return ("set session_replication_role = replica", *super().fill(first, end, order),
+                "reset session_replication_role")
+
+    def check_exactness(self, server):
+        """Four clients send the same messages at once, two of them into tomorrow."""
+        messages, script = 50, server.folder / "same_messages"
+        script.write_text(f"""
+            \\set number :number + 1
+            begin;
+            insert into inbox (message_id, topic, inbox_day)
+            values ({RANDOM.values.format(":number")}, 'orders', current_date + :client_id % 2)
+            on conflict do nothing;
+            \\sleep 2 ms
+            commit;""")
+        wait(server.spawn(["pgbench", "-n", "-c4", f"-t{messages}", "-Dnumber=0", "-f", script],
+                          self, stdout=server.log, stderr=server.log))
+        rows = int(server.sql("select count(*) from inbox", table=self))
+        assert rows == messages, f"{self.name}: {messages} messages have left {rows} rows"
+        server.sql("truncate inbox", table=self)
+
+
+class KeyTable(ByHand):
+    def create(self, server, retention):
+        super().create(server, retention)
+        server.sql("truncate inbox_keys", table=self)
+
+    def clean_at_night(self, server, retention):
+        super().clean_at_night(server, retention)
+        server.sql(f"delete from inbox_keys where inbox_day < current_date - {retention}",
+                   "select pg_stat_force_next_flush()", table=self)
+
+    def fill(self, first, end, order=""):
+        keys = (f"insert into inbox_keys select {self.key.values.format('n')}, current_date "
+                f"from generate_series({first}, {end - 1}) as n {order}")
+        return keys, *super().fill(first, end)
 
 
 class Inboxd(Table):
@@ -121,7 +178,10 @@ class Inboxd(Table):
         return inserts if self.key == ASCENDING else (off, *inserts, on, latest)
 
     def without_guard(self):
-        """They edit the catalog, so that no run notices it and builds its filter from all days."""
+        """A statement that switches the guard off, and one that switches it on again.
+
+        They edit the catalog, so that no run notices it and builds its filter from all days.
+        """
         edit = ("update pg_proc set prosrc = replace(prosrc, E'\\n{}\\n', E'\\n{}\\n') "
                 "where oid = to_regproc('inbox_guard')")
         return edit.format("begin", "begin return new;"), edit.format("begin return new;", "begin")
@@ -130,6 +190,8 @@ class Inboxd(Table):
 ORDINARY = NightlyDelete("ordinary", "nightly DELETE")
 SMALL_DELETES = SmallDeletes("small_deletes", "small deletes")
 PARTMAN = Partman("partman", "pg_partman")
+SEARCHING_TRIGGER = ByHand("searching_trigger", "searching trigger")
+KEY_TABLE = KeyTable("key_table", "key table")
 INBOXD = Inboxd("guarded", "inboxd")
 ORDINARY_V7 = NightlyDelete("ordinary_v7", "UUIDv7, nightly DELETE", ASCENDING)
 INBOXD_V7 = Inboxd("inboxd_v7", "UUIDv7, inboxd", ASCENDING)
@@ -137,4 +199,10 @@ ORDINARY_TEXT = NightlyDelete("ordinary_text", "text key, nightly DELETE", TEXT)
 INBOXD_TEXT = Inboxd("guarded_text", "text key, inboxd", TEXT)
 BASELINE = Inboxd("guarded", "another build of inboxd", database="baseline")
 
-COMPARED = ORDINARY, SMALL_DELETES, PARTMAN, INBOXD, ORDINARY_V7, INBOXD_V7
+RIVALS = ORDINARY, PARTMAN, SEARCHING_TRIGGER, KEY_TABLE, INBOXD
+COMPARED = *RIVALS, SMALL_DELETES, ORDINARY_V7, INBOXD_V7
+
+NEWEST_FILTER = """
+    select max(oid)::regclass from pg_class
+    where relname like '%filter%' and relkind = 'r'
+        and relnamespace = current_schema::regnamespace"""

@@ -5,15 +5,13 @@ table has inboxd's default policy, and is measured after its first days have exp
 is timed.
 """
 import json
-import re
 import signal
 from collections import Counter
-from pathlib import Path
 
 import autovacuum
 from days import MESSAGES_PER_DUPLICATE, SETTINGS
 from report import cell, markdown, ratios
-from server import Server, private_server, progress
+from server import private_server, progress
 from tables import INBOXD, ORDINARY
 
 SCALE = 2000
@@ -48,6 +46,7 @@ class Life:
     def start(self, limit):
         self.server.stop(signal.SIGINT)
         self.server.start(**SETTINGS, shared_buffers=self.buffers, synchronous_commit="off",
+                          shared_preload_libraries="pg_stat_statements",
                           autovacuum_freeze_max_age=limit,
                           vacuum_freeze_min_age=50_000_000 // SCALE,
                           vacuum_freeze_table_age=150_000_000 // SCALE)
@@ -115,15 +114,12 @@ def measure_volume(options, millions, per_day):
 
 def measure(options):
     results = {}
-    for programs in options.postgresql:
-        Server.programs = Path(programs)
-        version = re.search(r"\d\d", programs)[0]
-        for millions in options.millions:
-            progress(f"PostgreSQL {version}, {millions} million transactions a day")
-            # Each message is one of the transactions.
-            results[f"PostgreSQL {version}, {millions} million transactions a day"] = [
-                measure_volume(options, millions, per_day * min(millions, 50) // 50)
-                for per_day in options.per_day]
+    for millions in options.millions:
+        title = f"{millions} million transactions a day"
+        progress(title)
+        # Each message is one of the transactions.
+        results[title] = [measure_volume(options, millions, per_day * min(millions, 50) // 50)
+                          for per_day in options.per_day]
     return results
 
 
