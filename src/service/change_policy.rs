@@ -31,7 +31,7 @@ pub(crate) async fn change(
     audit: &Audit,
 ) -> Result<Option<String>> {
     if inbox.parent.has_unreadable_policy() {
-        return Err(unreadable(inbox.name()));
+        return Err(unreadable_policy_error(inbox.name()));
     }
     let now = catalog::server_state(session).await?.now;
     let changed = preview(inbox, settings, now);
@@ -47,10 +47,10 @@ pub(crate) async fn change(
 
     let text = format!("Policy of {}: {description}", inbox.name().short());
     let event = Event::new(EventKind::Policy, Some(inbox.name()), text).by(audit);
-    let mut statements = comments::store_policy(&changed);
-    statements.extend(keep_while::compile(&changed, settings.condition()));
-    statements.push(inboxes::save(&changed.stored));
-    statements.push(event.insert());
+    let mut statements = comments::store_policy_sql(&changed);
+    statements.extend(keep_while::compile_sql(&changed, settings.condition()));
+    statements.push(inboxes::save_sql(&changed.stored));
+    statements.push(event.insert_sql());
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(Some(description))
 }
@@ -94,7 +94,7 @@ pub(crate) fn check_fixed_settings(inbox: &Inbox, settings: &Settings) -> Result
 }
 
 /// The error for a command that would overwrite a policy which it cannot read.
-pub(crate) fn unreadable(inbox: &QualifiedName) -> Error {
+pub(crate) fn unreadable_policy_error(inbox: &QualifiedName) -> Error {
     Error::invalid(format!(
         "the stored policy of {inbox} cannot be read: `inboxd status` has the remedy"
     ))

@@ -95,6 +95,7 @@ impl Facts {
         facts
     }
 
+    /// The facts that both kinds of inbox share, with partitions for the days 18 to 24.
     fn with_days(range_column: &str) -> Self {
         let partitions: Vec<_> = (18..=24).map(partition).collect();
         let table = Parent {
@@ -248,6 +249,7 @@ impl Facts {
         self.store_guard(&state);
     }
 
+    /// Writes the state into the guard's comment, and gives the day function a matching checksum.
     fn store_guard(&mut self, state: &GuardState) {
         let body = format!(
             "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
@@ -328,6 +330,7 @@ pub(crate) fn day(number: u32) -> Day {
     format!("2026-12-{number:02}").parse().unwrap()
 }
 
+/// The full hour on a day of December 2026, in UTC.
 pub(crate) fn at(number: u32, hour: i64) -> DateTime<Utc> {
     day(number).start() + TimeDelta::hours(hour)
 }
@@ -417,10 +420,12 @@ pub(crate) fn stored_policy() -> StoredPolicy {
 pub(crate) fn partition(number: u32) -> Relation {
     let from = day(number);
     let to = from.plus(1);
+    // Any oid will do that differs from those of the inbox and of the other days.
+    let oid = 100 + number;
     Relation {
-        oid: 100 + number,
+        oid,
         bound: Some(format!("FOR VALUES FROM ('{from}') TO ('{to}')")),
-        attach_version: format!("{}:1", 100 + number),
+        attach_version: format!("{oid}:1"),
         guard_version: Some("1".into()),
         unique_indexes: vec![primary_key(&day_name(number))],
         triggers: vec![Trigger::of_day_changes(&names())],
@@ -441,6 +446,7 @@ fn primary_key(table: &QualifiedName) -> Index {
     }
 }
 
+/// One of inboxd's tables or sequences, with its marker and the usual privileges.
 fn relation(name: QualifiedName) -> Relation {
     Relation {
         name,
@@ -494,6 +500,7 @@ fn function(suffix: &str, checksum: &str, attributes: &str) -> Function {
     }
 }
 
+/// The guard's state on day 22: the earlier days are closed, and are in the filter.
 fn guard_state(partitions: &[Relation]) -> GuardState {
     let filter = Filter {
         number: 1,
@@ -528,6 +535,7 @@ fn descendant(partition: &Relation) -> Descendant {
     }
 }
 
+/// The partition's row in `inboxd.partitions`.
 fn row(partition: &Relation) -> PartitionRow {
     PartitionRow {
         name: partition.name.clone(),

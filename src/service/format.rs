@@ -5,8 +5,10 @@ use std::{fmt::Display, time::Duration};
 use bytesize::ByteSize;
 use chrono::{DateTime, TimeDelta, Utc};
 
+const SECONDS_PER_MINUTE: u64 = 60;
 const SECONDS_PER_HOUR: u64 = 3_600;
 const HOURS_PER_DAY: u64 = 24;
+const SECONDS_PER_DAY: u64 = SECONDS_PER_HOUR * HOURS_PER_DAY;
 
 /// Formats a day as `Fri 25 Dec`.
 pub(crate) fn date(instant: DateTime<Utc>) -> String {
@@ -29,6 +31,7 @@ pub(crate) fn rounded(duration: TimeDelta) -> String {
     let minutes = (duration.num_seconds() + 30) / 60;
     let hours = minutes / 60;
     let days = hours / 24;
+    // A unit is used from two on, because `1 day` would be too coarse for 47 hours.
     if days >= 2 {
         count(days, "day")
     } else if hours >= 2 {
@@ -87,7 +90,12 @@ pub(crate) fn duration(duration: Duration) -> String {
 /// Formats a duration as the value of a flag, in the largest unit that divides it: `7d` or `36h`.
 pub(crate) fn duration_argument(duration: Duration) -> String {
     let seconds = duration.as_secs();
-    for (unit, length) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
+    let units = [
+        ("d", SECONDS_PER_DAY),
+        ("h", SECONDS_PER_HOUR),
+        ("m", SECONDS_PER_MINUTE),
+    ];
+    for (unit, length) in units {
         if seconds >= length && seconds.is_multiple_of(length) {
             return format!("{}{unit}", seconds / length);
         }

@@ -111,17 +111,29 @@ impl Adoption {
         }
 
         if self.must_replace(&table) {
-            let source = Source::read(session, &table).await?;
-            let visibility = Visibility::read(session, &source).await?;
-            let search = self.statement_search();
-            if let Some(schema) = visibility.schema() {
-                plan.report
-                    .add(search.find_in_statistics(session, schema).await?);
-            }
-            plan.report.add(search.find_in_functions(session).await?);
-            plan.watch = Some(self.explain_watch(&source, &visibility));
+            self.assess_statements(session, &table, &mut plan).await?;
         }
         Ok(plan)
+    }
+
+    /// Adds the functions and the statements that would break to the plan, and explains what only
+    /// the watch can find.
+    async fn assess_statements(
+        &self,
+        session: &mut Session,
+        table: &Parent,
+        plan: &mut AdoptionPlan,
+    ) -> Result<()> {
+        let source = Source::read(session, table).await?;
+        let visibility = Visibility::read(session, &source).await?;
+        let search = self.statement_search();
+        if let Some(schema) = visibility.schema() {
+            plan.report
+                .add(search.find_in_statistics(session, schema).await?);
+        }
+        plan.report.add(search.find_in_functions(session).await?);
+        plan.watch = Some(self.explain_watch(&source, &visibility));
+        Ok(())
     }
 
     /// Watches the consumers, applies the steps that are left, and confirms that inserts go on.
@@ -191,7 +203,7 @@ impl Adoption {
         }
 
         let description = format!("adopt {}", self.name);
-        let event = self.context.event_statement(Some(&self.name), description);
+        let event = self.context.event_sql(Some(&self.name), description);
         store::write(session, vec![event]).await
     }
 
@@ -258,6 +270,7 @@ impl Adoption {
         match self.watch {
             Some(Duration::ZERO) => None,
             Some(length) => Some(length),
+            // A table that has never had a row has no consumers to watch.
             None if source.is_unused => None,
             None => Some(watch::DEFAULT_LENGTH),
         }
@@ -328,7 +341,8 @@ impl Adoption {
     async fn plan_to_replace(&self, session: &mut Session, table: &Parent) -> Result<AdoptionPlan> {
         let source = Source::read(session, table).await?;
         let mut report = Report::default();
-        let Some(key) = self.check_and_choose_key(table, &source, &mut report) else {
+        report.add(self.check_table(table, &source));
+        let Some(key) = self.choose_key_unless_refused(table, &source, &mut report) else {
             return Ok(AdoptionPlan::without_steps(report, &source));
         };
 
@@ -342,7 +356,8 @@ impl Adoption {
         schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await?;
 
         let server = catalog::server_state(session).await?;
-        let mut steps = plan_preparation(session, &inbox).await?;
+        require_usable_policy(session, &inbox).await?;
+        let mut steps = plan_schema(session, &inbox).await?;
         let today = Day::containing(server.now);
         let switch = self
             .plan_switch(session, table, &source, &inbox, today)
@@ -380,7 +395,7 @@ impl Adoption {
             inbox,
             source,
             definitions,
-            record_original: original.record_statement(&table.name),
+            record_original_sql: original.record_sql(&table.name),
             today,
             lock_timeout: self.lock_timeout,
         };
@@ -431,25 +446,30 @@ impl Adoption {
         ))
     }
 
-    /// Adds all refusals to the report. Returns the key, unless the table is refused.
-    fn check_and_choose_key(
-        &self,
-        table: &Parent,
-        source: &Source,
-        report: &mut Report,
-    ) -> Option<Key> {
+    /// The findings that stand in the way of replacing the table, whatever its key is.
+    fn check_table(&self, table: &Parent, source: &Source) -> Vec<Finding> {
         let partition_by = self.settings.partition_by.unwrap_or_default();
-        report.add(refusals::check_table(table, source));
-        report.add(refusals::check_future_defects(table, partition_by));
-        report.add(refusals::check_partition_schema(
+        let mut found = refusals::check_table(table, source);
+        found.extend(refusals::check_future_defects(table, partition_by));
+        found.extend(refusals::check_partition_schema(
             table,
             source,
             &self.settings,
         ));
         if !self.are_subscribers_ready {
-            report.add(refusals::check_subscribers(source));
+            found.extend(refusals::check_subscribers(source));
         }
+        found
+    }
 
+    /// Chooses the key, and adds any finding about it to the report. Returns `None` if there is no
+    /// key, or if the report has a refusal for any reason.
+    fn choose_key_unless_refused(
+        &self,
+        table: &Parent,
+        source: &Source,
+        report: &mut Report,
+    ) -> Option<Key> {
         let key = match choose_key(table, source, &self.key) {
             Ok(key) => key,
             Err(finding) => {
@@ -457,7 +477,7 @@ impl Adoption {
                 return None;
             }
         };
-        match partition_by {
+        match self.settings.partition_by.unwrap_or_default() {
             PartitionBy::MessageId => report.add(refusals::check_uuid_key(&key, source)),
             PartitionBy::InboxDay => {
                 report.add(refusals::check_published_identity(table, &key, source));
@@ -542,6 +562,7 @@ impl Adoption {
 
         let mut report = Report::default();
         report.add(refusals::check_owner(table));
+        // Only the owner is sure to be allowed to read the ids.
         if report.is_ready() {
             report.add(check_ids(session, &inbox).await?);
         }
@@ -550,11 +571,13 @@ impl Adoption {
         }
         report.add(warnings::check_lock_table(&inbox, &source, &server));
 
+        // A former inbox keeps the schema that its objects are in.
         if inbox.parent.objects.is_none() {
             let other_planned_inboxes = &[];
             schemas::choose(session, &mut inbox, &self.settings, other_planned_inboxes).await?;
         }
-        let mut steps = plan_preparation(session, &inbox).await?;
+        require_usable_policy(session, &inbox).await?;
+        let mut steps = plan_schema(session, &inbox).await?;
         steps.push(management_step(&inbox));
 
         Ok(AdoptionPlan {
@@ -594,7 +617,7 @@ impl Adoption {
     }
 }
 
-/// Checks the stored ids of a table that will be partitioned by them.
+/// Returns a refusal if the table will be partitioned by its ids, and has ids that do not fit.
 async fn check_ids(session: &mut Session, inbox: &Inbox) -> Result<Option<Finding>> {
     match (inbox.partition_by, &inbox.parent.range_column) {
         (PartitionBy::MessageId, Some(id)) => {
@@ -606,19 +629,20 @@ async fn check_ids(session: &mut Session, inbox: &Inbox) -> Result<Option<Findin
 
 /// The step that stores the policy of an inbox, and marks its partitions as ours.
 fn management_step(inbox: &Inbox) -> AdoptionStep {
-    let mut statements = comments::store_policy(inbox);
-    statements.extend(keep_while::compile(
+    let mut statements = comments::store_policy_sql(inbox);
+    statements.extend(keep_while::compile_sql(
         inbox,
         inbox.policy().keep_while.as_deref(),
     ));
     for partition in &inbox.parent.partitions {
+        // A default partition has no range. It is no day, so it stays the user's.
         if partition.range().is_some() {
-            statements.push(comments::mark(&partition.name));
+            statements.push(comments::mark_sql(&partition.name));
         }
     }
     // The policy has a new id, so `save` would not replace an earlier inbox of this name.
-    statements.push(inboxes::delete(inbox.name()));
-    statements.push(inboxes::save(&inbox.stored));
+    statements.push(inboxes::delete_sql(inbox.name()));
+    statements.push(inboxes::save_sql(&inbox.stored));
 
     AdoptionStep::online(
         "manage the table and its partitions",
@@ -627,7 +651,8 @@ fn management_step(inbox: &Inbox) -> AdoptionStep {
     )
 }
 
-/// Returns the end of the newest period that no partition covers.
+/// Returns the start of the newest unbroken series of partitions, which is where the last gap ends.
+/// `Bound::Min` if there is no gap, or no partition.
 fn end_of_last_gap(table: &Parent) -> Bound {
     let ranges: Vec<Range> = table.attached().filter_map(Relation::range).collect();
     ranges
@@ -639,23 +664,26 @@ fn end_of_last_gap(table: &Parent) -> Bound {
         .unwrap_or(Bound::Min)
 }
 
-/// Checks the settings and the rights that later steps need, and plans the partitions' schema.
-async fn plan_preparation(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>> {
+/// Fails if the server rejects the condition `keep_while`, or if a consumer role does not exist.
+async fn require_usable_policy(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let policy = inbox.policy();
     if let Some(condition) = &policy.keep_while {
-        let validate = keep_while::validate(inbox.name(), condition);
+        let validate = keep_while::validate_sql(inbox.name(), condition);
         session
             .execute_as(&inbox.parent.owner, vec![validate])
             .await
             .map_err(|error| error.context("keep_while"))?;
     }
-    catalog::require_roles(session, &policy.consumer_roles).await?;
+    catalog::require_roles(session, &policy.consumer_roles).await
+}
 
-    let Some(script) = schemas::create_for(session, inbox).await? else {
+/// Plans the step that creates the partitions' schema. Empty if no step is needed.
+async fn plan_schema(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>> {
+    let Some(script) = schemas::create_for_inbox_sql(session, inbox).await? else {
         return Ok(Vec::new());
     };
     Ok(vec![AdoptionStep {
-        title: format!("create the schema {}", policy.partition_schema),
+        title: format!("create the schema {}", inbox.policy().partition_schema),
         is_exclusive: false,
         script,
     }])

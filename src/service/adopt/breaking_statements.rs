@@ -112,7 +112,7 @@ pub(super) enum Text {
 }
 
 /// Returns the query that recognises the breaking statements on one table in a text.
-pub(super) fn kinds_query(table: &QualifiedName, text: Text) -> Sql {
+pub(super) fn breaking_kinds_sql(table: &QualifiedName, text: Text) -> Sql {
     sql!(
         sql_file!("adopt/breaking_kinds"),
         schema = table.schema,
@@ -148,7 +148,7 @@ impl Search<'_> {
     pub(super) async fn find_in_functions(&self, session: &mut Session) -> Result<Vec<Finding>> {
         let query = sql!(
             sql_file!("adopt/breaking_functions"),
-            breaking_kinds = kinds_query(self.table, Text::Function),
+            breaking_kinds = breaking_kinds_sql(self.table, Text::Function),
         );
         let functions: Vec<FunctionUse> = session.fetch_value(&Role::Login, query).await?;
 
@@ -194,6 +194,7 @@ impl Search<'_> {
         session: &mut Session,
         schema: &Identifier,
     ) -> Result<Vec<Calls>> {
+        // `offset 0` keeps the subquery apart, so that its cheap filter runs before `kinds`.
         let query = sql!(
             r"select coalesce(json_agg(result), '[]') from (
                 select pg_get_userbyid(userid) as role, kind, sum(calls) as count
@@ -206,7 +207,7 @@ impl Search<'_> {
                 group by 1, 2 order by 1, 2
               ) as result",
             schema,
-            kinds = kinds_query(self.table, Text::Statement),
+            kinds = breaking_kinds_sql(self.table, Text::Statement),
         );
         let mut calls: Vec<Calls> = session.fetch_value(&Role::Login, query).await?;
         calls.retain(|calls| self.breaks(calls.kind));

@@ -119,6 +119,7 @@ fn contains_all(columns: &[Identifier], wanted: &[Identifier]) -> bool {
     wanted.iter().all(|name| columns.contains(name))
 }
 
+/// Whether the column is an identity, or has a default that gives each row a new value.
 fn has_generator(column: &Column) -> bool {
     match default_call(column) {
         Some(call) => GENERATORS.iter().any(|name| call.contains(name)),
@@ -134,6 +135,8 @@ fn default_call(column: &Column) -> Option<&str> {
         .filter(|default| !default.starts_with('\'') && default.contains('('))
 }
 
+/// Fails if `--key` names a column that the table lacks. The finding gives the position and not the
+/// name, because a misplaced argument may be a secret.
 fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Finding> {
     let Some(position) = wanted.iter().position(|name| table.column(name).is_none()) else {
         return Ok(());
@@ -189,7 +192,8 @@ fn check_key_column(column: &Column, source: &Source) -> Result<(), Finding> {
     ))
 }
 
-/// A partitioned table needs only `--key`, because its key need not be unique already.
+/// The finding for a table without a unique key. A partitioned table needs only `--key`, because
+/// its key need not be unique already.
 fn explain_missing_key(source: &Source) -> Finding {
     let cause = "it has no unique key";
     if source.is_partitioned {
@@ -202,6 +206,7 @@ fn explain_missing_key(source: &Source) -> Finding {
     }
 }
 
+/// The finding for several possible keys, with the `--key` flag for each one that is usable.
 fn explain_ambiguous_key(indexes: &[Index]) -> Finding {
     let mut keys = Vec::new();
     let mut flags = Vec::new();

@@ -139,7 +139,7 @@ impl Source {
 impl Membership {
     /// The statement that adds `table` to the publication, with the same column list and row
     /// filter. It does nothing if the table is a member already.
-    pub(super) fn add_table_statement(&self, table: &QualifiedName) -> Sql {
+    pub(super) fn add_table_sql(&self, table: &QualifiedName) -> Sql {
         sql!(
             "do $body$ begin alter publication {name} add table {table}{rest};
 exception when duplicate_object then end $body$",
@@ -159,7 +159,7 @@ impl Definitions {
 }
 
 /// Turns statements that a catalog query has built into [`Sql`].
-pub(super) fn catalog_statements(definitions: &[String]) -> Vec<Sql> {
+pub(super) fn catalog_sql(definitions: &[String]) -> Vec<Sql> {
     definitions
         .iter()
         .map(|text| Sql::from_catalog(text))

@@ -15,8 +15,8 @@ use crate::service::{
 /// The largest table that can be partitioned by its ids. The attach reads it while inserts wait.
 const MAX_BYTES_BY_ID: i64 = 1_000_000;
 
-const IN_CONSUMER: &str = "Do that work in the consumer";
-const LATER: &str = "Remove it, and create it again after the adoption";
+const MOVE_TO_CONSUMER: &str = "Do that work in the consumer";
+const CREATE_AGAIN: &str = "Remove it, and create it again after the adoption";
 
 /// The reasons that lie in the table, its owner, and the objects that use it.
 pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
@@ -51,6 +51,7 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
         let cause = Defect::ForcedRowSecurity.to_string();
         found.push(Finding::refusal(cause, "Stop forcing it on the owner"));
     }
+    // An interrupted adoption has added the column itself.
     if table.day_column().is_some() && source.progress.is_none() {
         found.push(Finding::refusal(
             "it has a column inbox_day of its own",
@@ -131,7 +132,7 @@ fn explain_defect(defect: &Defect) -> Finding {
         // The other defects need no wording of their own before an adoption.
         other => other.to_string(),
     };
-    Finding::refusal(cause, IN_CONSUMER)
+    Finding::refusal(cause, MOVE_TO_CONSUMER)
 }
 
 pub(super) fn list_names(objects: &[TableObject]) -> String {
@@ -139,6 +140,7 @@ pub(super) fn list_names(objects: &[TableObject]) -> String {
     format::list(&names)
 }
 
+/// Refuses a table whose owner the connected role cannot act as.
 pub(super) fn check_owner(table: &Parent) -> Option<Finding> {
     if table.owner.is_available {
         return None;
@@ -200,7 +202,7 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
         ),
         DependentKind::PartitionTrigger => Finding::refusal(
             format!("{name} would not fire for the new days"),
-            IN_CONSUMER,
+            MOVE_TO_CONSUMER,
         ),
         DependentKind::UnqualifiedFunction => Finding::refusal(
             format!("the function {name} depends on the search_path, and the guard has its own"),
@@ -217,15 +219,17 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
             format!("its owner may not create the foreign key to {name} again"),
             "Grant it `references` there",
         ),
-        DependentKind::Rule => {
-            Finding::refusal(format!("{name} would stay with the old table"), LATER)
-        }
-        DependentKind::View => {
-            Finding::refusal(format!("the view {name} would not see the new days"), LATER)
-        }
+        DependentKind::Rule => Finding::refusal(
+            format!("{name} would stay with the old table"),
+            CREATE_AGAIN,
+        ),
+        DependentKind::View => Finding::refusal(
+            format!("the view {name} would not see the new days"),
+            CREATE_AGAIN,
+        ),
         DependentKind::User => Finding::refusal(
             format!("{name} uses the table, its row type or its sequence"),
-            LATER,
+            CREATE_AGAIN,
         ),
     }
 }
@@ -239,7 +243,8 @@ pub(super) fn check_partition_schema(
 ) -> Option<Finding> {
     let schema = settings.partition_schema.as_ref()?;
     let has_own_key = settings.partition_by == Some(PartitionBy::MessageId);
-    if *schema != table.name.schema || !(source.has_plain_index || has_own_key) {
+    let copies_indexes = source.has_plain_index || has_own_key;
+    if *schema != table.name.schema || !copies_indexes {
         return None;
     }
     Some(Finding::refusal(
@@ -286,8 +291,8 @@ pub(super) fn check_subscribers(source: &Source) -> Option<Finding> {
 
 /// The reason why a table cannot be partitioned by its ids, with `partition_by = "message_id"`.
 pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
-    let uuids = key.columns.iter().filter(|column| column.is_uuid()).count();
-    if uuids > 1 && key.id_column().is_none() {
+    let uuid_count = key.columns.iter().filter(|column| column.is_uuid()).count();
+    if uuid_count > 1 && key.id_column().is_none() {
         return Some(Finding::refusal(
             format!("its key {key} has several UUIDs, and the rows would expire by one of them"),
             "Rename the id of the message to message_id, or create the table with `partition by \

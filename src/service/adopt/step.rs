@@ -57,7 +57,7 @@ impl AdoptionStep {
         )];
         statements.extend(before);
         statements.extend([
-            lock_limits::yield_to_dump(table, table),
+            lock_limits::yield_to_dump_sql(table, table),
             // Consumers would wait until the disk and the replicas have answered.
             sql!("set local synchronous_commit = off"),
             // One statement does the work, so this limits how long inserts wait in all.
@@ -85,8 +85,8 @@ end $body$",
     /// Executes the step, and puts its title into any error. Only an exclusive step is retried,
     /// because its wait for the lock is short.
     pub(super) async fn apply(&self, session: &mut Session, table: &Parent) -> Result<()> {
-        let retries = if self.is_exclusive { LOCK_RETRIES } else { 0 };
-        match retries::execute(session, &self.script, table, retries).await {
+        let max_retries = if self.is_exclusive { LOCK_RETRIES } else { 0 };
+        match retries::execute(session, &self.script, table, max_retries).await {
             Ok(()) => Ok(()),
             Err(error) if error.kind == ErrorKind::Busy => {
                 Err(error.context(&self.title).with_hint(BUSY_HINT))

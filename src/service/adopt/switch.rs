@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{
-    facts::{Definitions, Leaf, Source, catalog_statements},
+    facts::{Definitions, Leaf, Source, catalog_sql},
     step::AdoptionStep,
 };
 use crate::service::{
@@ -35,7 +35,7 @@ pub(super) struct Switch<'a> {
     pub(super) source: &'a Source,
     pub(super) definitions: Definitions,
     /// The statement that records what an undo needs to know about the table.
-    pub(super) record_original: Sql,
+    pub(super) record_original_sql: Sql,
     pub(super) today: Day,
     pub(super) lock_timeout: Duration,
 }
@@ -74,7 +74,8 @@ impl Switch<'_> {
         }
     }
 
-    /// The first day that takes new rows after the switch.
+    /// The first day that takes new rows after the switch. That is the old table's own day, unless
+    /// that table is partitioned and so must take no more rows.
     fn first_open_day(&self) -> Day {
         if self.source.is_partitioned {
             self.today.max(self.old_day().plus(1))
@@ -129,10 +130,10 @@ impl Switch<'_> {
             "alter table {table} add {column},
   add constraint inboxd_adopt check (inbox_day = {day}) not valid",
             table = self.table.name,
-            column = partitions::day_column(self.inbox),
+            column = partitions::day_column_sql(self.inbox),
             day = self.old_day(),
         );
-        let function = guard::create_day_function(self.inbox, self.old_day());
+        let function = guard::create_day_function_sql(self.inbox, self.old_day());
         AdoptionStep::exclusive(
             "add the column inbox_day",
             self.table,
@@ -160,17 +161,20 @@ impl Switch<'_> {
         let inbox = self.inbox;
         let old = inbox.object_names().adopted();
 
-        let mut before = vec![inboxes::delete(inbox.name()), inboxes::save(&inbox.stored)];
-        before.extend(triggers::create_change_function(inbox));
+        let mut before = vec![
+            inboxes::delete_sql(inbox.name()),
+            inboxes::save_sql(&inbox.stored),
+        ];
+        before.extend(triggers::create_change_function_sql(inbox));
         if self.is_guarded() {
-            before.extend(guard::create(inbox, self.first_open_day()));
+            before.extend(guard::create_sql(inbox, self.first_open_day()));
         }
 
         let title = format!(
             "make {} an inbox, with the old table as its partition {old}",
             inbox.name()
         );
-        let locked = self.switch_under_lock(&old);
+        let locked = self.locked_switch_sql(&old);
         let mut step =
             AdoptionStep::exclusive(title, self.table, self.lock_timeout, before, locked);
 
@@ -179,53 +183,51 @@ impl Switch<'_> {
             let name = &membership.publication;
             step.script.as_login.extend([
                 sql!("alter publication {name} drop table only {old}", name, old),
-                membership.add_table_statement(inbox.name()),
+                membership.add_table_sql(inbox.name()),
             ]);
         }
         step
     }
 
     /// The statements of the switch that inserts wait for. `old` is the old table's new name.
-    fn switch_under_lock(&self, old: &QualifiedName) -> Vec<Sql> {
+    fn locked_switch_sql(&self, old: &QualifiedName) -> Vec<Sql> {
         let inbox = self.inbox;
         // The order matters. The definitions refer to the table by its name, so they apply to the
-        // old table before `replace_table`, and to the inbox after it.
-        let mut locked = catalog_statements(&self.definitions.drop_properties);
-        locked.extend(self.set_identity_of_leaves());
-        locked.extend(self.replace_table(old));
-        locked.extend(catalog_statements(
-            &self.definitions.indexes_and_foreign_keys,
-        ));
-        locked.extend(self.attach_old_table(old));
-        locked.extend(catalog_statements(&self.definitions.properties));
-        locked.extend(comments::store_policy(inbox));
-        locked.extend(keep_while::compile(
+        // old table before `replace_table_sql`, and to the inbox after it.
+        let mut locked = catalog_sql(&self.definitions.drop_properties);
+        locked.extend(self.set_identity_of_leaves_sql());
+        locked.extend(self.replace_table_sql(old));
+        locked.extend(catalog_sql(&self.definitions.indexes_and_foreign_keys));
+        locked.extend(self.attach_old_table_sql(old));
+        locked.extend(catalog_sql(&self.definitions.properties));
+        locked.extend(comments::store_policy_sql(inbox));
+        locked.extend(keep_while::compile_sql(
             inbox,
             inbox.policy().keep_while.as_deref(),
         ));
-        locked.extend(triggers::create_ctid_check(inbox));
-        locked.extend(triggers::create_on_day(inbox, old));
+        locked.extend(triggers::create_ctid_check_sql(inbox));
+        locked.extend(triggers::create_on_day_sql(inbox, old));
 
         if self.is_guarded() {
             locked.push(sql!(
                 "alter table {old} drop constraint inboxd_adopt, alter inbox_day drop default",
                 old
             ));
-            locked.push(guard::triggers(inbox));
+            locked.push(guard::triggers_sql(inbox));
         }
 
         if self.source.is_partitioned {
             // The old table takes no more rows, so inserts need a new day at once.
-            locked.extend(partitions::create_day(inbox, self.first_open_day()));
+            locked.extend(partitions::create_day_sql(inbox, self.first_open_day()));
         } else if self.is_guarded() {
             // The record is a comment on the guard's trigger, which must exist by now.
-            locked.push(self.record_original.clone());
+            locked.push(self.record_original_sql.clone());
         }
         locked
     }
 
     /// Makes the old table the partition for all days up to its own.
-    fn attach_old_table(&self, old: &QualifiedName) -> Vec<Sql> {
+    fn attach_old_table_sql(&self, old: &QualifiedName) -> Vec<Sql> {
         let target = Target {
             partition: old.clone(),
             range: Range {
@@ -234,8 +236,8 @@ impl Switch<'_> {
             },
         };
         vec![
-            partitions::attach_partition(&target, self.inbox),
-            comments::mark(old),
+            partitions::attach_sql(&target, self.inbox),
+            comments::mark_sql(old),
         ]
     }
 
@@ -246,7 +248,7 @@ impl Switch<'_> {
 
     /// Sets `replica identity full` on the leaves that have no identity, or on all of them if the
     /// inbox needs that.
-    fn set_identity_of_leaves(&self) -> Vec<Sql> {
+    fn set_identity_of_leaves_sql(&self) -> Vec<Sql> {
         // The inbox needs `full` everywhere if even a day with an index on the key would get it.
         let has_index = true;
         let all_need_full = self.replica_identity() == ReplicaIdentity::Full
@@ -256,21 +258,21 @@ impl Switch<'_> {
             .leaves
             .iter()
             .filter(|leaf| all_need_full || !leaf.has_replica_identity)
-            .map(|leaf| alter::replica_identity(&leaf.name, ReplicaIdentity::Full))
+            .map(|leaf| alter::replica_identity_sql(&leaf.name, ReplicaIdentity::Full))
             .collect()
     }
 
     /// Puts an empty partitioned table in the place of the old one, which gets the name `old`.
-    fn replace_table(&self, old: &QualifiedName) -> Vec<Sql> {
+    fn replace_table_sql(&self, old: &QualifiedName) -> Vec<Sql> {
         let table = &self.table.name;
         let in_transit = table.sibling(IN_TRANSIT);
         let mut replace = vec![
-            rename(table, &in_transit),
-            self.create_parent(&in_transit),
-            alter::replica_identity(table, self.replica_identity()),
-            grants::revoke_all_on_relations(&[table]),
-            move_sequences(&in_transit, table),
-            rename(&in_transit, old),
+            rename_table_sql(table, &in_transit),
+            self.create_parent_sql(&in_transit),
+            alter::replica_identity_sql(table, self.replica_identity()),
+            grants::revoke_all_on_relations_sql(&[table]),
+            move_sequences_sql(&in_transit, table),
+            rename_table_sql(&in_transit, old),
         ];
 
         if self.is_guarded() {
@@ -281,13 +283,13 @@ impl Switch<'_> {
             ));
         } else {
             // Consumers may name the key, as in `on conflict on constraint`.
-            replace.extend(catalog_statements(&self.source.key_definitions));
+            replace.extend(catalog_sql(&self.source.key_definitions));
         }
         replace
     }
 
     /// Creates the partitioned table, with the columns and the checks of `model`.
-    fn create_parent(&self, model: &QualifiedName) -> Sql {
+    fn create_parent_sql(&self, model: &QualifiedName) -> Sql {
         let tablespace = match &self.table.tablespace {
             Some(name) => sql!(" tablespace {name}", name),
             None => Sql::default(),
@@ -316,7 +318,7 @@ fn can_search_by(index: &Index, key: &Key) -> bool {
 }
 
 /// Gives a table another name, and another schema if that differs. Its indexes move with it.
-pub(super) fn rename(from: &QualifiedName, to: &QualifiedName) -> Sql {
+pub(super) fn rename_table_sql(from: &QualifiedName, to: &QualifiedName) -> Sql {
     // The rename runs after any change of the schema, so it names the table in the new schema.
     let rename = sql!(
         "alter table {table} rename to {name}",
@@ -335,7 +337,7 @@ pub(super) fn rename(from: &QualifiedName, to: &QualifiedName) -> Sql {
 }
 
 /// Hands the sequences of serial and identity columns over to another table.
-pub(super) fn move_sequences(from: &QualifiedName, to: &QualifiedName) -> Sql {
+pub(super) fn move_sequences_sql(from: &QualifiedName, to: &QualifiedName) -> Sql {
     sql!(
         sql_file!("adopt/move_sequences"),
         from = from.quoted(),

@@ -47,6 +47,7 @@ impl Traffic {
     /// Whether a silence of [`Self::max_silence`] shows that the adoption has stopped the inserts.
     /// It does not after a single batch, or after a job that has ended during the watch.
     pub(super) fn is_silence_a_failure(&self) -> bool {
+        // With `--ignore-statements`, the watch may have seen inserts that are bound to fail now.
         let has_failing_inserts = self.breaking.iter().any(|(_, kind)| kind.is_insert());
         // A rhythm needs at least two periods within the watch.
         let has_rhythm = self.longest_silence() * 2 <= self.elapsed;

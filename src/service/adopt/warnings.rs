@@ -111,26 +111,44 @@ pub(super) fn check_lock_table(
 /// The warnings about the applications and publications that use the table.
 pub(super) fn check_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
-    if source.updated_rows > MIN_UPDATES.max(source.inserted_rows * MANY_UPDATES_PER_ROW) {
-        found.push(Finding::warning(
-            format!(
-                "its rows are updated again and again: {} for {}",
-                format::count(format::round_number(source.updated_rows), "update"),
-                format::count(format::round_number(source.inserted_rows), "insert"),
-            ),
-            "Do not adopt a table of checkpoints or offsets. An update does not renew a row, which \
-             expires with the day of its insert",
-        ));
-    }
+    found.extend(check_updates(source));
+    found.extend(check_rails(inbox, source));
+    found.extend(check_publications(inbox, source));
+    found
+}
 
-    if source.is_rails && inbox.partition_by == PartitionBy::InboxDay {
-        found.push(Finding::warning(
-            "this is a Rails database, where `insert(row).any?` would skip every message",
-            "Set `self.primary_key` and `self.ignored_columns = [\"inbox_day\"]`, and use \
-             `create!` with a rescue of `RecordNotUnique`: see docs/orms.md",
-        ));
+/// Warns of a table whose rows are updated so often that they are probably not messages.
+fn check_updates(source: &Source) -> Option<Finding> {
+    let usual_updates = MIN_UPDATES.max(source.inserted_rows * MANY_UPDATES_PER_ROW);
+    if source.updated_rows <= usual_updates {
+        return None;
     }
+    Some(Finding::warning(
+        format!(
+            "its rows are updated again and again: {} for {}",
+            format::count(format::round_number(source.updated_rows), "update"),
+            format::count(format::round_number(source.inserted_rows), "insert"),
+        ),
+        "Do not adopt a table of checkpoints or offsets. An update does not renew a row, which \
+         expires with the day of its insert",
+    ))
+}
 
+/// Warns that a Rails model needs changes before it can use an inbox with `inbox_day`.
+fn check_rails(inbox: &Inbox, source: &Source) -> Option<Finding> {
+    if !source.is_rails || inbox.partition_by != PartitionBy::InboxDay {
+        return None;
+    }
+    Some(Finding::warning(
+        "this is a Rails database, where `insert(row).any?` would skip every message",
+        "Set `self.primary_key` and `self.ignored_columns = [\"inbox_day\"]`, and use \
+         `create!` with a rescue of `RecordNotUnique`: see docs/orms.md",
+    ))
+}
+
+/// Warns of each publication that would break a subscriber of the inbox.
+fn check_publications(inbox: &Inbox, source: &Source) -> Vec<Finding> {
+    let mut found = Vec::new();
     for (name, risk) in risky_publications(inbox) {
         // `refusals::check_published_via_root` has a finding for such a publication already.
         let is_reported_as_change = source

@@ -12,7 +12,7 @@ use strum::VariantArray;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    breaking_statements::{BreakingKind, Search, Text, kinds_query},
+    breaking_statements::{BreakingKind, Search, Text, breaking_kinds_sql},
     facts::Source,
     report::{Finding, Report},
     step::AdoptionStep,
@@ -97,13 +97,7 @@ impl Watch<'_> {
         // The result of the watch is reported even if the trigger cannot be removed.
         let removal = self.uninstall(session).await;
 
-        let mut report = Report::default();
-        for (role, kind) in &traffic.breaking {
-            report.add([search.in_use_finding(role, *kind)]);
-        }
-        if traffic.inserts == 0 && report.is_ready() && !source.is_unused {
-            report.add([explain_no_insert(length)]);
-        }
+        let report = check_traffic(&traffic, source, search, length);
         let warnings = report.findings_text();
         report.require_ready(format!("{} was not adopted.", self.table.name))?;
         removal?;
@@ -210,15 +204,15 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
             statements.push(sql!("create sequence {name}", name));
         }
         let names: Vec<&QualifiedName> = sequences.iter().collect();
-        statements.push(grants::revoke_all_on_relations(&names));
+        statements.push(grants::revoke_all_on_relations_sql(&names));
 
         statements.push(sql!(
             sql_file!("adopt/watch"),
             function,
             schema = table.schema,
-            breaking_kinds = kinds_query(table, Text::Statement),
+            breaking_kinds = breaking_kinds_sql(table, Text::Statement),
         ));
-        statements.push(grants::revoke_all_on_function(&function));
+        statements.push(grants::revoke_all_on_function_sql(&function));
         statements
     }
 
@@ -271,6 +265,7 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
         self.table.name.sibling(format!("{NAME}_{name}"))
     }
 
+    /// The names of all the watch's sequences: one for each breaking kind, and the two counters.
     fn sequence_names(&self) -> Vec<QualifiedName> {
         let mut sequences = Vec::new();
         for kind in BreakingKind::VARIANTS {
@@ -285,6 +280,26 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
         let sequence = self.sequence_name(name).quoted();
         sql!("pg_sequence_last_value({sequence})", sequence)
     }
+}
+
+/// Reports the breaking statements that a watch of `length` has seen, or that it saw no insert.
+fn check_traffic(
+    traffic: &Traffic,
+    source: &Source,
+    search: &Search<'_>,
+    length: Duration,
+) -> Report {
+    let mut report = Report::default();
+    for (role, kind) in &traffic.breaking {
+        report.add([search.in_use_finding(role, *kind)]);
+    }
+
+    let lacks_evidence = traffic.inserts == 0 && !source.is_unused;
+    // A breaking statement stops the adoption anyway, and may have ended the watch early.
+    if lacks_evidence && report.is_ready() {
+        report.add([explain_no_insert(length)]);
+    }
+    report
 }
 
 /// The finding for a watch that saw no insert. A quiet table proves nothing, because its consumers
@@ -330,6 +345,7 @@ pub(crate) async fn remove_abandoned_watch(database: &Database) {
     }
 }
 
+/// Removes all watches, unless another session keeps the adoption lock, and so may be using one.
 async fn remove_unless_adopting(database: &Database) -> Result<()> {
     let mut session = database.connect().await?;
     // The session of an adoption that was interrupted just now needs a moment to end.

@@ -22,9 +22,9 @@ use crate::service::{
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Assesses the adoption or its undo without applying it. If the table is not ready, the text is
-/// returned as an error. With `is_json`, it is an output with a failing exit code instead.
-pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -> Result<Output> {
+/// Assesses the adoption or its undo without applying it. The output has a failing exit code if the
+/// table is not ready.
+pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output> {
     let mut session = context.database.connect().await?;
     let (mut output, is_ready) = if options.undo {
         let undo = prepare_undo(context, options).await?;
@@ -39,10 +39,6 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt, is_json: bool) -
     };
 
     if !is_ready {
-        // JSON stays on standard output, so that a script can read the findings.
-        if !is_json {
-            bail!("{}", output.text.trim_end());
-        }
         output.exit_code = exit_code::ERROR;
     }
     Ok(output)
@@ -81,6 +77,7 @@ async fn plan_adoption(adoption: &Adoption) -> Result<AdoptionPlan> {
 /// The last lines of a successful adoption.
 pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
     let mut text = String::from("Keep the inbox ready with `inboxd serve`.");
+    // A UUIDv7 inbox keeps its real key, so it has no undo.
     let has_undo = snapshot
         .inboxes
         .iter()
@@ -101,6 +98,7 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     let report = undo.assess(&mut context.database.connect().await?).await?;
     let text = explain_undo(name, &report);
     ensure!(report.is_ready(), "{}", text.trim_end());
+    // Without notes, there is nothing that the operator has to weigh, and so no question.
     if !report.notes.is_empty() {
         print_note(text);
         if !options.yes && std::io::stdin().is_terminal() {
@@ -224,7 +222,8 @@ fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -
         }
     }
 
-    if !plan.steps.is_empty() && (plan.report.is_ready() || options.sql) {
+    let shows_steps = plan.report.is_ready() || options.sql;
+    if shows_steps && !plan.steps.is_empty() {
         text += &explain_steps(plan, options);
     }
     text
@@ -302,6 +301,7 @@ async fn confirm(question: String) -> Result<()> {
 async fn show_progress(mut session: Session) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
+        // An error only costs a line of progress, and must not stop the adoption.
         if let Ok(Some(work)) = step_progress(&mut session).await {
             print_progress(&format!("  {work}"));
         }

@@ -17,7 +17,7 @@ use crate::service::{
     format,
     postgres::Audit,
     run::Context,
-    server,
+    server::{self, InitMode},
 };
 
 /// Executes the command and returns its exit code. Once `stop` is cancelled, no new step begins.
@@ -35,16 +35,15 @@ pub(super) async fn execute(arguments: &Arguments, stop: &CancellationToken) -> 
 async fn serve(arguments: &Arguments, options: &Serve, stop: &CancellationToken) -> Result<()> {
     let config = load_config_and_start_log(arguments)?;
     if options.embedded {
-        first_look::serve(&config, options.sample_messages, stop).await
-    } else {
-        server::serve(
-            &config,
-            database_contexts(&config, stop)?,
-            options.init,
-            stop,
-        )
-        .await
+        return first_look::serve(&config, options, stop).await;
     }
+
+    let init_mode = if options.init {
+        InitMode::IfNeeded
+    } else {
+        InitMode::Never
+    };
+    server::serve(&config, database_contexts(&config, stop)?, init_mode, stop).await
 }
 
 /// Executes a command that ends by itself, prints its result, and returns its exit code.
@@ -100,14 +99,12 @@ async fn execute_on_database(
 ) -> Option<Result<Output>> {
     let command = &arguments.command;
     context.scope.only = command.inbox();
-    context.audit = Audit {
-        actor: user_name(),
-        reason: arguments.reason.clone().unwrap_or_default(),
-    };
+    context.audit = Audit::new(user_name(), arguments.reason.clone());
 
     let work = inbox_commands::execute(arguments, &context);
-    let result = if matches!(command, Command::Init { .. } | Command::Run(_)) {
-        // These commands watch `stop` themselves, and finish their current SQL statement first.
+    let watches_stop = matches!(command, Command::Init { .. } | Command::Run(_));
+    let result = if watches_stop {
+        // These commands finish their current SQL statement first.
         Some(work.await)
     } else {
         // The others are safe to cancel: they use one transaction, or can be rerun like `adopt`.
@@ -122,7 +119,7 @@ async fn execute_on_database(
     result
 }
 
-/// The name under which the history records a command.
+/// The name under which the history records a command. Under sudo, `USER` would only say `root`.
 fn user_name() -> String {
     std::env::var("SUDO_USER")
         .or_else(|_| std::env::var("USER"))

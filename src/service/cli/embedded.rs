@@ -63,8 +63,12 @@ impl Embedded {
         } else {
             None
         };
-        let folder = choose_folder(account.is_some())?;
-        let lock = create_and_lock(&folder, account)?;
+        let folder = choose_folder(account)?;
+        if account.is_some() {
+            refuse_symlinks(&folder)?;
+        }
+        create_private_folder(&folder, account).with_context(|| creation_context(&folder))?;
+        let lock = lock_folder(&folder)?;
         let server = Self {
             folder,
             programs,
@@ -122,7 +126,8 @@ impl Embedded {
     }
 
     /// Returns the shell command that opens `psql` on this server.
-    pub(super) fn psql(&self) -> String {
+    pub(super) fn psql_command(&self) -> String {
+        // The full path is shown only if the shell would not find `psql`.
         let bundled = self.programs.join("psql");
         let psql = if which("psql").is_err() && bundled.exists() {
             bundled
@@ -213,11 +218,11 @@ fn path_variable(name: &str) -> Option<PathBuf> {
     path.is_absolute().then_some(path)
 }
 
-/// Chooses the server's folder. Root uses `/var/lib`, as PostgreSQL's account cannot read `/root`.
-fn choose_folder(is_root: bool) -> Result<PathBuf> {
+/// Chooses the server's folder. A separate `account` cannot read `/root`, so it uses `/var/lib`.
+fn choose_folder(account: Option<Account>) -> Result<PathBuf> {
     let data = match path_variable("XDG_DATA_HOME") {
         Some(folder) => folder,
-        None if is_root => "/var/lib".into(),
+        None if account.is_some() => "/var/lib".into(),
         None => path_variable("HOME")
             .context("the variable HOME is not set")?
             .join(".local/share"),
@@ -225,28 +230,39 @@ fn choose_folder(is_root: bool) -> Result<PathBuf> {
     Ok(data.join("inboxd"))
 }
 
-/// Creates the server's private folder, and returns its locked lock file.
-fn create_and_lock(folder: &Path, account: Option<Account>) -> Result<File> {
-    let attempt = || format!("create the folder {}", folder.display());
-    // As root, refuse symlinks: the folder's owner could use one to reach root's files.
+/// Fails if the folder, its lock file or its log is a symbolic link. The folder's owner could use
+/// one to make root open any file.
+fn refuse_symlinks(folder: &Path) -> Result<()> {
     for path in [folder.to_owned(), folder.join("lock"), folder.join("log")] {
         ensure!(
-            account.is_none() || !path.is_symlink(),
+            !path.is_symlink(),
             "{} is a symbolic link, which root does not follow: remove it",
             path.display()
         );
     }
+    Ok(())
+}
 
-    fs::create_dir_all(folder).with_context(attempt)?;
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).with_context(attempt)?;
+/// Creates a folder that only its owner can enter. The owner is `account`, if there is one.
+fn create_private_folder(folder: &Path, account: Option<Account>) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o700))?;
     if let Some(Account { user, group }) = account {
-        let opened = open_no_follow(File::options().read(true), folder).with_context(attempt)?;
-        fchown(opened, Some(user), Some(group)).with_context(attempt)?;
+        let opened = open_no_follow(File::options().read(true), folder)?;
+        fchown(opened, Some(user), Some(group))?;
     }
+    Ok(())
+}
 
+fn creation_context(folder: &Path) -> String {
+    format!("create the folder {}", folder.display())
+}
+
+/// Locks the folder for as long as the returned file is open. Fails if it is locked already.
+fn lock_folder(folder: &Path) -> Result<File> {
     let path = folder.join("lock");
-    let lock =
-        open_no_follow(File::options().append(true).create(true), &path).with_context(attempt)?;
+    let lock = open_no_follow(File::options().append(true).create(true), &path)
+        .with_context(|| creation_context(folder))?;
     ensure!(
         lock.try_lock().is_ok(),
         "another `inboxd serve --embedded` uses {}",
@@ -265,8 +281,8 @@ fn open_no_follow(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 /// Finds the account that runs PostgreSQL in place of root: `postgres`, or else `nobody`.
 async fn find_server_account() -> Result<Account> {
     for name in ["postgres", "nobody"] {
-        if let (Some(user), Some(group)) =
-            (look_up_id("-u", name).await, look_up_id("-g", name).await)
+        if let Some(user) = look_up_id("-u", name).await
+            && let Some(group) = look_up_id("-g", name).await
         {
             return Ok(Account { user, group });
         }

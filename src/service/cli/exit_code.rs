@@ -17,6 +17,7 @@ pub(super) const UNKNOWN: u8 = 3;
 /// The exit code that shells use for a program ended by Ctrl-C.
 pub(super) const INTERRUPTED: u8 = 130;
 
+/// The codes that Nagios reads as OK, WARNING and CRITICAL.
 pub(super) fn of_status(status: Status) -> u8 {
     match status {
         Status::Healthy => 0,
@@ -38,6 +39,7 @@ pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
 
 /// `inboxd repair` fails if a duplicate filter was not rebuilt, or the health status is failing.
 pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
+    // The filter is built by the step that closes days.
     let has_old_filter = failed_steps(run).any(|step| step.phase == Phase::Close);
     if has_old_filter || snapshot.status == Status::Failing {
         ERROR
@@ -55,7 +57,10 @@ fn failed_steps(run: &RunRecord) -> impl Iterator<Item = &Step> {
 
 /// Whether the partitions of an inbox run out before the end of tomorrow.
 fn lacks_tomorrow(snapshot: &Snapshot) -> bool {
-    let now = snapshot.observed_at.unwrap_or_default();
+    // A database that was never read has no inboxes.
+    let Some(now) = snapshot.observed_at else {
+        return false;
+    };
     let needed_seconds = (Day::containing(now).plus(1).end() - now).num_seconds();
     snapshot
         .inboxes

@@ -3,25 +3,25 @@
 use anyhow::Result;
 use tokio_util::sync::CancellationToken;
 
-use super::{embedded::Embedded, print::print_note, sample_messages, texts};
+use super::{arguments::Serve, embedded::Embedded, print::print_note, sample_messages, texts};
 use crate::service::{
     commands::init,
     config::Config,
     inbox::QualifiedName,
     postgres::Database,
     run::{self, Context},
-    server,
+    server::{self, InitMode},
 };
 
 /// Starts the server, creates an inbox in it, prints how to try it, and starts the service.
 pub(super) async fn serve(
     config: &Config,
-    with_samples: bool,
+    options: &Serve,
     stop: &CancellationToken,
 ) -> Result<()> {
     let postgres = Embedded::start().await?;
     // The error is held back, so that PostgreSQL is stopped in any case.
-    let result = serve_on(&postgres, config, with_samples, stop).await;
+    let result = serve_on(&postgres, config, options, stop).await;
     postgres.stop().await?;
     result
 }
@@ -30,7 +30,7 @@ pub(super) async fn serve(
 async fn serve_on(
     postgres: &Embedded,
     config: &Config,
-    with_samples: bool,
+    options: &Serve,
     stop: &CancellationToken,
 ) -> Result<()> {
     let database_name = None;
@@ -42,10 +42,9 @@ async fn serve_on(
     let named = context.scope.named_tables().pop();
     let inbox = named.unwrap_or_else(QualifiedName::default_inbox);
     print_note(texts::first_look(postgres, &inbox, config.http.listen));
-    // The inbox was created above.
-    let should_init = false;
+    let samples = sample_messages::send(&database, &inbox);
     tokio::select! {
-        result = server::serve(config, vec![context], should_init, stop) => result,
-        never = sample_messages::send(&database, &inbox), if with_samples => match never {},
+        result = server::serve(config, vec![context], InitMode::Never, stop) => result,
+        never = samples, if options.sample_messages => match never {},
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
-use chrono::TimeDelta;
+use anyhow::{Result, ensure};
+use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::json;
 
 use super::{
@@ -54,7 +54,7 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
 async fn show_setup(context: &Context) -> Result<Output> {
     let mut session = context.database.connect().await?;
     let setups = init::plan(&mut session, context).await?;
-    Output::new(&setups, texts::setups(&setups))
+    Output::new(&setups, texts::setups_sql(&setups))
 }
 
 async fn init_and_run(context: &Context) -> Result<Output> {
@@ -86,11 +86,11 @@ async fn run_and_check(context: &Context) -> Result<Output> {
 async fn check_after_run(
     context: &Context,
     record: &RunRecord,
-    exit_code: fn(&RunRecord, &Snapshot) -> u8,
+    exit_code_of: fn(&RunRecord, &Snapshot) -> u8,
 ) -> Result<Output> {
     let snapshot = check_and_record(context).await?;
     let text = texts::run(record, &snapshot);
-    run_output(record, &snapshot, text, exit_code(record, &snapshot))
+    run_output(record, &snapshot, text, exit_code_of(record, &snapshot))
 }
 
 /// Builds the output of a command that ends with a run. Its JSON has the run and the health.
@@ -170,6 +170,7 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
 
 async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Output> {
     repair::repair(context).await?;
+    // With `--json`, standard error has only JSON lines.
     if !arguments.json {
         print_note("inboxd: the guard is installed. Building the filter reads all days.");
     }
@@ -180,7 +181,8 @@ async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Outp
 async fn pause(context: &Context, length: Duration) -> Result<Output> {
     // A length that overflows ends the pause at once, which is then refused.
     let length = TimeDelta::from_std(length).unwrap_or(TimeDelta::MAX);
-    let until = pause::pause(context, |now| now.checked_add_signed(length).unwrap_or(now)).await?;
+    let end_from_now = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
+    let until = pause::pause(context, end_from_now).await?;
     let text = format!(
         "Maintenance is paused until {}. Inserts go on.",
         format::time(until)
@@ -213,7 +215,7 @@ async fn forget_message(context: &Context, key: &[String]) -> Result<Output> {
 /// Executes the form of `inboxd adopt` that the flags choose: dry run, cancel, undo or adoption.
 async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Result<Output> {
     if options.dry_run {
-        return adopt_dialog::dry_run(context, options, arguments.json).await;
+        return show_adoption(context, options, arguments).await;
     }
     if options.cancel {
         let context = adopt_dialog::cancel_undo(context, options).await?;
@@ -223,6 +225,19 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
         return adopt_dialog::undo(context, options).await;
     }
     adopt_and_run(context, options).await
+}
+
+/// Executes `inboxd adopt --dry-run`. If the table is not ready, the text is returned as an error.
+async fn show_adoption(
+    context: &Context,
+    options: &Adopt,
+    arguments: &Arguments,
+) -> Result<Output> {
+    let output = adopt_dialog::dry_run(context, options).await?;
+    let is_ready = output.exit_code == exit_code::SUCCESS;
+    // JSON stays on standard output, so that a script can read the findings.
+    ensure!(is_ready || arguments.json, "{}", output.text.trim_end());
+    Ok(output)
 }
 
 async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {

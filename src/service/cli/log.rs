@@ -23,13 +23,7 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
         // If standard error is closed, reporting the failed log write there would panic.
         .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal());
-    // Drop library logs that can leak secrets: sqlx logs `.pgpass` lines, and reqwest logs URLs.
-    let no_secrets = filter_fn(|event| {
-        let is_ours = event.target().starts_with("inboxd");
-        let is_warning_or_error = *event.level() <= LevelFilter::WARN;
-        let quotes_line = event.fields().field("line").is_some();
-        is_ours || (is_warning_or_error && !quotes_line)
-    });
+    let no_secrets = filter_fn(is_safe_to_log);
 
     if arguments.json || config.log.format == LogFormat::Json {
         log.json().finish().with(no_secrets).init();
@@ -37,6 +31,15 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
         log.with_target(false).finish().with(no_secrets).init();
     }
     Ok(())
+}
+
+/// Whether an event is free of secrets. Libraries can leak them: sqlx warns with a line of
+/// `.pgpass`, and reqwest logs URLs at the lower levels.
+fn is_safe_to_log(event: &tracing::Metadata<'_>) -> bool {
+    let is_ours = event.target().starts_with("inboxd");
+    let is_warning_or_error = *event.level() <= LevelFilter::WARN;
+    let quotes_line = event.fields().field("line").is_some();
+    is_ours || (is_warning_or_error && !quotes_line)
 }
 
 /// The filter in `INBOXD_LOG`. Without it, the service logs at info, and other commands at warn.
@@ -47,9 +50,10 @@ fn build_filter(arguments: &Arguments, config: &Config) -> Result<EnvFilter> {
         (None, _) => "warn",
     };
     // Validate the levels here: `EnvFilter` would silently treat a misspelt one as a module name.
+    let is_bare_level = |directive: &&str| !directive.contains(['=', '[']);
     let has_valid_levels = text
         .split(',')
-        .filter(|part| !part.contains(['=', '[']))
+        .filter(is_bare_level)
         .all(|level| level.trim().parse::<LevelFilter>().is_ok());
     match EnvFilter::builder().parse(text) {
         Ok(filter) if has_valid_levels => Ok(filter),
@@ -79,6 +83,7 @@ pub(super) fn warn_about_unknown_variables(config: &Config) {
     }
 }
 
+/// The environment variables that clap reads in place of a flag, such as `INBOXD_CONFIG`.
 fn variables_of_flags() -> Vec<String> {
     let program = Arguments::command();
     program

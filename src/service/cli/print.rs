@@ -38,24 +38,11 @@ impl Output {
         outputs.sort_by_key(|(name, output)| (Reverse(output.exit_code), name.clone()));
 
         let mut json = Map::new();
-        let mut text = String::new();
-        let mut failed = Vec::new();
         for (name, output) in &outputs {
             json.insert(name.clone(), serde_json::from_str(&output.json)?);
-            text += &format!("== {name} ==\n{}\n\n", output.text.trim_end());
-            if output.exit_code != exit_code::SUCCESS {
-                failed.push(name);
-            }
-        }
-        if !failed.is_empty() {
-            text += &format!(
-                "Problems in {} of {} databases: {}",
-                failed.len(),
-                outputs.len(),
-                format::list(&failed)
-            );
         }
 
+        let text = text_of_databases(&outputs);
         let mut combined = Self::new(&json!({ "databases": json }), text)?;
         if let Some((_, worst)) = outputs.first() {
             combined.exit_code = worst.exit_code;
@@ -72,11 +59,34 @@ impl Output {
     }
 }
 
-/// Prints an error as JSON to standard error, and also to standard output if that is redirected.
-pub(super) fn report_as_json(message: &str) {
+/// Puts each database's text under its name, and ends with a list of those that have problems.
+fn text_of_databases(outputs: &[(String, Output)]) -> String {
+    let mut text = String::new();
+    let mut failed = Vec::new();
+    for (name, output) in outputs {
+        text += &format!("== {name} ==\n{}\n\n", output.text.trim_end());
+        if output.exit_code != exit_code::SUCCESS {
+            failed.push(name);
+        }
+    }
+    if !failed.is_empty() {
+        text += &format!(
+            "Problems in {} of {} databases: {}",
+            failed.len(),
+            outputs.len(),
+            format::list(&failed)
+        );
+    }
+    text
+}
+
+/// Prints an error as JSON to standard error, and also to standard output if that is redirected,
+/// because a script that reads it expects JSON in any case.
+pub(super) fn print_json_error(message: &str) {
     let error = json!({ "error": message });
     print_note(&error);
     if !std::io::stdout().is_terminal() {
+        // The command has failed already, and its error is on standard error.
         let _ = print_text(&format!("{error:#}"));
     }
 }

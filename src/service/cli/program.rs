@@ -8,7 +8,7 @@ use clap::{CommandFactory, FromArgMatches, error::ContextValue};
 use super::{
     arguments::{Arguments, Command},
     dispatch, exit_code,
-    print::{print_note, report_as_json},
+    print::{print_json_error, print_note},
     signals,
 };
 use crate::service::config::redact;
@@ -41,7 +41,7 @@ fn execute(arguments: &Arguments) -> Result<u8> {
 /// monitoring would read 1 as a mere warning.
 fn show_error(error: &anyhow::Error, arguments: &Arguments) -> ExitCode {
     if arguments.json {
-        report_as_json(&format!("{error:#}"));
+        print_json_error(&format!("{error:#}"));
     } else {
         print_note(format!("inboxd: {error:#}"));
     }
@@ -54,15 +54,15 @@ fn show_error(error: &anyhow::Error, arguments: &Arguments) -> ExitCode {
 
 fn parse_arguments() -> Result<Arguments, clap::Error> {
     let matches = Arguments::command()
-        .mut_args(ignore_empty_variable)
-        .mut_subcommands(|command| command.mut_args(ignore_empty_variable))
+        .mut_args(configure_variable)
+        .mut_subcommands(|command| command.mut_args(configure_variable))
         .try_get_matches()?;
     Arguments::from_arg_matches(&matches)
 }
 
-/// Treats an empty environment variable as unset, because Compose and Helm pass it for no value.
-/// It also keeps the variable's value out of `--help`.
-fn ignore_empty_variable(argument: clap::Arg) -> clap::Arg {
+/// Configures the environment variable of a flag. An empty one counts as unset, because Compose and
+/// Helm pass it for no value. The value of any other stays out of `--help`.
+fn configure_variable(argument: clap::Arg) -> clap::Arg {
     let Some(variable) = argument.get_env() else {
         return argument;
     };
@@ -79,8 +79,9 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
     redact_input(&mut error);
     let is_error = error.use_stderr();
     if is_error && has_argument("--json") {
-        report_as_json(error.to_string().trim_start_matches("error: ").trim_end());
+        print_json_error(error.to_string().trim_start_matches("error: ").trim_end());
     } else {
+        // If this cannot be printed, neither can an error about it.
         let _ = error.print();
     }
 

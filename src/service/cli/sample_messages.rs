@@ -28,21 +28,12 @@ pub(super) async fn send(database: &Database, inbox: &QualifiedName) -> Infallib
     }
 }
 
-/// Inserts batches of new messages at random intervals. Each batch ends with one duplicate.
+/// Inserts one batch after another, with a random pause after each message.
 async fn send_until_error(database: &Database, inbox: &QualifiedName) -> Result<Infallible> {
     let mut session = database.connect().await?;
     loop {
-        let mut messages: Vec<(Uuid, &str)> = TOPICS
-            .into_iter()
-            .cycle()
-            .take(MESSAGES_PER_DUPLICATE)
-            .map(|topic| (new_id(), topic))
-            .collect();
-        let duplicate = messages[fastrand::usize(..messages.len())];
-        messages.push(duplicate);
-
-        for (id, topic) in messages {
-            let insert = default_table::insert(&inbox.quoted(), id, topic);
+        for (id, topic) in new_batch() {
+            let insert = default_table::insert_sql(&inbox.quoted(), id, topic);
             session
                 .execute(&Script::transaction(Role::Login, vec![insert]))
                 .await?;
@@ -50,6 +41,19 @@ async fn send_until_error(database: &Database, inbox: &QualifiedName) -> Result<
             sleep(Duration::from_millis(pause)).await;
         }
     }
+}
+
+/// Returns the ids and topics of some new messages, followed by a duplicate of one of them.
+fn new_batch() -> Vec<(Uuid, &'static str)> {
+    let mut messages: Vec<_> = TOPICS
+        .into_iter()
+        .cycle()
+        .take(MESSAGES_PER_DUPLICATE)
+        .map(|topic| (new_id(), topic))
+        .collect();
+    let duplicate = messages[fastrand::usize(..messages.len())];
+    messages.push(duplicate);
+    messages
 }
 
 /// Returns a UUIDv7, which is a valid id whether the inbox is partitioned by day or by message id.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::{exit_code::INTERRUPTED, print::print_note};
@@ -14,32 +14,49 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 /// Installs the signal handlers. Returns a token that the first Ctrl-C or SIGTERM cancels.
 pub(super) fn stop_on_signal() -> Result<CancellationToken> {
     let listen = |kind| signal(kind).context("listen for signals");
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    // Ignore SIGHUP, so that a closed terminal or a log rotation does not stop the service.
-    let mut hangup = listen(SignalKind::hangup())?;
+    let signals = Signals {
+        interrupt: listen(SignalKind::interrupt())?,
+        terminate: listen(SignalKind::terminate())?,
+        hangup: listen(SignalKind::hangup())?,
+    };
     let stop = CancellationToken::new();
-    let cancel = stop.clone();
-    tokio::spawn(async move {
-        let mut first_signal_at: Option<Instant> = None;
+    tokio::spawn(stop_then_exit(signals, stop.clone()));
+    Ok(stop)
+}
+
+/// Cancels `stop` at the first signal, and ends the process at the second.
+async fn stop_then_exit(mut signals: Signals, stop: CancellationToken) {
+    signals.wait_for_stop().await;
+    let first_signal_at = Instant::now();
+    if !stop.is_cancelled() {
+        print_note("inboxd: stopping. Press Ctrl-C again to end at once.");
+    }
+    stop.cancel();
+
+    loop {
+        signals.wait_for_stop().await;
+        if first_signal_at.elapsed() > DEBOUNCE {
+            std::process::exit(INTERRUPTED.into());
+        }
+    }
+}
+
+struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Signal,
+}
+
+impl Signals {
+    /// Waits for the next Ctrl-C or SIGTERM.
+    async fn wait_for_stop(&mut self) {
         loop {
             tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-                _ = hangup.recv() => continue,
-            }
-            match first_signal_at {
-                None => {
-                    first_signal_at = Some(Instant::now());
-                    if !cancel.is_cancelled() {
-                        print_note("inboxd: stopping. Press Ctrl-C again to end at once.");
-                    }
-                    cancel.cancel();
-                }
-                Some(at) if at.elapsed() > DEBOUNCE => std::process::exit(INTERRUPTED.into()),
-                Some(_) => {}
+                _ = self.interrupt.recv() => return,
+                _ = self.terminate.recv() => return,
+                // Neither a closed terminal nor a log rotation may stop the service.
+                _ = self.hangup.recv() => {}
             }
         }
-    });
-    Ok(stop)
+    }
 }

@@ -15,7 +15,7 @@ use crate::service::{
     inspect,
     postgres::{
         Event, RunRecord, StepRecord,
-        ddl::default_table::{NO_CONFLICT_TARGET, example_insert},
+        ddl::default_table::{NO_CONFLICT_TARGET, example_insert_sql},
         messages::Message,
         store::runs::StepOutcome,
     },
@@ -23,11 +23,17 @@ use crate::service::{
 
 const KEPT: &str = "is kept: it has expired, but a row matches keep_while";
 
+/// The width of the column with a setting's name: the longest name, and two spaces.
+const SETTING_WIDTH: usize = 18;
+
+/// The width of the column with an event's level: that of `warning`.
+const LEVEL_WIDTH: usize = 7;
+
 /// The hint that `inboxd init` prints at its end, with an insert statement to try.
 pub(super) fn first_insert(inbox: &Inbox) -> String {
     let mut text = format!(
         "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {}\n\n",
-        example_insert(inbox.name(), Day::containing(clock::now()))
+        example_insert_sql(inbox.name(), Day::containing(clock::now()))
     );
     if inbox.partition_by == PartitionBy::InboxDay {
         text += &format!("{NO_CONFLICT_TARGET}\n");
@@ -43,22 +49,22 @@ pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: Soc
          Insert a message. The first time this inserts one row, and none after that:\n\n  {}\n\n\
          See the state of the inbox at http://{listen}\n",
         postgres.folder.display(),
-        postgres.psql(),
-        example_insert(inbox, Day::containing(clock::now())),
+        postgres.psql_command(),
+        example_insert_sql(inbox, Day::containing(clock::now())),
     )
 }
 
 /// The SQL script that `inboxd init --dry-run` prints.
-pub(super) fn setups(setups: &[Setup]) -> String {
+pub(super) fn setups_sql(setups: &[Setup]) -> String {
     let mut text =
-        sql_comment("After this, `inboxd run` creates the schema inboxd and the next days.");
+        comment_sql("After this, `inboxd run` creates the schema inboxd and the next days.");
     for setup in setups {
-        text += &sql_comment(&format!("\n{}", setup.inbox.name()));
+        text += &comment_sql(&format!("\n{}", setup.inbox.name()));
         if let Some(change) = &setup.policy_change {
-            text += &sql_comment(&format!("The run then changes its policy: {change}."));
+            text += &comment_sql(&format!("The run then changes its policy: {change}."));
         }
         for (name, risk) in inspect::risky_publications(&setup.inbox) {
-            text += &sql_comment(&format!(
+            text += &comment_sql(&format!(
                 "WARNING: a subscriber cannot follow the publication {name}. {risk}."
             ));
         }
@@ -68,7 +74,7 @@ pub(super) fn setups(setups: &[Setup]) -> String {
 }
 
 /// Comments out every line of a text, so that a line break in a table name cannot inject SQL.
-fn sql_comment(text: &str) -> String {
+fn comment_sql(text: &str) -> String {
     text.split(['\n', '\r'])
         .map(|line| format!("-- {line}\n"))
         .collect()
@@ -121,19 +127,24 @@ fn step_line(record: &StepRecord) -> String {
 
 /// Formats the result of `inboxd status`: the problems, and a table with a row for each inbox.
 pub(super) fn status(snapshot: &Snapshot) -> String {
+    health_report(snapshot, &status_table(&snapshot.inboxes))
+}
+
+/// Formats a table with aligned columns. Without inboxes, it has no header either.
+fn status_table(inboxes: &[InboxView]) -> String {
     // Writing to a vector cannot fail.
     let mut table = TabWriter::new(Vec::new());
-    if !snapshot.inboxes.is_empty() {
+    if !inboxes.is_empty() {
         let _ = writeln!(table, "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tRUNWAY\tHOLDS");
     }
-    for inbox in &snapshot.inboxes {
+    for inbox in inboxes {
         let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));
     }
     let aligned = table.into_inner().unwrap_or_default();
-    health_report(snapshot, &String::from_utf8_lossy(&aligned))
+    String::from_utf8_lossy(&aligned).into_owned()
 }
 
-/// An inbox's cells in the table of [`status`], in the order of its header.
+/// An inbox's cells in [`status_table`], in the order of its header.
 fn status_cells(inbox: &InboxView) -> [String; 7] {
     let runway = match inbox.runway_seconds {
         None => "-".into(),
@@ -150,7 +161,7 @@ fn status_cells(inbox: &InboxView) -> [String; 7] {
         inbox.name.to_string(),
         inbox.status.to_string(),
         inbox.key.join(", "),
-        inbox.retention(),
+        inbox.retention_text(),
         inbox.bytes.map_or("unknown".into(), format::bytes),
         runway,
         holds,
@@ -195,7 +206,7 @@ fn policy_section(shown: &InboxPolicy) -> String {
         None => format!("{}\n", shown.inbox),
     };
     for (name, value) in policy_rows(shown) {
-        text += &format!("  {name:18}{value}\n");
+        text += &format!("  {name:SETTING_WIDTH$}{value}\n");
     }
     if shown.is_shortened {
         text += "WARNING The retention is shorter now. Older days are removed after the removal \
@@ -226,7 +237,7 @@ pub(super) fn history(events: &[Event]) -> String {
 
 fn event_lines(event: &Event) -> String {
     let at = format::timestamp(event.at);
-    let mut text = format!("{at}  {:7}  {}", event.level, event.description);
+    let mut text = format!("{at}  {:LEVEL_WIDTH$}  {}", event.level, event.description);
     if let Some(by) = event.attribution() {
         text += &format!(" ({by})");
     }
@@ -276,20 +287,26 @@ fn inbox_summary(inbox: &InboxView, now: DateTime<Utc>) -> String {
         Status::Warning => "has a warning",
         Status::Failing => "is failing",
     };
-    let partitions = match inbox.runway_seconds {
-        Some(0) => "run out of days".into(),
+    match inbox.runway_seconds {
         Some(seconds) => {
-            let runway = TimeDelta::seconds(seconds);
-            // The runway ends at midnight, which belongs to the first day without a partition.
-            let last_day = date(now + runway - TimeDelta::seconds(1));
-            format!(
-                "partitions for the next {}, until {last_day}",
-                rounded(runway)
-            )
+            let runway = runway_text(TimeDelta::seconds(seconds), now);
+            format!("{} {status}. It has {runway}.\n", inbox.name)
         }
-        None => return format!("{} {status}.\n", inbox.name),
-    };
-    format!("{} {status}. It has {partitions}.\n", inbox.name)
+        None => format!("{} {status}.\n", inbox.name),
+    }
+}
+
+/// Completes the sentence "It has …" with the time until an inbox runs out of partitions.
+fn runway_text(runway: TimeDelta, now: DateTime<Utc>) -> String {
+    if runway.is_zero() {
+        return "run out of days".into();
+    }
+    // The runway ends at midnight, which belongs to the first day without a partition.
+    let last_day = date(now + runway - TimeDelta::seconds(1));
+    format!(
+        "partitions for the next {}, until {last_day}",
+        rounded(runway)
+    )
 }
 
 /// Formats the planned steps under a heading for each day.
@@ -297,8 +314,10 @@ pub(super) fn plan(steps: &[PlannedStep]) -> String {
     if steps.is_empty() {
         return "Nothing to do.".into();
     }
+    let is_same_day =
+        |a: &PlannedStep, b: &PlannedStep| Day::containing(a.at) == Day::containing(b.at);
     let mut text = String::new();
-    for steps_of_day in steps.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
+    for steps_of_day in steps.chunk_by(is_same_day) {
         text += &format!("{}\n", date(steps_of_day[0].at));
         text.extend(steps_of_day.iter().map(planned_step_lines));
     }

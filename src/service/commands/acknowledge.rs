@@ -14,8 +14,8 @@ use crate::service::{
     run::Context,
 };
 
-/// Accepts the loss of these days, and returns the inbox's name. Detached ones become plain tables.
-/// If one of the days is not lost, it fails and changes nothing.
+/// Accepts the loss of these days, and returns the inbox's name. A detached partition becomes an
+/// ordinary table. Fails, and changes nothing, if one of the days is not lost.
 pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
@@ -26,11 +26,11 @@ pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<Qualifi
         if !inbox.lost(now).any(|lost| overlaps_day(lost, *day)) {
             return Err(Error::not_found(format!("{day} of {name} is not lost")));
         }
-        statements.push(context.event_statement(Some(name), format!("acknowledge {name} {day}")));
+        statements.push(context.event_sql(Some(name), format!("acknowledge {name} {day}")));
     }
     for lost in inbox.lost(now) {
         if days.iter().any(|day| overlaps_day(lost, *day)) {
-            statements.extend(statements_to_forget_loss(&inbox, lost)?);
+            statements.extend(forget_loss_sql(&inbox, lost)?);
         }
     }
 
@@ -47,18 +47,18 @@ fn overlaps_day(partition: &Partition, day: Day) -> bool {
 
 /// The statements after which a partition no longer counts as lost. Fails for one that is being
 /// detached, because a run attaches it again.
-fn statements_to_forget_loss(inbox: &Inbox, lost: &Partition) -> Result<Vec<Sql>> {
-    let delete_record = partitions::delete_lost(inbox, lost);
+fn forget_loss_sql(inbox: &Inbox, lost: &Partition) -> Result<Vec<Sql>> {
+    let delete_record = partitions::delete_lost_sql(inbox, lost);
     match (lost.stage, lost.marker.clone()) {
         (Stage::Attached, Some(mut marker)) => {
             marker.is_damaged = false;
-            Ok(vec![comments::replace_marker(lost, &marker)])
+            Ok(vec![comments::replace_marker_sql(lost, &marker)])
         }
         (Stage::Detaching(_), _) => Err(Error::invalid(format!(
             "{} is not lost: `inboxd run` attaches it again",
             lost.name
         ))),
-        (Stage::Detached(_), Some(_)) => Ok(vec![comments::unmark(&lost.name), delete_record]),
+        (Stage::Detached(_), Some(_)) => Ok(vec![comments::unmark_sql(&lost.name), delete_record]),
         (Stage::Attached | Stage::Detached(_), None) | (Stage::Gone, _) => Ok(vec![delete_record]),
     }
 }
@@ -81,11 +81,11 @@ pub(crate) async fn publication(
 
     let mut stored = parent
         .stored_policy()
-        .ok_or_else(|| change_policy::unreadable(name))?;
+        .ok_or_else(|| change_policy::unreadable_policy_error(name))?;
     stored.acknowledged_publications.insert(publication.clone());
     let statements = vec![
-        comments::replace_policy(&parent, &stored),
-        context.event_statement(
+        comments::replace_policy_sql(&parent, &stored),
+        context.event_sql(
             Some(name),
             format!("acknowledge the publication {publication} of {name}"),
         ),
@@ -105,14 +105,13 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
     let mut statements = Vec::new();
     if inbox.doubled.messages > 0 {
         let messages = format::count(inbox.doubled.messages, "doubled message");
-        statements.push(doubled::acknowledge(&inbox));
-        statements
-            .push(context.event_statement(Some(name), format!("acknowledge {messages} of {name}")));
+        statements.push(doubled::acknowledge_sql(&inbox));
+        statements.push(context.event_sql(Some(name), format!("acknowledge {messages} of {name}")));
     }
     if last_run.is_some_and(|run| run.error_of_count(&inbox).is_some()) {
         let text = format!("acknowledge that the doubled messages of {name} were not counted");
-        statements.push(doubled::cancel_count(&inbox));
-        statements.push(context.event_statement(Some(name), text));
+        statements.push(doubled::cancel_count_sql(&inbox));
+        statements.push(context.event_sql(Some(name), text));
     }
     if statements.is_empty() {
         let text = format!("{name} has no warning about doubled messages");

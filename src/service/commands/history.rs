@@ -24,12 +24,15 @@ pub(crate) async fn events(
 /// Returns the latest runs that had something to do. Older runs appear only as history events.
 pub(crate) async fn runs(context: &Context) -> Result<Vec<RunRecord>> {
     let mut session = context.database.connect().await?;
-    Store::open(&mut session).await?.runs(LISTED_RUNS).await
+    Store::open(&mut session)
+        .await?
+        .latest_runs(LISTED_RUNS)
+        .await
 }
 
 pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
     let mut session = context.database.connect().await?;
-    let run = Store::open(&mut session).await?.run(id).await?;
+    let run = Store::open(&mut session).await?.find_run(id).await?;
     run.ok_or_else(|| Error::not_found(format!("There is no run {id}")))
 }
 
@@ -37,9 +40,5 @@ pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
 pub(crate) async fn record(context: &Context, description: String) -> Result<()> {
     let mut session = context.database.connect().await?;
     // The event names no inbox, because it concerns the whole database.
-    store::write(
-        &mut session,
-        vec![context.event_statement(None, description)],
-    )
-    .await
+    store::write(&mut session, vec![context.event_sql(None, description)]).await
 }

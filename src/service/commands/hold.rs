@@ -34,8 +34,9 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
             require_plausible_day(partition, day)?;
             adopted_table = Some(partition.name.clone());
         }
-        marker.holds.insert(day, context.audit.reason.clone());
-        statements.extend(hold_change_statements(&inbox, partition, &marker));
+        let reason = context.audit.reason.clone().unwrap_or_default();
+        marker.holds.insert(day, reason);
+        statements.extend(change_holds_sql(&inbox, partition, &marker));
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!(
@@ -43,7 +44,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
         )));
     }
 
-    statements.push(context.event_statement(Some(name), format!("hold {name} {day}")));
+    statements.push(context.event_sql(Some(name), format!("hold {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(Hold {
         inbox: name.clone(),
@@ -59,14 +60,14 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
     let mut statements = Vec::new();
     for (partition, mut marker) in markers_of(&inbox, day) {
         if marker.holds.remove(&day).is_some() {
-            statements.extend(hold_change_statements(&inbox, partition, &marker));
+            statements.extend(change_holds_sql(&inbox, partition, &marker));
         }
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!("{day} of {name} is not on hold")));
     }
 
-    statements.push(context.event_statement(Some(name), format!("release {name} {day}")));
+    statements.push(context.event_sql(Some(name), format!("release {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(name.clone())
 }
@@ -95,13 +96,9 @@ fn markers_of(inbox: &Inbox, day: Day) -> impl Iterator<Item = (&Partition, Part
 
 /// The statements that store a marker whose holds have changed, and restart the partition's
 /// `removal_delay`, so that a released day is not removed at once.
-fn hold_change_statements(
-    inbox: &Inbox,
-    partition: &Partition,
-    marker: &PartitionMarker,
-) -> [Sql; 2] {
+fn change_holds_sql(inbox: &Inbox, partition: &Partition, marker: &PartitionMarker) -> [Sql; 2] {
     [
-        comments::replace_marker(partition, marker),
-        partitions::restart_removal_delay(inbox, &partition.name),
+        comments::replace_marker_sql(partition, marker),
+        partitions::restart_removal_delay_sql(inbox, &partition.name),
     ]
 }

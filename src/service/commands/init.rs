@@ -70,8 +70,8 @@ async fn apply_setup(session: &mut Session, context: &Context, setup: &Setup) ->
             .map_err(|error| error.context(format!("set up {name}")))?;
     }
     if setup.is_new {
-        let event = context.event_statement(Some(name), format!("init {name}"));
-        store::write(session, vec![inboxes::save(&inbox.stored), event]).await?;
+        let event = context.event_sql(Some(name), format!("init {name}"));
+        store::write(session, vec![inboxes::save_sql(&inbox.stored), event]).await?;
     }
     Ok(())
 }
@@ -111,13 +111,28 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
 /// Whether `public.inbox` still exists after `inboxd unmanage` or an undo. An operator has decided
 /// that, so the `init` of the next deployment must not fail because of this table.
 async fn is_default_handed_back(session: &mut Session) -> Result<bool> {
-    match Store::open(session).await {
-        Ok(_) => {}
-        Err(error) if error.kind == ErrorKind::NotInitialized => return Ok(false),
-        Err(error) => return Err(error),
+    if !has_control_schema(session).await? {
+        return Ok(false);
     }
     let table = catalog::find_table(session, &QualifiedName::default_inbox()).await?;
     Ok(table.is_some())
+}
+
+/// Whether the schema `inboxd` exists and is complete.
+pub(crate) async fn has_control_schema(session: &mut Session) -> Result<bool> {
+    match Store::open(session).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Opens the schema `inboxd`. `None` at the first `init`, which has not created it yet.
+///
+/// The kind of the error is not checked, because [`find_inboxes`] has just opened the schema in the
+/// same session, and has returned any other error.
+async fn open_store_if_present(session: &mut Session) -> Option<Store<'_>> {
+    Store::open(session).await.ok()
 }
 
 /// Finds all inboxes, including those outside the scope. Works even without the schema `inboxd`.
@@ -173,13 +188,13 @@ async fn plan_update(
     }
 
     let mut scripts = Vec::new();
-    scripts.extend(schemas::create_for(session, inbox).await?);
+    scripts.extend(schemas::create_for_inbox_sql(session, inbox).await?);
     // Any other defect of the guard is left to the run that follows.
     let is_only_renamed = inbox.guard_defects().eq([&GuardDefect::Renamed]);
     if is_only_renamed {
-        scripts.push(steps::guard_repair_script(inbox, today));
+        scripts.push(steps::repair_guard_sql(inbox, today));
     }
-    scripts.extend(consumer_grants(inbox, scope));
+    scripts.extend(consumer_grants_sql(inbox, scope));
 
     Ok(Setup {
         inbox: inbox.clone(),
@@ -189,15 +204,15 @@ async fn plan_update(
     })
 }
 
-/// Grants the consumer roles their privileges again. It skips the roles that the settings remove,
-/// because those may no longer exist.
-fn consumer_grants(inbox: &Inbox, scope: &Scope) -> Vec<Script> {
+/// The scripts that grant the consumer roles their privileges again. Roles that the settings remove
+/// are skipped, because they may no longer exist.
+fn consumer_grants_sql(inbox: &Inbox, scope: &Scope) -> Vec<Script> {
     let new_policy = scope.settings_for(inbox.name()).apply_to(inbox.policy());
     let mut scripts = Vec::new();
     for role in &inbox.policy().consumer_roles {
         if new_policy.consumer_roles.contains(role) {
             let owner = Role::owner(&inbox.parent.owner);
-            let grant = grants::grant_to_consumer(inbox.name(), role);
+            let grant = grants::grant_to_consumer_sql(inbox.name(), role);
             scripts.push(Script::transaction(owner, vec![grant]));
         }
     }
@@ -240,7 +255,7 @@ async fn describe_new_inbox(
     let owner = choose_owner(session, name).await?;
 
     let mut inbox = Inbox::with_default_table(stored, settings, owner);
-    inbox.parent.citus = citus::of_new_table(session, name).await?;
+    inbox.parent.citus = citus::check_new_table(session, name).await?;
     // The table does not exist yet, so only the publications of the whole database are read.
     inbox.parent.publications = catalog::tables(session, &[]).await?.publications;
     if was_dropped {
@@ -258,8 +273,7 @@ async fn policy_of_dropped(
     name: &QualifiedName,
     existing: &[Inbox],
 ) -> Result<Option<StoredPolicy>> {
-    // The first `init` finds no schema `inboxd`, and so no copies.
-    let Ok(mut store) = Store::open(session).await else {
+    let Some(mut store) = open_store_if_present(session).await else {
         return Ok(None);
     };
     let is_dropped = |copy: &StoredPolicy| {
@@ -276,11 +290,8 @@ async fn policy_of_dropped(
 /// Chooses the owner of a new inbox. It prefers the owner of the schema `inboxd` to the connected
 /// role, so that the service can maintain a table that a DBA creates.
 async fn choose_owner(session: &mut Session, table: &QualifiedName) -> Result<Identifier> {
-    // The first `init` finds no schema `inboxd`, and so uses the connected role.
-    let schema_owner = Store::open(session)
-        .await
-        .ok()
-        .and_then(|store| store.owner());
+    let store = open_store_if_present(session).await;
+    let schema_owner = store.and_then(|store| store.owner());
     if let Some(owner) = schema_owner
         && catalog::may_create_in(session, &owner, &table.schema).await?
     {
@@ -296,8 +307,8 @@ async fn plan_creation(
     today: Day,
 ) -> Result<Setup> {
     let mut scripts = Vec::new();
-    scripts.extend(schemas::create_for(session, &inbox).await?);
-    scripts.push(default_table::create(&inbox, settings, today));
+    scripts.extend(schemas::create_for_inbox_sql(session, &inbox).await?);
+    scripts.push(default_table::create_sql(&inbox, settings, today));
     Ok(Setup {
         inbox,
         is_new: true,

@@ -34,8 +34,7 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     };
 
     let name = inbox.name();
-    let event =
-        context.event_statement(Some(name), format!("forget {name} {}", format::tuple(key)));
+    let event = context.event_sql(Some(name), format!("forget {name} {}", format::tuple(key)));
     match messages::delete(&mut session, inbox, key, event).await? {
         Deletion::Deleted => Ok(name.clone()),
         Deletion::NotFound => Err(unknown_message_error()),
@@ -73,7 +72,8 @@ async fn search_inboxes(
         }
     }
 
-    if inbox_count > 0 && other_keys.len() == inbox_count {
+    let fits_no_key = inbox_count > 0 && other_keys.len() == inbox_count;
+    if fits_no_key {
         return Err(Error::invalid(format!(
             "{}: give one value of the right type for each column",
             format::list(&other_keys)

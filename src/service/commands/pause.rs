@@ -25,13 +25,13 @@ pub(crate) async fn pause(
     let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
     let until = end_from_now(now);
 
-    check_pause_end(until, &inboxes, now)?;
+    require_valid_end(until, &inboxes, now)?;
 
-    let reason = context.audit.reason.clone();
+    let reason = context.audit.reason.clone().unwrap_or_default();
     let statements = vec![
-        pause::save(&Pause { until, reason }),
+        pause::save_sql(&Pause { until, reason }),
         // The event names no inbox, because a pause applies to the whole database.
-        context.event_statement(None, format!("pause until {}", format::time(until))),
+        context.event_sql(None, format!("pause until {}", format::time(until))),
     ];
     store::write(&mut session, statements).await?;
     Ok(until)
@@ -43,17 +43,17 @@ pub(crate) async fn resume(context: &Context) -> Result<bool> {
     let mut store = Store::open(&mut session).await?;
     let was_paused = store.pause().await?.is_some();
     // The row is deleted in any case, but only the end of a real pause is an event.
-    let mut statements = vec![pause::delete()];
+    let mut statements = vec![pause::delete_sql()];
     if was_paused {
         // The event names no inbox, because a pause applies to the whole database.
-        statements.push(context.event_statement(None, "resume".into()));
+        statements.push(context.event_sql(None, "resume".into()));
     }
     store.write(statements).await?;
     Ok(was_paused)
 }
 
 /// Fails if a pause would outlast the partitions of a UUIDv7 inbox, or has an invalid length.
-fn check_pause_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>) -> Result<()> {
+fn require_valid_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>) -> Result<()> {
     let runway_end = inboxes
         .iter()
         .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)

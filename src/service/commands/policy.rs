@@ -6,7 +6,7 @@ use crate::service::{
     change_policy,
     error::{Error, Result},
     format,
-    inbox::{Inbox, PartitionBy, Policy, QualifiedName, Settings},
+    inbox::{Inbox, InvalidSetting, PartitionBy, Policy, QualifiedName, Settings},
     postgres::Session,
     run::Context,
 };
@@ -29,7 +29,7 @@ pub(crate) struct InboxPolicy {
 }
 
 impl InboxPolicy {
-    /// `inbox` is as it was read before the command, and `policy` is its policy afterwards.
+    /// Compares the new `policy` with the old one, which `inbox` still has, and with the settings.
     fn new(context: &Context, inbox: &Inbox, policy: Policy, change: Option<String>) -> Self {
         let configured = context.scope.settings_for(inbox.name());
         Self {
@@ -85,13 +85,11 @@ pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result
 
     let mut policies = Vec::new();
     for inbox in &inboxes {
-        match change_inbox(&mut session, context, inbox, settings).await {
-            Ok(policy) => policies.push(policy),
-            Err(error) => {
-                let attempt = format!("change {} and the inboxes after it", inbox.name());
-                return Err(error.context(attempt));
-            }
-        }
+        let attempt = format!("change {} and the inboxes after it", inbox.name());
+        let policy = change_inbox(&mut session, context, inbox, settings)
+            .await
+            .map_err(|error| error.context(attempt))?;
+        policies.push(policy);
     }
     Ok(policies)
 }
@@ -102,7 +100,7 @@ async fn readable_inboxes(session: &mut Session, context: &Context) -> Result<Ve
     observation.require_inbox(&context.scope)?;
     for inbox in &observation.inboxes {
         if inbox.parent.has_unreadable_policy() {
-            return Err(change_policy::unreadable(inbox.name()));
+            return Err(change_policy::unreadable_policy_error(inbox.name()));
         }
     }
     Ok(observation.inboxes)
@@ -110,7 +108,7 @@ async fn readable_inboxes(session: &mut Session, context: &Context) -> Result<Ve
 
 fn require_valid(settings: &Settings) -> Result<()> {
     match settings.errors().first() {
-        Some((key, error)) => Err(Error::invalid(format!("{key}: {error}"))),
+        Some(InvalidSetting { name, error }) => Err(Error::invalid(format!("{name}: {error}"))),
         None => Ok(()),
     }
 }

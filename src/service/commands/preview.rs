@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::service::{
     change_policy,
     error::{Error, Result},
-    inbox::{Day, QualifiedName, Scope},
+    inbox::{Day, Inbox, QualifiedName, Scope},
     inspect::UnusableTable,
     plan::{self, Action, Phase, Step},
     postgres::{Session, ddl::keep_while},
@@ -26,6 +26,23 @@ pub(crate) struct PlannedStep {
     pub(crate) is_kept: bool,
 }
 
+impl PlannedStep {
+    fn new(at: DateTime<Utc>, step: Step, inbox: &Inbox, kept: &[QualifiedName]) -> Self {
+        // Foreign keys matter only to a step that works on a partition.
+        let locks = match step.target() {
+            Some(_) => inbox.parent.related_tables.clone(),
+            None => Vec::new(),
+        };
+        Self {
+            at,
+            day: step.target().and_then(|target| target.range.day()),
+            locks,
+            is_kept: step.phase == Phase::Remove && kept.contains(step.table()),
+            step,
+        }
+    }
+}
+
 /// Returns the steps of a run now, and of the runs in the next `days` days.
 pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
     let mut session = context.database.connect().await?;
@@ -35,7 +52,7 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
         tracing::warn!("nothing is planned for {name}: {defect}");
     }
 
-    let kept = days_with_unfinished_work(&mut session, &observation).await?;
+    let kept = kept_partitions(&mut session, &observation).await?;
     // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
     tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept))
         .await
@@ -56,8 +73,8 @@ fn preview_settings(observation: &mut Observation, scope: &Scope) {
     observation.advance_removed_until();
 }
 
-/// The expired days that `keep_while` keeps at present.
-async fn days_with_unfinished_work(
+/// The expired partitions that `keep_while` keeps at present.
+async fn kept_partitions(
     session: &mut Session,
     observation: &Observation,
 ) -> Result<Vec<QualifiedName>> {
@@ -80,22 +97,12 @@ fn forecast_all(observation: &Observation, days: u16, kept: &[QualifiedName]) ->
     let mut planned = Vec::new();
     for inbox in &observation.inboxes {
         for (at, step) in plan::forecast(inbox.clone(), conditions, days) {
+            let planned_step = PlannedStep::new(at, step, inbox, kept);
             // Of the steps that would remove a kept day, only the first is shown.
-            let is_kept = step.phase == Phase::Remove && kept.contains(step.table());
-            if is_kept && !matches!(step.action, Action::Detach(_)) {
-                continue;
+            let is_first_of_removal = matches!(planned_step.step.action, Action::Detach(_));
+            if !planned_step.is_kept || is_first_of_removal {
+                planned.push(planned_step);
             }
-            let locks = match step.target() {
-                Some(_) => inbox.parent.related_tables.clone(),
-                None => Vec::new(),
-            };
-            planned.push(PlannedStep {
-                at,
-                day: step.target().and_then(|target| target.range.day()),
-                locks,
-                is_kept,
-                step,
-            });
         }
     }
     planned.sort_by_key(|planned| (planned.at, planned.step.phase));

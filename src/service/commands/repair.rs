@@ -19,7 +19,7 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
     observation.require_inbox(&context.scope)?;
 
     // Record any period in which duplicates were possible, before the repair removes the evidence.
-    record::observation(&mut session, context, &observation).await?;
+    record::store_observation(&mut session, context, &observation).await?;
     for inbox in &observation.inboxes {
         let name = inbox.name();
         if inbox.parent.is_guarded() {
@@ -27,7 +27,7 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
                 .await
                 .map_err(|error| error.context(format!("repair the guard of {name}")))?;
         }
-        let event = context.event_statement(Some(name), format!("repair {name}"));
+        let event = context.event_sql(Some(name), format!("repair {name}"));
         store::write(&mut session, vec![event]).await?;
     }
     Ok(())

@@ -3,7 +3,7 @@
 
 use crate::service::{
     error::{Error, Result},
-    inbox::QualifiedName,
+    inbox::{Inbox, QualifiedName},
     postgres::{
         Session, Sql, advisory_locks, catalog,
         ddl::comments,
@@ -12,7 +12,8 @@ use crate::service::{
     run::Context,
 };
 
-/// Removes inboxd's comments and its record of the inbox, even if the table is gone.
+/// Removes inboxd's comments and its record of the inbox, even if the table is gone. Returns the
+/// name of the inbox. Fails while a day is on hold.
 pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     let mut session = context.database.connect().await?;
     advisory_locks::acquire_run_lock(&mut session).await?;
@@ -23,7 +24,7 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
         && !observation.unusable_tables.is_empty()
         && !is_marked_as_managed(&mut session, name).await?
     {
-        store::write(&mut session, unregister_statements(context, name)).await?;
+        store::write(&mut session, unregister_sql(context, name)).await?;
         return Ok(name.clone());
     }
 
@@ -35,14 +36,8 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
         )));
     }
 
-    let mut statements: Vec<Sql> = inbox
-        .partitions
-        .iter()
-        .filter(|day| day.marker.is_some())
-        .map(|day| comments::unmark(&day.name))
-        .collect();
-    statements.push(comments::remove_policy(&inbox.parent));
-    statements.extend(unregister_statements(context, inbox.name()));
+    let mut statements = remove_comments_sql(&inbox);
+    statements.extend(unregister_sql(context, inbox.name()));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(inbox.name().clone())
 }
@@ -52,10 +47,22 @@ async fn is_marked_as_managed(session: &mut Session, name: &QualifiedName) -> Re
     Ok(table.is_some_and(|table| table.is_managed()))
 }
 
+/// The statements that remove inboxd's comments from the partitions and from the table.
+fn remove_comments_sql(inbox: &Inbox) -> Vec<Sql> {
+    let mut statements: Vec<Sql> = inbox
+        .partitions
+        .iter()
+        .filter(|day| day.marker.is_some())
+        .map(|day| comments::unmark_sql(&day.name))
+        .collect();
+    statements.push(comments::remove_policy_sql(&inbox.parent));
+    statements
+}
+
 /// The statements that delete the inbox from the schema `inboxd`, and record that in the history.
-fn unregister_statements(context: &Context, name: &QualifiedName) -> Vec<Sql> {
+fn unregister_sql(context: &Context, name: &QualifiedName) -> Vec<Sql> {
     vec![
-        inboxes::delete(name),
-        context.event_statement(Some(name), format!("unmanage {name}")),
+        inboxes::delete_sql(name),
+        context.event_sql(Some(name), format!("unmanage {name}")),
     ]
 }

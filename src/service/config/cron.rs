@@ -20,11 +20,11 @@ pub(crate) struct Cron {
 
 impl Cron {
     /// Returns the pattern with a field for seconds, which tokio-cron-scheduler requires.
-    pub(crate) fn pattern(&self) -> String {
+    pub(crate) fn pattern_with_seconds(&self) -> String {
         with_seconds(&self.text)
     }
 
-    /// Whether the pattern has fired in the last ten minutes. With the default, it always has.
+    /// Whether the pattern has fired in the last ten minutes. The default pattern always has.
     pub(crate) fn has_just_fired(&self, now: DateTime<Utc>) -> bool {
         let next = self.next_after(now - DEFAULT_INTERVAL);
         next.is_some_and(|next| next <= now)
@@ -78,6 +78,7 @@ fn with_seconds(pattern: &str) -> String {
     }
 }
 
+/// The first time after `after` at which the pattern fires. `None` if it never does.
 fn next_occurrence(cron: &croner::Cron, after: DateTime<Utc>) -> Option<DateTime<Utc>> {
     let is_inclusive = false;
     cron.find_next_occurrence(&after, is_inclusive).ok()

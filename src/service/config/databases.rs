@@ -123,18 +123,14 @@ impl Sources<'_> {
 
     /// The database of `DATABASE_URL` or of the section `[database]`. `None` if neither is set.
     fn unnamed_target(&self) -> Result<Option<Target>> {
-        let belongs_to_section = self
-            .databases
-            .values()
-            .any(|section| section.variable.as_deref() == Some(URL_VARIABLE));
-        let variable = self.variables.get(URL_VARIABLE);
-        // The variable outranks `[database]`, unless a named database has claimed it as its own.
+        let variable = self.unclaimed_url_variable();
+        // The variable outranks `[database]`.
         let (key, url) = match (variable, &self.database.url, &self.database.file) {
-            (Some(url), _, _) if !belongs_to_section => (URL_VARIABLE, self.parse_url(url)),
-            (_, Some(url), None) => ("database.url", self.parse_url(url.expose_secret())),
-            (_, None, Some(file)) => ("database.file", Ok(self.url_in_file("database", file))),
-            (_, Some(_), Some(_)) => bail!("database: set either url or file"),
-            (_, None, None) => return Ok(None),
+            (Some(url), _, _) => (URL_VARIABLE, self.parse_url(url)),
+            (None, Some(url), None) => ("database.url", self.parse_url(url.expose_secret())),
+            (None, None, Some(file)) => ("database.file", Ok(self.url_in_file("database", file))),
+            (None, Some(_), Some(_)) => bail!("database: set either url or file"),
+            (None, None, None) => return Ok(None),
         };
         // If one of the two won silently, a command could change the wrong database.
         ensure!(
@@ -148,6 +144,18 @@ impl Sources<'_> {
         }))
     }
 
+    /// The value of `DATABASE_URL`. `None` if a named database has claimed the variable as its own.
+    fn unclaimed_url_variable(&self) -> Option<&String> {
+        let is_claimed = self
+            .databases
+            .values()
+            .any(|section| section.variable.as_deref() == Some(URL_VARIABLE));
+        if is_claimed {
+            return None;
+        }
+        self.variables.get(URL_VARIABLE)
+    }
+
     /// The database of a section `[databases.NAME]`. `own_sections` has its `inbox` settings.
     fn named_target(
         &self,
@@ -155,7 +163,7 @@ impl Sources<'_> {
         section: &Section,
         own_sections: Vec<Settings>,
     ) -> Result<Target> {
-        check_name(name)?;
+        require_valid_name(name)?;
         let key = format!("databases.{name}");
         let url = match (&section.url, &section.file, &section.variable) {
             (Some(url), None, None) => self.parse_url(url.expose_secret())?,
@@ -171,10 +179,9 @@ impl Sources<'_> {
 
     /// Parses a URL once, now. Environment variables such as `PGUSER` fill in what it omits.
     fn parse_url(&self, url: &str) -> Result<UrlSource> {
-        match ConnectionString::parse(url, |name| self.variables.get(name).cloned()) {
-            Ok(url) => Ok(url.into()),
-            Err(cause) => bail!(cause),
-        }
+        let variable = |name: &str| self.variables.get(name).cloned();
+        let url = ConnectionString::parse(url, variable).map_err(anyhow::Error::msg)?;
+        Ok(url.into())
     }
 
     fn url_in_file(&self, section: &str, file: &Path) -> UrlSource {
@@ -197,7 +204,7 @@ impl Sources<'_> {
 }
 
 /// Fails unless a database's name can be a part of URLs and of environment variables.
-fn check_name(name: &str) -> Result<()> {
+fn require_valid_name(name: &str) -> Result<()> {
     let is_plain = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '_' | '-');
     ensure!(
         !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain),

@@ -5,7 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::{Variables, input};
-use crate::service::inbox::{QualifiedName, Settings};
+use crate::service::inbox::{InvalidSetting, QualifiedName, Settings};
 
 /// Each setting is also an environment variable: `retention` is `INBOXD_RETENTION`.
 const KEYS: [&str; 9] = [
@@ -28,6 +28,14 @@ fn variable_name(key: &str) -> String {
     format!("INBOXD_{}", key.to_uppercase())
 }
 
+/// The flag of a setting, without its leading dashes.
+fn flag_name(key: &str) -> String {
+    match key {
+        "table" => "inbox".to_owned(),
+        _ => key.replace('_', "-"),
+    }
+}
+
 /// Parses the sections `[[inbox]]` at `path`. A section without `table` applies to `public.inbox`.
 /// Each invalid setting and each repeated table is added to `errors`.
 pub(super) fn from_sections(
@@ -37,26 +45,33 @@ pub(super) fn from_sections(
 ) -> Vec<Settings> {
     let mut all: Vec<Settings> = Vec::new();
     for (index, section) in sections.iter().enumerate() {
-        let mut settings = Settings::default();
-        for (key, value) in section {
-            match parse_setting(key, value.clone()) {
-                Ok(parsed) => settings = settings.or(parsed),
-                Err(error) => errors.push(format!("{path}[{index}].{error}")),
-            }
-        }
-        for (key, error) in settings.errors() {
-            errors.push(format!("{path}[{index}].{key}: {error}"));
-        }
+        let path = format!("{path}[{index}]");
+        let mut settings = parse_section(&path, section, errors);
 
         let table = settings
             .table
             .get_or_insert_with(QualifiedName::default_inbox);
         if all.iter().any(|other| other.table.as_ref() == Some(table)) {
-            errors.push(format!("{path}[{index}]: {table} is configured twice"));
+            errors.push(format!("{path}: {table} is configured twice"));
         }
         all.push(settings);
     }
     all
+}
+
+/// Returns the settings of one section that can be parsed. Each invalid one is added to `errors`.
+fn parse_section(path: &str, section: &Map<String, Value>, errors: &mut Vec<String>) -> Settings {
+    let mut settings = Settings::default();
+    for (key, value) in section {
+        match parse_setting(key, value.clone()) {
+            Ok(parsed) => settings = settings.or(parsed),
+            Err(error) => errors.push(format!("{path}.{error}")),
+        }
+    }
+    for InvalidSetting { name, error } in settings.errors() {
+        errors.push(format!("{path}.{name}: {error}"));
+    }
+    settings
 }
 
 /// Combines the flags of a command with the environment variables. A flag outranks its variable.
@@ -78,12 +93,9 @@ pub(super) fn from_flags_and_variables(
         }
     }
 
-    for (key, error) in settings.errors() {
-        let flag = match key {
-            "table" => "inbox".to_owned(),
-            _ => key.replace('_', "-"),
-        };
-        errors.push(format!("--{flag} or {}: {error}", variable_name(key)));
+    for InvalidSetting { name, error } in settings.errors() {
+        let flag = flag_name(name);
+        errors.push(format!("--{flag} or {}: {error}", variable_name(name)));
     }
     settings
 }

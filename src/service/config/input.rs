@@ -31,7 +31,7 @@ pub(super) fn read_tree(path: Option<&Path>, variables: &Variables) -> Result<Ma
             continue;
         };
         if let Some((sections, key)) = setting.to_lowercase().rsplit_once("__") {
-            let section = find_section(&mut tree, sections)
+            let section = find_or_create_section(&mut tree, sections)
                 .with_context(|| format!("{name} does not name a setting of inboxd"))?;
             section.insert(key.into(), value.clone().into());
         }
@@ -41,7 +41,7 @@ pub(super) fn read_tree(path: Option<&Path>, variables: &Variables) -> Result<Ma
 
 /// Finds or creates a section such as `databases__shard_01`. `None` if a part of the path names a
 /// value instead of a section.
-fn find_section<'a>(
+fn find_or_create_section<'a>(
     tree: &'a mut Map<String, Value>,
     path: &str,
 ) -> Option<&'a mut Map<String, Value>> {
@@ -69,20 +69,24 @@ fn read_toml(path: &Path) -> Result<Map<String, Value>> {
 pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Result<T, Invalid> {
     serde_path_to_error::deserialize(Value::Object(tree)).map_err(|error| {
         let key = error.path().to_string();
-        let message = error.inner().to_string();
-        // serde quotes the value before ", expected", so that part is cut off.
-        let problem = match message.rsplit_once(", expected ") {
-            Some((_, "u16")) => "expected a number of days".into(),
-            Some((_, "a sequence")) => "expected a list in brackets".into(),
-            Some((_, expected)) => format!("expected {expected}"),
-            None if key == "http.listen" => "expected an address such as 127.0.0.1:8087".into(),
-            None => message,
-        };
         Invalid {
             key: redact(&key).into(),
-            problem,
+            problem: describe_problem(&key, error.inner().to_string()),
         }
     })
+}
+
+/// Rewords serde's message for an operator. serde quotes the value before ", expected", so that
+/// part is cut off.
+fn describe_problem(key: &str, message: String) -> String {
+    match message.rsplit_once(", expected ") {
+        // `ahead` is the only setting of this type.
+        Some((_, "u16")) => "expected a number of days".into(),
+        Some((_, "a sequence")) => "expected a list in brackets".into(),
+        Some((_, expected)) => format!("expected {expected}"),
+        None if key == "http.listen" => "expected an address such as 127.0.0.1:8087".into(),
+        None => message,
+    }
 }
 
 /// Returns user input to quote in an error, or `…` if it looks like a URL with a password.

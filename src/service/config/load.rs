@@ -54,14 +54,7 @@ impl Config {
         };
         let targets = sources.targets(database, &mut errors)?;
 
-        if !OBSERVER_INTERVALS.contains(&file.observer.interval()) {
-            errors.push("observer.interval: use 100ms to 60s".into());
-        }
-        if let Some(url) = &file.webhook.url
-            && !is_web_url(url)
-        {
-            errors.push("webhook.url: expected a URL that begins with https:// or http://".into());
-        }
+        errors.extend(errors_of_service_sections(&file));
         ensure!(
             errors.is_empty(),
             "the configuration is invalid:\n  {}",
@@ -80,6 +73,20 @@ impl Config {
             variables,
         })
     }
+}
+
+/// Describes each invalid setting of the sections `[observer]` and `[webhook]`.
+fn errors_of_service_sections(file: &File) -> Vec<String> {
+    let mut errors = Vec::new();
+    if !OBSERVER_INTERVALS.contains(&file.observer.interval()) {
+        errors.push("observer.interval: use 100ms to 60s".into());
+    }
+    if let Some(url) = &file.webhook.url
+        && !is_web_url(url)
+    {
+        errors.push("webhook.url: expected a URL that begins with https:// or http://".into());
+    }
+    errors
 }
 
 /// The names of the environment variables that hold inbox settings, URLs or tokens.

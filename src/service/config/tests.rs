@@ -3,7 +3,7 @@
 use super::*;
 use crate::service::inbox::{Policy, QualifiedName, Settings};
 
-fn read(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
+fn load_config(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, toml).unwrap();
     let variables = variables
@@ -17,7 +17,7 @@ fn read(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
     )
 }
 
-fn policy(config: Config) -> Policy {
+fn policy_of_new_inbox(config: Config) -> Policy {
     let settings = config.scope.settings_for(&QualifiedName::default_inbox());
     settings.apply_to_new(&Policy::unknown())
 }
@@ -29,7 +29,7 @@ fn a_variable_outranks_the_file() {
         ("DATABASE_URL", "postgres://h/variable"),
         ("INBOXD_SCHEDULE__CRON", "5 * * * *"),
     ];
-    let config = read(file, &variables).unwrap();
+    let config = load_config(file, &variables).unwrap();
     assert_eq!(
         config.targets[0].database.to_string(),
         "database variable at h:5432"
@@ -73,7 +73,7 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
         ("databases.A.url = 'postgres://secret'", "lowercase letters"),
         ("\nwebhook.url = secret", "line 2"),
     ] {
-        let error = format!("{:#}", read(file, &[]).err().unwrap());
+        let error = format!("{:#}", load_config(file, &[]).err().unwrap());
         assert!(
             error.contains(expected) && !error.contains("secret"),
             "{error}"
@@ -101,8 +101,8 @@ fn each_setting_of_an_inbox_is_also_a_variable() {
         partition_schema = '2027'
         keep_while = 'true'";
     assert_eq!(
-        policy(read("[[inbox]]\nahead = 9", &variables).unwrap()),
-        policy(read(file, &[]).unwrap())
+        policy_of_new_inbox(load_config("[[inbox]]\nahead = 9", &variables).unwrap()),
+        policy_of_new_inbox(load_config(file, &[]).unwrap())
     );
 
     for (name, value, expected) in [
@@ -110,7 +110,7 @@ fn each_setting_of_an_inbox_is_also_a_variable() {
         ("INBOXD_AHEAD", "0", "INBOXD_AHEAD: use 1 to 366 days"),
         ("INBOXD_ON_EXPIRY", "secret", "expected `drop` or `keep`"),
     ] {
-        let error = read("", &[(name, value)]).err().unwrap().to_string();
+        let error = load_config("", &[(name, value)]).err().unwrap().to_string();
         assert!(
             error.contains(expected) && !error.contains("secret"),
             "{error}"
@@ -120,7 +120,7 @@ fn each_setting_of_an_inbox_is_also_a_variable() {
 
 #[test]
 fn a_schedule_has_five_or_six_fields_and_must_fire() {
-    let schedule = |cron| read(&format!("schedule.cron = '{cron}'"), &[]);
+    let schedule = |cron| load_config(&format!("schedule.cron = '{cron}'"), &[]);
     for accepted in ["*/10 * * * *", "30 */10 * * * *", "0 3 1 * *"] {
         schedule(accepted).unwrap();
     }
@@ -132,12 +132,15 @@ fn a_schedule_has_five_or_six_fields_and_must_fire() {
 #[test]
 fn the_example_in_deploy_changes_nothing_and_shows_the_defaults() {
     let example = include_str!("../../../deploy/inboxd.toml");
-    assert_eq!(policy(read(example, &[]).unwrap()), Policy::unknown());
+    assert_eq!(
+        policy_of_new_inbox(load_config(example, &[]).unwrap()),
+        Policy::unknown()
+    );
     let is_setting = |text: &&str| text.split(' ').nth(1) == Some("=");
     let lines = example
         .lines()
         .map(|line| line.strip_prefix("# ").filter(is_setting).unwrap_or(line));
-    let config = read(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
+    let config = load_config(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
     assert!(config.targets.len() == 1 && config.webhook.url.is_some());
-    assert_eq!(policy(config), Policy::default());
+    assert_eq!(policy_of_new_inbox(config), Policy::default());
 }

@@ -52,7 +52,25 @@ enum Secret {
     File(PathBuf),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "snake_case")]
+enum Access {
+    Read,
+    Admin,
+}
+
 impl Token {
+    /// Reads the secret once, so that a bad one fails at startup and not in a request.
+    fn new(name: String, access: Access, secret: Secret) -> Result<Self> {
+        let token = Self {
+            name,
+            may_change: access == Access::Admin,
+            secret,
+        };
+        token.secret()?;
+        Ok(token)
+    }
+
     /// Returns the current secret. Fails if its file is missing, or if the secret is too short.
     pub(crate) fn secret(&self) -> Result<SecretString> {
         let text = match &self.secret {
@@ -99,31 +117,19 @@ impl Http {
     pub(crate) fn load_tokens(&self, variables: &Variables) -> Result<Vec<Token>> {
         let mut tokens = Vec::new();
         let kinds = [
-            ("read", READ_TOKEN, &self.read_tokens),
-            ("admin", ADMIN_TOKEN, &self.admin_tokens),
+            (Access::Read, READ_TOKEN, &self.read_tokens),
+            (Access::Admin, ADMIN_TOKEN, &self.admin_tokens),
         ];
-        for (kind, variable, sources) in kinds {
-            let may_change = variable == ADMIN_TOKEN;
+        for (access, variable, sources) in kinds {
             if let Some(text) = variables.get(variable) {
-                let token = Token {
-                    name: kind.into(),
-                    may_change,
-                    secret: Secret::Fixed(text.as_str().into()),
-                };
-                // Read the secret once, so that a bad one fails at startup and not in a request.
-                token.secret().context(variable)?;
-                tokens.push(token);
+                let secret = Secret::Fixed(text.as_str().into());
+                tokens.push(Token::new(access.to_string(), access, secret).context(variable)?);
             }
             for (index, source) in sources.iter().enumerate() {
                 // An error gives the entry's index, not its name, which may be a misplaced token.
-                let setting = format!("http.{kind}_tokens[{index}]");
-                let token = Token {
-                    name: source.name.clone(),
-                    may_change,
-                    secret: source.secret(variables).context(setting.clone())?,
-                };
-                token.secret().context(setting)?;
-                tokens.push(token);
+                let setting = format!("http.{access}_tokens[{index}]");
+                let secret = source.secret(variables).context(setting.clone())?;
+                tokens.push(Token::new(source.name.clone(), access, secret).context(setting)?);
             }
         }
         Ok(tokens)

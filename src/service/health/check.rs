@@ -22,7 +22,7 @@ use crate::service::{
         OpenProblem, RunRecord, Session, Store,
         catalog::{
             self, blockers,
-            statistics::{self, StatisticsByTable},
+            statistics::{self, Refresh, StatisticsByTable},
         },
         test_insert::may_test,
     },
@@ -94,11 +94,7 @@ impl Checker {
     /// means that the database could not be read.
     pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked> {
         let mut store = Store::open(&mut self.session).await?;
-        let any_inbox = None;
-        let before_event = None;
-        let events = store
-            .events(any_inbox, before_event, Snapshot::EVENTS.into())
-            .await?;
+        let events = store.latest_events(Snapshot::EVENTS.into()).await?;
         let last_run = store.last_finished_run().await?;
         let open_problems = store.open_problems().await?;
 
@@ -160,12 +156,17 @@ impl Checker {
 
         let observation = metadata.observe(&mut self.session, scope, server).await?;
         context.note_exposures(&observation);
+        let refresh = if has_changed {
+            Refresh::Everything
+        } else {
+            Refresh::Changes
+        };
         statistics::update(
             &mut self.session,
             &mut self.statistics,
             &observation.inboxes,
             observation.now,
-            has_changed,
+            refresh,
         )
         .await?;
         Ok(observation)
@@ -206,7 +207,7 @@ impl Checker {
             .iter()
             .map(|inbox| &inbox.parent)
             .collect();
-        let blockers = blockers::of_inserts(&mut self.session, &tables).await?;
+        let blockers = blockers::find_insert_blockers(&mut self.session, &tables).await?;
         let stalls = stall::find(&mut self.session, &observation, &mut self.queues).await?;
         let in_use = catalog::connections(&mut self.session).await?;
 
@@ -235,6 +236,7 @@ impl Checker {
             return Ok(problems);
         }
 
+        // Judge again, so that the failed tests are merged and sorted with the other problems.
         evidence.failed_inserts = self.test_inserts.failed.clone();
         Ok(judge(evidence, inboxd))
     }

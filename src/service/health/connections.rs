@@ -12,20 +12,14 @@ const MIN_FREE: u64 = 5;
 /// A large server is short of connections if less than this share is free.
 const MIN_FREE_PERCENT: u64 = 5;
 
-/// Warns if the server has few free connections. The warning ends only once twice as many are free,
-/// so that it does not come and go with every session.
+/// Warns if the server has few free connections.
 pub(super) fn shortage_problem(connections: &Connections, open: &[OpenProblem]) -> Option<Problem> {
     let Connections {
         allowed,
         used,
         used_by_inboxd,
     } = *connections;
-    let key = problem::key(ProblemKind::Connections, Status::Warning, None);
-    let mut needed = MIN_FREE.max(allowed * MIN_FREE_PERCENT / 100);
-    if open.iter().any(|problem| problem.key == key) {
-        needed *= 2;
-    }
-    if allowed.saturating_sub(used) >= needed {
+    if allowed.saturating_sub(used) >= needed_free(allowed, open) {
         return None;
     }
 
@@ -40,6 +34,15 @@ pub(super) fn shortage_problem(connections: &Connections, open: &[OpenProblem]) 
              connection for each database, and four more.",
         );
     Some(problem)
+}
+
+/// The number of connections that should be free. It doubles while the warning is open, so that the
+/// warning does not come and go with every session.
+fn needed_free(allowed: u64, open: &[OpenProblem]) -> u64 {
+    let needed = MIN_FREE.max(allowed * MIN_FREE_PERCENT / 100);
+    let key = problem::key(ProblemKind::Connections, Status::Warning, None);
+    let is_warning_open = open.iter().any(|problem| problem.key == key);
+    if is_warning_open { 2 * needed } else { needed }
 }
 
 /// The problem of a database that a health check cannot read. Each cause has a title of its own,

@@ -41,7 +41,7 @@ fn doubled_messages_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
         .remedy(format!(
             "List the messages before their days expire, with `{}`. Correct what they have done, \
              and then run {}.",
-            steps::doubled_messages(inbox),
+            steps::doubled_messages_sql(inbox),
             acknowledge_command(inbox, inboxd)
         ))
 }
@@ -55,7 +55,7 @@ fn failed_count_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Probl
             "Remove the cause that the error names, and run {}. Or list the messages yourself with \
              `{}`, and then run {}.",
             inboxd.with("run"),
-            steps::doubled_messages(inbox),
+            steps::doubled_messages_sql(inbox),
             acknowledge_command(inbox, inboxd)
         ))
 }

@@ -47,16 +47,17 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Returns at most one problem each for partitions, configuration, removals and the filter.
+    /// Within each of these groups, the first problem that is found hides the others.
     pub(super) fn problems(&self) -> Vec<Problem> {
         let problems = [
-            self.missing_partitions()
-                .or_else(|| self.removed_today())
-                .or_else(|| self.unopened_days()),
-            self.failed_configuration(),
-            self.postponed_removals()
-                .or_else(|| self.blocked_removal())
-                .or_else(|| self.blocked_filter_removal()),
-            self.outdated_filter(),
+            self.missing_partitions_problem()
+                .or_else(|| self.removed_today_problem())
+                .or_else(|| self.unopened_days_problem()),
+            self.failed_configuration_problem(),
+            self.postponed_removals_problem()
+                .or_else(|| self.blocked_removal_problem())
+                .or_else(|| self.blocked_filter_removal_problem()),
+            self.outdated_filter_problem(),
         ];
         problems.into_iter().flatten().collect()
     }
@@ -77,12 +78,13 @@ impl<'a> DueSteps<'a> {
         }
     }
 
+    /// Whether a step of this phase has failed in the last run, and is still due.
     pub(super) fn has_failed(&self, phase: Phase) -> bool {
         !self.errors_of_due_steps(phase).is_empty()
     }
 
     /// Reports the days that need a partition. The inbox is failing only if it accepts no messages.
-    fn missing_partitions(&self) -> Option<Problem> {
+    fn missing_partitions_problem(&self) -> Option<Problem> {
         let now = self.observation.now;
         let days = self.missing_days();
         let first_start = days.iter().min()?.start();
@@ -99,9 +101,10 @@ impl<'a> DueSteps<'a> {
             ),
         };
         let last_open_day = self.inbox.last_open_day();
+        let is_after_open_days = last_open_day.is_some_and(|last| last.end() <= first_start);
         let problem = if !self.inbox.accepts_messages(now) {
             Problem::failing(kind, NONE_FOR_TODAY).detail("Inserts fail.")
-        } else if last_open_day.is_some_and(|last| last.end() <= first_start) {
+        } else if is_after_open_days {
             Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
         } else if first_start > now {
             let detail = format!(
@@ -143,7 +146,7 @@ impl<'a> DueSteps<'a> {
 
     /// Warns if partitions exist but are not yet open for inserts. One such day in the future is
     /// normal, because opening a day waits for long transactions.
-    fn unopened_days(&self) -> Option<Problem> {
+    fn unopened_days_problem(&self) -> Option<Problem> {
         let Action::Open(planned) = &self.due_steps(Phase::Open).next()?.action else {
             return None;
         };
@@ -161,7 +164,7 @@ impl<'a> DueSteps<'a> {
 
     /// Reports that inboxd itself has removed today's partition. That happens if the clocks of both
     /// host and database were far ahead for longer than the removal delay.
-    fn removed_today(&self) -> Option<Problem> {
+    fn removed_today_problem(&self) -> Option<Problem> {
         let will_be_provided = self.due_steps(Phase::Provide).next().is_some();
         // `lost_days` reports a partition that somebody has detached.
         let is_detached = self
@@ -180,7 +183,7 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Warns if the last run could not store the policy or set the privileges.
-    fn failed_configuration(&self) -> Option<Problem> {
+    fn failed_configuration_problem(&self) -> Option<Problem> {
         let summary = "the policy or privileges cannot be changed";
         let problem = Problem::warning(ProblemKind::Configuration, summary);
 
@@ -209,7 +212,7 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Warns if removals have waited for a standby for [`standbys::WARN_AFTER`] or longer.
-    fn postponed_removals(&self) -> Option<Problem> {
+    fn postponed_removals_problem(&self) -> Option<Problem> {
         let waited = self.observation.removals_postponed_for(self.inbox);
         let is_due = self.steps.iter().any(|step| step.phase.removes());
         if !is_due || waited < standbys::WARN_AFTER {
@@ -234,7 +237,7 @@ impl<'a> DueSteps<'a> {
 
     /// Warns if an old filter cannot be dropped. A lock on it, such as that of a dump, causes no
     /// warning, because the table is small.
-    fn blocked_filter_removal(&self) -> Option<Problem> {
+    fn blocked_filter_removal_problem(&self) -> Option<Problem> {
         let errors = self.errors_of_due_steps(Phase::RemoveFilter);
         let error = errors
             .into_iter()
@@ -248,7 +251,7 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Warns if the last run could not remove expired days. The first error decides the remedy.
-    fn blocked_removal(&self) -> Option<Problem> {
+    fn blocked_removal_problem(&self) -> Option<Problem> {
         let errors = self.errors_of_due_steps(Phase::Remove);
         let remedy = match errors.first()?.kind {
             ErrorKind::Busy => "Removal goes on by itself once that transaction ends.",
@@ -271,7 +274,7 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Warns if the last run could not close days, which is the step that updates the filter.
-    fn outdated_filter(&self) -> Option<Problem> {
+    fn outdated_filter_problem(&self) -> Option<Problem> {
         if !self.has_failed(Phase::Close) {
             return None;
         }
@@ -314,12 +317,13 @@ impl<'a> DueSteps<'a> {
 
     /// Returns the errors of the steps that failed in the last run and still need to be done.
     fn errors_of_due_steps(&self, phase: Phase) -> Vec<&'a Error> {
+        let is_still_due = |record: &&StepRecord| {
+            self.due_steps(phase)
+                .any(|step| step.belongs_with(&record.step))
+        };
         self.steps_of_last_run()
             .iter()
-            .filter(|record| {
-                self.due_steps(phase)
-                    .any(|step| step.belongs_with(&record.step))
-            })
+            .filter(is_still_due)
             .filter_map(StepRecord::error)
             .collect()
     }

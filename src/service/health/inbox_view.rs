@@ -153,8 +153,8 @@ impl InboxView {
         }
     }
 
-    /// Stores a reason for each number that is unknown. The rates always are at this point: they
-    /// take two checks, so the service fills them in later.
+    /// Stores a reason for each number that is unknown. That includes the rates, because they take
+    /// two checks. The service fills them in later.
     fn explain_unknown_measures(&mut self, observation: &Observation) {
         if self.bytes.is_none() {
             self.unknown.insert(Measure::Bytes, NOT_MEASURED);
@@ -198,7 +198,7 @@ impl InboxView {
     }
 
     /// Formats the retention for display, such as `7 days`.
-    pub(crate) fn retention(&self) -> String {
+    pub(crate) fn retention_text(&self) -> String {
         match self.policy.as_ref().and_then(|policy| policy.retention) {
             Some(retention) => format::duration(retention),
             None => "unknown".to_owned(),
@@ -223,7 +223,7 @@ impl InboxView {
         self.set_unknown(Measure::DuplicatesPerMinute, duplicates.err());
     }
 
-    /// Stores why a number is unknown. Without a reason, the number is known.
+    /// Stores why a number is unknown, or marks it as known if `reason` is `None`.
     fn set_unknown(&mut self, measure: Measure, reason: Option<&'static str>) {
         match reason {
             Some(reason) => self.unknown.insert(measure, reason),
@@ -232,7 +232,8 @@ impl InboxView {
     }
 }
 
-/// Returns the size of the attached partitions and the filters. `None` if one size is unknown.
+/// Returns the size of the attached partitions and the filters. `None` if one size is unknown. A
+/// filter that has no statistics at all is left out.
 fn total_bytes(
     inbox: &Inbox,
     attached: &[PartitionView],

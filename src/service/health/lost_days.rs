@@ -94,7 +94,7 @@ fn remedy_for_detached(
     let markers: Vec<Sql> = detached
         .iter()
         .filter(|day| day.marker.is_none())
-        .map(|day| comments::mark(&day.name))
+        .map(|day| comments::mark_sql(&day.name))
         .collect();
     if !markers.is_empty() {
         return Some(format!(

@@ -242,7 +242,7 @@ impl Problem {
             title: self.summary.clone(),
             since: self.since,
             level,
-            detail: self.explanation(),
+            detail: Some(self.explanation()).filter(|text| !text.is_empty()),
         }
     }
 

@@ -58,13 +58,19 @@ impl Queues {
         // Set this after the loop, in which `reported_wait` needs the time of the previous poll.
         self.last_poll = Some(now);
 
-        for (head, waiting) in &self.heads {
-            // A consumer may pause between its retries, so it need not wait at this moment.
-            if waiting.duration >= PATIENCE && now - waiting.seen_at < PATIENCE {
-                waits.entry(head.inbox).or_default().push(head.describe());
-            }
+        for head in self.overdue_heads(now) {
+            waits.entry(head.inbox).or_default().push(head.describe());
         }
         waits
+    }
+
+    /// The transactions that have held up consumers for [`PATIENCE`], and still do.
+    fn overdue_heads(&self, now: Instant) -> impl Iterator<Item = &Head> {
+        self.heads.iter().filter_map(move |(head, waiting)| {
+            // A consumer may pause between its retries, so it need not wait at this moment.
+            let is_recent = now - waiting.seen_at < PATIENCE;
+            (is_recent && waiting.duration >= PATIENCE).then_some(head)
+        })
     }
 
     /// Extends the time for which `head` has held up consumers. The time since the last wait counts
@@ -81,7 +87,8 @@ impl Queues {
             seen_at: now,
             duration: Duration::ZERO,
         });
-        waiting.duration = reported.max(waiting.duration + (now - waiting.seen_at));
+        let measured = waiting.duration + (now - waiting.seen_at);
+        waiting.duration = measured.max(reported);
         waiting.seen_at = now;
     }
 

@@ -72,7 +72,7 @@ impl Snapshot {
     }
 
     /// Adds a problem that was found outside the health check, and updates the overall status.
-    pub(crate) fn add(&mut self, problem: Problem) {
+    pub(crate) fn add_problem(&mut self, problem: Problem) {
         // The sort is stable, so the new problem comes first among those of its severity.
         self.problems.insert(0, problem);
         self.problems

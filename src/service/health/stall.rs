@@ -69,7 +69,8 @@ pub(super) async fn find(
 
     let mut stalls = Stalls::new();
     let mut in_doubt = Vec::new();
-    for (inbox, suspect) in watch(session, &inboxes, queues).await? {
+    for (inbox, suspect) in find_suspects(session, &inboxes, queues).await? {
+        // A suspect without an abnormal wait has only writers whose state is in doubt.
         if suspect.waits.is_empty() {
             in_doubt.push(inbox);
         } else {
@@ -82,7 +83,7 @@ pub(super) async fn find(
     }
 
     // A hanging commit can look like a slow consumer. A test commit tells the two apart.
-    if !in_doubt.is_empty() && !Store::open(session).await?.can_commit(PATIENCE).await? {
+    if !in_doubt.is_empty() && does_commit_hang(session).await? {
         for inbox in in_doubt {
             stalls.entry(inbox).or_insert_with(hanging_commit_problem);
         }
@@ -90,8 +91,14 @@ pub(super) async fn find(
     Ok(stalls)
 }
 
+/// Whether a small test write fails to commit within [`PATIENCE`].
+async fn does_commit_hang(session: &mut Session) -> Result<bool> {
+    let mut store = Store::open(session).await?;
+    Ok(!store.can_commit(PATIENCE).await?)
+}
+
 /// Polls for two seconds, and returns the inboxes in which writers kept waiting and none committed.
-async fn watch(
+async fn find_suspects(
     session: &mut Session,
     inboxes: &[u32],
     queues: &mut Queues,
@@ -139,6 +146,7 @@ impl Poll {
         !self.waits.is_empty() || self.writers.iter().any(|writer| writer.is_in_doubt)
     }
 
+    /// The inbox's row count, which each writer reports. `None` if the poll has found no writer.
     fn committed_rows(&self) -> Option<i64> {
         Some(self.writers.first()?.committed_rows)
     }
@@ -166,11 +174,11 @@ impl Suspect {
 
     fn add_poll(&mut self, current: Poll) {
         // Short transactions can begin and commit between two polls. The row count reveals them.
-        let has_other_rows = match (self.committed_rows, current.committed_rows()) {
+        let has_row_count_changed = match (self.committed_rows, current.committed_rows()) {
             (Some(before), Some(now)) => before != now,
             (None, _) | (_, None) => false,
         };
-        if has_other_rows || current.has_commit_since(&self.previous) {
+        if has_row_count_changed || current.has_commit_since(&self.previous) {
             self.has_committed = true;
         }
         self.committed_rows = self.committed_rows.or(current.committed_rows());

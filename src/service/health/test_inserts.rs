@@ -56,6 +56,7 @@ impl TestInserts {
             .iter()
             .filter(|inbox| Status::of_inbox(inbox.name(), problems) != Status::Failing)
             .collect();
+        // An old failure must not outlive the inbox, or be reported beside a newer cause.
         self.failed
             .retain(|name, _| inboxes.iter().any(|inbox| inbox.name() == name));
         // In a fixed order, the time budget would always run out before the same inboxes.

@@ -16,6 +16,7 @@ use crate::service::{
     run::command::Command,
 };
 
+/// The day that is `offset` days after the today of these tests.
 fn day(offset: i64) -> Day {
     "2026-12-22".parse::<Day>().unwrap().plus(offset)
 }
@@ -24,8 +25,8 @@ fn judge(evidence: &Evidence) -> Vec<Problem> {
     verdict::judge(evidence, &Command::default())
 }
 
-/// Builds `count` healthy inboxes as seen at noon, and applies `change` to each.
-fn inboxes(count: usize, change: impl Fn(&mut Inbox)) -> Evidence {
+/// The evidence of `count` healthy inboxes at noon, after `change` was applied to each.
+fn evidence_of(count: usize, change: impl Fn(&mut Inbox)) -> Evidence {
     let mut evidence = Evidence::default();
     evidence.observation.now = day(0).start() + TimeDelta::hours(12);
     for number in 1..=count {
@@ -58,7 +59,7 @@ fn remove_day(inbox: &mut Inbox, offset: i64) {
 }
 
 /// Adds a last run in which every step that is due failed with "permission denied".
-fn refused(mut evidence: Evidence) -> Evidence {
+fn with_refused_run(mut evidence: Evidence) -> Evidence {
     let observation = &evidence.observation;
     let mut steps: Vec<_> = observation
         .inboxes
@@ -82,6 +83,7 @@ fn refused(mut evidence: Evidence) -> Evidence {
     evidence
 }
 
+/// Returns the problem. Panics unless there is exactly one, or if its remedy would destroy data.
 #[track_caller]
 fn only_problem(evidence: &Evidence) -> Problem {
     let [problem] = judge(evidence).try_into().unwrap();
@@ -97,23 +99,21 @@ fn only_problem(evidence: &Evidence) -> Problem {
 
 #[test]
 fn twenty_inboxes_with_one_cause_are_one_problem() {
-    let problem = only_problem(&refused(inboxes(20, |inbox| remove_day(inbox, 3))));
+    let problem = only_problem(&with_refused_run(evidence_of(20, |inbox| {
+        remove_day(inbox, 3)
+    })));
     assert_eq!(problem.title, "20 inboxes: no partition for Fri 25 Dec");
     assert_eq!(problem.detail.matches("permission denied").count(), 1);
 }
 
 #[test]
 fn failed_inserts_are_one_problem_for_each_sqlstate() {
-    let mut evidence = inboxes(4, |_| {});
-    let errors = [
-        (ErrorKind::Database, "53100"),
-        (ErrorKind::Database, "53100"),
-        (ErrorKind::Database, "53200"),
-    ];
-    for (inbox, (kind, sqlstate)) in evidence.observation.inboxes.iter().zip(errors) {
+    let mut evidence = evidence_of(4, |_| {});
+    let sqlstates = ["53100", "53100", "53200"];
+    for (inbox, sqlstate) in evidence.observation.inboxes.iter().zip(sqlstates) {
         let error = Error {
             sqlstate: Some(sqlstate.into()),
-            ..Error::new(kind, "no")
+            ..Error::new(ErrorKind::Database, "no")
         };
         evidence.failed_inserts.insert(inbox.name().clone(), error);
     }
@@ -127,7 +127,7 @@ fn failed_inserts_are_one_problem_for_each_sqlstate() {
 #[test]
 fn a_missing_partition_is_failing_only_when_inserts_need_it() {
     for (offset, severity) in [(0, Status::Failing), (1, Status::Warning)] {
-        let problem = only_problem(&inboxes(1, |inbox| remove_day(inbox, offset)));
+        let problem = only_problem(&evidence_of(1, |inbox| remove_day(inbox, offset)));
         assert_eq!(problem.kind, ProblemKind::MissingPartition);
         assert_eq!(problem.severity, severity);
     }
@@ -136,7 +136,7 @@ fn a_missing_partition_is_failing_only_when_inserts_need_it() {
 #[test]
 fn the_remedy_follows_from_the_catalog_and_not_from_the_error() {
     for may_create in [true, false] {
-        let evidence = refused(inboxes(1, |inbox| {
+        let evidence = with_refused_run(evidence_of(1, |inbox| {
             inbox.partitions.pop();
             inbox.parent.owner_may_create = may_create;
         }));
@@ -152,11 +152,12 @@ fn the_remedy_follows_from_the_catalog_and_not_from_the_error() {
 
 #[test]
 fn a_failure_that_is_no_longer_due_is_forgotten() {
-    let last_run = refused(inboxes(1, |inbox| add_day(inbox, -20, Stage::Attached))).last_run;
+    let last_run =
+        with_refused_run(evidence_of(1, |inbox| add_day(inbox, -20, Stage::Attached))).last_run;
     assert_eq!(
         judge(&Evidence {
             last_run,
-            ..inboxes(1, |_| {})
+            ..evidence_of(1, |_| {})
         }),
         []
     );
@@ -165,7 +166,7 @@ fn a_failure_that_is_no_longer_due_is_forgotten() {
 #[test]
 fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
     let kinds = |change: fn(&mut Inbox)| {
-        let mut evidence = refused(inboxes(1, change));
+        let mut evidence = with_refused_run(evidence_of(1, change));
         let run = evidence.last_run.as_mut().unwrap();
         run.steps.clear();
         run.error = Some(Error::new(ErrorKind::Database, "the disk is full"));
@@ -186,7 +187,7 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
 
 #[test]
 fn many_days_that_cannot_be_removed_are_one_problem() {
-    let evidence = refused(inboxes(1, |inbox| {
+    let evidence = with_refused_run(evidence_of(1, |inbox| {
         add_day(inbox, -20, Stage::Attached);
         add_day(inbox, -21, Stage::Attached);
     }));
@@ -199,9 +200,9 @@ fn many_days_that_cannot_be_removed_are_one_problem() {
 #[test]
 fn the_day_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_its_turn() {
     for (minutes, problems) in [(1, 0), (20, 1)] {
-        let mut evidence = inboxes(1, |_| {});
+        let mut evidence = evidence_of(1, |_| {});
         evidence.observation.now = day(1).start() + TimeDelta::minutes(minutes);
         assert_eq!(judge(&evidence).len(), problems);
-        assert_eq!(judge(&refused(evidence)).len(), 1);
+        assert_eq!(judge(&with_refused_run(evidence)).len(), 1);
     }
 }

@@ -110,7 +110,9 @@ fn problems_of_defects(inbox: &Inbox, due: &DueSteps, inboxd: &Command) -> Vec<P
     let mut problems = Vec::new();
     for defect in &inbox.defects {
         // Report only the first defect of the guard, because one repair fixes all of them.
-        if matches!(defect, Defect::Guard(damage) if Some(damage) != first_guard_defect) {
+        if let Defect::Guard(damage) = defect
+            && Some(damage) != first_guard_defect
+        {
             continue;
         }
 
@@ -141,7 +143,7 @@ fn waiting_consumers_problem(inbox: &Inbox, evidence: &Evidence) -> Option<Probl
     let blocker = evidence
         .blockers
         .iter()
-        .find(|blocker| blocker.locks(&inbox.parent));
+        .find(|blocker| blocker.is_lock_on(&inbox.parent));
     let Some(blocker) = blocker else {
         return evidence.stalls.get(&inbox.parent.oid).cloned();
     };
@@ -175,7 +177,8 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
             .remedy(format!("Run {repair}."));
     }
 
-    // Citus shards are checked even when no test insert can be sent, so use another kind.
+    // A process that may not send test inserts never ends a `TestInsert` problem. It does check
+    // Citus shards, so their failure needs another kind.
     let kind = if inbox.parent.is_distributed() {
         ProblemKind::Insert
     } else {

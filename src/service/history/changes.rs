@@ -45,7 +45,7 @@ impl SeenProblems {
     pub(crate) async fn record(&self, session: &mut Session) -> Result<()> {
         let mut store = Store::open(session).await?;
         let open = store.open_problems().await?;
-        let statements = self.changes(&open).iter().map(Change::statement).collect();
+        let statements = self.changes(&open).iter().map(Change::record_sql).collect();
         store.write(statements).await
     }
 
@@ -91,10 +91,10 @@ impl Change {
         }
     }
 
-    fn statement(&self) -> Sql {
+    fn record_sql(&self) -> Sql {
         match self.transition {
-            Transition::Began => store::problems::begin(&self.rows, self.event.as_ref()),
-            Transition::Ended => store::problems::end(&self.rows, self.event.as_ref()),
+            Transition::Began => store::problems::begin_sql(&self.rows, self.event.as_ref()),
+            Transition::Ended => store::problems::end_sql(&self.rows, self.event.as_ref()),
         }
     }
 }

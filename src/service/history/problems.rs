@@ -13,12 +13,11 @@ use crate::service::{
 pub(super) fn began_event(problem: &OpenProblem, inboxes: &[QualifiedName]) -> Event {
     let description = title(inboxes, &problem.title);
     // The caller sets the event's inboxes, because there can be several.
-    let mut event = Event::new(EventKind::ProblemBegan, None, description);
-    event.level = problem.level;
-    if !problem.detail.is_empty() {
-        event.detail = Some(problem.detail.clone());
+    Event {
+        level: problem.level,
+        detail: problem.detail.clone(),
+        ..Event::new(EventKind::ProblemBegan, None, description)
     }
-    event
 }
 
 /// Returns the event that reports how long a problem has lasted. `inboxes` only go into its text.

@@ -81,7 +81,8 @@ impl GuardState {
         self.known_days.contains(&day).then_some(day)
     }
 
-    /// The latest `inbox_day` that the guard accepts in a new row.
+    /// The latest `inbox_day` that the guard accepts in a new row. During an undo, that is the
+    /// pinned day, which [`Self::pin`] stores in `closed_before`.
     pub(crate) fn last_accepted_day(&self) -> Option<Day> {
         if self.is_pinned {
             Some(self.closed_before)
@@ -218,17 +219,24 @@ impl Filter {
     /// Whether all partitions were attached after the filter was built, as after a restore or
     /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
     pub(crate) fn is_restored(&self, partitions: &[Relation]) -> bool {
-        !partitions.iter().any(|partition| {
-            let prefix = format!("{}/", partition.attach_version);
-            self.attachments.iter().any(|old| old.starts_with(&prefix))
-        })
+        !partitions
+            .iter()
+            .any(|partition| self.was_built_with(partition))
+    }
+
+    /// Whether the partition has stayed attached since the filter was built.
+    fn was_built_with(&self, partition: &Relation) -> bool {
+        // The rest of an attachment is the version of the guard's trigger, which is ignored here.
+        let prefix = format!("{}/", partition.attach_version);
+        self.attachments.iter().any(|old| old.starts_with(&prefix))
     }
 
     /// Whether a partition may have rows that bypassed the guard since this filter was built.
     pub(crate) fn misses(&self, partition: &Relation) -> bool {
-        !self.attachments.contains(&partition.attachment())
-            && !partition.is_detach_pending
-            && partition.range().is_none_or(|range| self.covers(range))
+        let has_changed = !self.attachments.contains(&partition.attachment());
+        // A default partition has no range, and can hold rows of any day.
+        let has_closed_days = partition.range().is_none_or(|range| self.covers(range));
+        has_changed && has_closed_days && !partition.is_detach_pending
     }
 }
 
@@ -273,7 +281,7 @@ mod tests {
         }
     }
 
-    fn healthy() -> GuardState {
+    fn healthy_state() -> GuardState {
         Facts::guarded().table.guard_state().unwrap()
     }
 
@@ -290,7 +298,7 @@ mod tests {
     #[test]
     fn closed_days_are_forgotten_only_when_a_new_day_is_accepted() {
         cases! {
-            given state = healthy();
+            given state = healthy_state();
             check state.known_days;
 
             state.accept_days(&[day(24)].into()) => (21..=24).map(day).collect();
@@ -305,7 +313,7 @@ mod tests {
             ..Filter::default()
         };
         cases! {
-            given state = healthy();
+            given state = healthy_state();
             check [19, 21, 22].map(|number| state.closed_at(day(number).into()));
 
             unchanged() => [Some(at(20, 0)), Some(at(22, 0)), None];
@@ -320,7 +328,7 @@ mod tests {
     #[test]
     fn a_pin_leaves_one_open_day_and_no_filter_that_covers_it() {
         for (number, keeps_filter) in [(21, false), (22, true), (23, true)] {
-            let mut state = healthy();
+            let mut state = healthy_state();
             state.pin(day(number), &[day(number)].into());
 
             assert!(state.is_pinned);

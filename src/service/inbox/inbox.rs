@@ -180,9 +180,11 @@ impl Inbox {
         Some(Day::containing(end))
     }
 
-    /// Starts each partition's retention when it was closed to inserts. While inboxd is down, the
-    /// last partition may get rows for weeks, and those must not expire early.
+    /// Sets each partition's `retained_from` to the time at which it was closed to inserts, or to
+    /// its end if that is later. While inboxd is down, the last partition may get rows for weeks,
+    /// and those must not expire early.
     pub(crate) fn set_retention_starts(&mut self) {
+        // A UUIDv7 inbox closes no days, so each retention starts at the end of the range.
         if self.partition_by != PartitionBy::InboxDay {
             return;
         }
@@ -199,7 +201,7 @@ impl Inbox {
         }
     }
 
-    /// Whether the column comment holds exactly this policy. A removal rechecks that under a lock.
+    /// Whether the column comment is up to date, that is, holds exactly [`Self::stored`].
     pub(crate) fn is_policy_stored(&self) -> bool {
         self.parent
             .policy_comment
@@ -221,7 +223,7 @@ impl Inbox {
     /// Whether a day was dropped, truncated or detached within its retention, and no operator has
     /// acknowledged that.
     pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
-        let is_lost = match day.stage {
+        let has_lost_rows = match day.stage {
             Stage::Attached => day.is_damaged(),
             // An undo detaches a day only after it has moved all rows out of it.
             Stage::Detaching(_) | Stage::Detached(_) if self.is_pinned() && day.is_removing() => {
@@ -229,7 +231,7 @@ impl Inbox {
             }
             Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => self.has_begun(day, now),
         };
-        is_lost && self.policy().retains(day, now)
+        has_lost_rows && self.policy().retains(day, now)
     }
 
     /// The days that are lost. See [`Inbox::is_lost`].

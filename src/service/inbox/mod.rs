@@ -32,7 +32,7 @@ pub(crate) use self::{
     marker::{MARKER, PartitionMarker},
     object_names::ObjectNames,
     partition::{DetachedBy, Expiry, Partition, PartitionRow, Stage},
-    policy::{OnExpiry, PartitionBy, Policy},
+    policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},
     range::{Bound, Range, first_uuid},
     settings::{Scope, Settings},
     stored_policy::StoredPolicy,

@@ -12,6 +12,12 @@ use super::{Identifier, Partition};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// PostgreSQL truncates longer names.
 const MAX_NAME_BYTES: usize = 63;
+/// Ten years. A longer retention is taken for a mistake.
+const MAX_RETENTION_DAYS: u32 = 3660;
+/// One year, for the days that are created in advance.
+const MAX_DAYS_AHEAD: u16 = 366;
+/// One year, for the time that an expired day stays.
+const MAX_REMOVAL_DELAY_DAYS: u32 = 366;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -54,6 +60,20 @@ pub(crate) enum OnExpiry {
     Drop,
     /// Detach the day, and leave it to you as an ordinary table.
     Keep,
+}
+
+/// A setting whose value is not accepted. The value itself is left out, because it may be secret.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct InvalidSetting {
+    /// The setting's name, as in the configuration file.
+    pub(crate) name: &'static str,
+    pub(crate) error: &'static str,
+}
+
+impl InvalidSetting {
+    pub(super) fn new(name: &'static str, error: &'static str) -> Self {
+        Self { name, error }
+    }
 }
 
 impl Default for Policy {
@@ -114,33 +134,35 @@ impl Policy {
     }
 
     /// The settings that are out of range, each with its accepted range.
-    pub(crate) fn out_of_range(&self) -> Vec<(&'static str, &'static str)> {
-        let mut problems = Vec::new();
+    pub(crate) fn out_of_range(&self) -> Vec<InvalidSetting> {
+        let mut invalid = Vec::new();
         if let Some(retention) = self.retention
-            && !(DAY..=3660 * DAY).contains(&retention)
+            && !(DAY..=MAX_RETENTION_DAYS * DAY).contains(&retention)
         {
-            problems.push(("retention", "use 1d to 3660d"));
+            invalid.push(InvalidSetting::new("retention", "use 1d to 3660d"));
         }
-        if !(1..=366).contains(&self.ahead) {
-            problems.push(("ahead", "use 1 to 366 days"));
+        if !(1..=MAX_DAYS_AHEAD).contains(&self.ahead) {
+            invalid.push(InvalidSetting::new("ahead", "use 1 to 366 days"));
         }
-        if self.removal_delay > 366 * DAY {
-            problems.push(("removal_delay", "use 0s to 366d"));
+        if self.removal_delay > MAX_REMOVAL_DELAY_DAYS * DAY {
+            invalid.push(InvalidSetting::new("removal_delay", "use 0s to 366d"));
         }
-        // A name with `=` or `/` may be a misplaced connection string, which must not be logged.
-        let schema = &self.partition_schema.0;
-        if !(1..=MAX_NAME_BYTES).contains(&schema.len())
-            || schema.starts_with("pg_")
-            || schema == "inboxd"
-            || schema.contains(['\0', '=', '/'])
-        {
-            problems.push((
+        if !is_valid_partition_schema(&self.partition_schema.0) {
+            invalid.push(InvalidSetting::new(
                 "partition_schema",
                 "use the name of a schema for the partitions alone",
             ));
         }
-        problems
+        invalid
     }
+}
+
+fn is_valid_partition_schema(name: &str) -> bool {
+    let has_valid_length = (1..=MAX_NAME_BYTES).contains(&name.len());
+    let is_reserved = name.starts_with("pg_") || name == "inboxd";
+    // A name with `=` or `/` may be a misplaced connection string, which must not be logged.
+    let has_forbidden_character = name.contains(['\0', '=', '/']);
+    has_valid_length && !is_reserved && !has_forbidden_character
 }
 
 #[cfg(test)]
@@ -152,7 +174,7 @@ mod tests {
     fn each_setting_has_a_range() {
         cases! {
             given policy = Policy::default();
-            check brief(policy.out_of_range().iter().map(|(setting, _)| setting));
+            check brief(policy.out_of_range().iter().map(|setting| setting.name));
 
             policy.retention = None => "";
             policy.retention = Some(DAY) => "";

@@ -95,7 +95,8 @@ impl Range {
         self.from < other.to && other.from < self.to
     }
 
-    /// The first day of the range, or its last day if the range has no lower bound.
+    /// The day that stands for the range: its first day, or its last day if it has no lower bound,
+    /// as with an adopted table. `None` if it has neither bound.
     pub(crate) fn day(self) -> Option<Day> {
         match (self.from, self.to) {
             (Bound::At(from), _) => Some(Day::containing(from)),

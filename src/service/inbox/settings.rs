@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde::Deserialize;
 
-use super::{Identifier, OnExpiry, PartitionBy, Policy, QualifiedName};
+use super::{Identifier, InvalidSetting, OnExpiry, PartitionBy, Policy, QualifiedName};
 use crate::service::duration;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args)]
@@ -77,25 +77,28 @@ impl Settings {
         *self == only_table
     }
 
-    /// The name of each invalid setting, and its error. Values are never shown: they may be secret.
-    pub(crate) fn errors(&self) -> Vec<(&'static str, &'static str)> {
+    /// The settings whose values are not accepted.
+    pub(crate) fn errors(&self) -> Vec<InvalidSetting> {
         let mut errors = self.apply_to_new(&Policy::default()).out_of_range();
         if let Some(reason) = self
             .table
             .as_ref()
             .and_then(QualifiedName::reason_unfit_for_inbox)
         {
-            errors.push(("table", reason));
+            errors.push(InvalidSetting::new("table", reason));
         }
         // A connection string pasted here by mistake would leak its password in PostgreSQL's error.
         let mut roles = self.consumer_roles.iter().flatten();
         if roles.any(|role| role.contains(['\0', '=', '/'])) {
-            errors.push(("consumer_roles", "expected the names of roles"));
+            errors.push(InvalidSetting::new(
+                "consumer_roles",
+                "expected the names of roles",
+            ));
         }
         errors
     }
 
-    /// The consumer roles without blanks. `None` if the setting is missing.
+    /// The names in `consumer_roles`, trimmed and without empty ones. `None` if it is not set.
     pub(crate) fn roles(&self) -> Option<Vec<Identifier>> {
         let roles = self
             .consumer_roles
@@ -198,7 +201,7 @@ mod tests {
     use super::*;
     use crate::service::example::*;
 
-    fn for_table(table: Option<&str>, ahead: u16) -> Settings {
+    fn ahead_setting(table: Option<&str>, ahead: u16) -> Settings {
         Settings {
             table: table.map(name),
             ahead: Some(ahead),
@@ -234,7 +237,7 @@ mod tests {
     fn each_invalid_setting_is_named() {
         cases! {
             given settings = Settings::default();
-            check brief(settings.errors().iter().map(|(setting, _)| setting));
+            check brief(settings.errors().iter().map(|setting| setting.name));
 
             unchanged() => "";
             settings.ahead = Some(0) => "ahead";
@@ -246,7 +249,7 @@ mod tests {
 
     #[test]
     fn settings_that_only_name_a_table_are_empty() {
-        let mut settings = for_table(Some("inbox"), 1);
+        let mut settings = ahead_setting(Some("inbox"), 1);
         assert!(!settings.is_empty());
         settings.ahead = None;
         assert!(settings.is_empty());
@@ -256,9 +259,9 @@ mod tests {
     fn the_last_entry_that_applies_to_an_inbox_wins() {
         let mut scope = Scope {
             settings: vec![
-                for_table(Some("b"), 1),
-                for_table(None, 2),
-                for_table(Some("a"), 3),
+                ahead_setting(Some("b"), 1),
+                ahead_setting(None, 2),
+                ahead_setting(Some("a"), 3),
             ],
             only: None,
         };

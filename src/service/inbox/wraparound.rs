@@ -40,9 +40,15 @@ pub(crate) struct Advice {
     pub(crate) text: String,
 }
 
+/// An inbox whose days pass the server's limit, and their age in transactions at their removal.
+struct AgingInbox<'a> {
+    name: &'a QualifiedName,
+    age: i64,
+}
+
 impl Wraparound {
-    /// The age of a day at its removal, if it is frozen `days_early` days before it begins. `None`
-    /// if it stays below the limit, or is never removed.
+    /// The age in transactions that a day has at its removal, if it is frozen `days_early` days
+    /// before it begins. `None` if that age is within the limit, or if the day is never removed.
     pub(crate) fn excess_age(self, policy: &Policy, days_early: u16) -> Option<i64> {
         let kept = policy.retention? + policy.removal_delay;
         let days_until_its_end = i64::from(days_early) + 1;
@@ -61,22 +67,22 @@ impl Wraparound {
         let mut beyond_help = Vec::new();
         for (name, policy) in inboxes {
             match self.excess_age(policy, DAYS_FROZEN_EARLY) {
-                Some(age) if age <= HIGHEST_LIMIT => helped.push((name, age)),
-                Some(age) => beyond_help.push((name, age)),
+                Some(age) if age <= HIGHEST_LIMIT => helped.push(AgingInbox { name, age }),
+                Some(age) => beyond_help.push(AgingInbox { name, age }),
                 None => {}
             }
         }
 
         [helped, beyond_help]
             .iter()
-            .filter_map(|ages| self.advice(ages))
+            .filter_map(|group| self.advice_for(group))
             .collect()
     }
 
-    /// The advice for inboxes whose days reach these ages. `None` if there are no such inboxes.
-    fn advice(self, ages: &[(&QualifiedName, i64)]) -> Option<Advice> {
-        let age = ages.iter().map(|&(_, age)| age).max()?;
-        let inboxes: Vec<_> = ages.iter().map(|&(name, _)| name.clone()).collect();
+    /// One advice for a group of inboxes, based on the highest age. `None` if the group is empty.
+    fn advice_for(self, group: &[AgingInbox<'_>]) -> Option<Advice> {
+        let age = group.iter().map(|inbox| inbox.age).max()?;
+        let inboxes: Vec<_> = group.iter().map(|inbox| inbox.name.clone()).collect();
         let value = (age <= HIGHEST_LIMIT).then(|| with_headroom(age).min(HIGHEST_LIMIT));
 
         let remedy = match value {

@@ -14,7 +14,10 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Maps each consumer role to a member that can log in, or else to the last member that could. A
 /// role that never had such a member is left out, so it is not reported as a defect.
-pub(super) fn logins(table: &Parent, stored: &StoredPolicy) -> BTreeMap<Identifier, Identifier> {
+pub(super) fn choose_logins(
+    table: &Parent,
+    stored: &StoredPolicy,
+) -> BTreeMap<Identifier, Identifier> {
     let mut logins = BTreeMap::new();
     for group in &stored.policy.consumer_roles {
         let working: Vec<_> = members(table, group)
@@ -85,7 +88,9 @@ fn missing_for_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
         missing.push(MissingAccess::InsertPolicy);
     }
     for policy in &group.insert_policies {
-        if group.is_under_row_security && !policy.is_permissive && !policy.may_pass {
+        // One restrictive policy that no row passes overrules all permissive ones.
+        let rejects_every_row = !policy.is_permissive && !policy.may_pass;
+        if group.is_under_row_security && rejects_every_row {
             missing.push(MissingAccess::ExemptionFrom(policy.name.clone()));
         }
     }
@@ -126,24 +131,30 @@ pub(super) fn harmful_settings<'a>(
 
     let mut harmful = Vec::new();
     for role in &table.roles {
-        if !role.can_log_in || !role.may_insert {
+        if !is_consumer_login(role, &groups, table) {
             continue;
         }
-        // Without consumer roles, every role that may insert counts as a consumer.
-        let is_consumer = if groups.is_empty() {
-            // The owner is left out, because inboxd overrides the settings of its own sessions.
-            role.name != table.owner.name
-        } else {
-            groups.iter().any(|group| role.is_in(group))
-        };
-
         for setting in &role.settings {
-            if is_consumer && fails_inserts(setting, role, table) {
+            if fails_inserts(setting, role, table) {
                 harmful.push(setting);
             }
         }
     }
     harmful
+}
+
+/// Whether consumers can log in as this role and insert. `groups` has the consumer roles. Without
+/// any, every role that may insert counts as a consumer.
+fn is_consumer_login(role: &RoleFacts, groups: &[Identifier], table: &Parent) -> bool {
+    if !role.can_log_in || !role.may_insert {
+        return false;
+    }
+    if groups.is_empty() {
+        // The owner is left out, because inboxd overrides the settings of its own sessions.
+        role.name != table.owner.name
+    } else {
+        groups.iter().any(|group| role.is_in(group))
+    }
 }
 
 /// Whether this setting makes the role's inserts fail.
@@ -206,10 +217,11 @@ mod tests {
     use super::{MissingAccess::*, *};
     use crate::service::example::*;
 
-    fn lacks(facts: &Facts) -> Vec<(Identifier, MissingAccess)> {
+    fn missing_access(facts: &Facts) -> Vec<(Identifier, MissingAccess)> {
         missing(&facts.table, &facts.inbox().stored)
     }
 
+    /// Adds the insert policy `tenants`, as with `create policy … as {kind} with check ({check})`.
     fn add_policy(role: &mut RoleFacts, kind: &str, check: &str) {
         let policy = json!({
             "name": "tenants",
@@ -220,6 +232,7 @@ mod tests {
         role.insert_policies.push(policy);
     }
 
+    /// Adds a role like `billing` that is listed before it.
     fn add_member(facts: &mut Facts, name: &str) {
         let member = RoleFacts {
             name: id(name),
@@ -228,7 +241,7 @@ mod tests {
         facts.table.roles.insert(0, member);
     }
 
-    fn set(facts: &mut Facts, role: &str, name: &str, value: &str) {
+    fn add_setting(facts: &mut Facts, role: &str, name: &str, value: &str) {
         facts.role(role).settings.push(SessionSetting {
             name: id(name),
             value: value.into(),
@@ -245,7 +258,7 @@ mod tests {
     fn each_missing_privilege_is_reported_for_the_role_that_needs_it() {
         cases! {
             given facts = Facts::guarded();
-            check lacks(&facts);
+            check missing_access(&facts);
 
             facts.table.owner_lacks_rights = true => [(id("owner"), OwnersPrivileges)];
             facts.table.schemas_closed_to_owner.push(id("days"))
@@ -278,7 +291,7 @@ mod tests {
         });
         cases! {
             given facts = under_row_security.clone();
-            check lacks(&facts);
+            check missing_access(&facts);
 
             unchanged() => [(id("consumers"), InsertPolicy)];
             facts.role("billing").is_under_row_security = false => [];
@@ -334,7 +347,8 @@ mod tests {
             ("row_security", "off", false),
             ("work_mem", "1", false),
         ] {
-            let facts = Facts::guarded().with(|facts| set(facts, "billing", setting, value));
+            let facts =
+                Facts::guarded().with(|facts| add_setting(facts, "billing", setting, value));
             assert_eq!(
                 has_harmful_setting(&facts),
                 is_harmful,
@@ -346,7 +360,7 @@ mod tests {
     #[test]
     fn only_the_settings_of_consumers_count() {
         let read_only = |facts: &mut Facts, role| {
-            set(facts, role, "default_transaction_read_only", "on");
+            add_setting(facts, role, "default_transaction_read_only", "on");
         };
         let name_no_roles = |facts: &mut Facts| {
             facts.change_policy(|stored| stored.policy.consumer_roles.clear());
@@ -362,11 +376,11 @@ mod tests {
             { read_only(&mut facts, "billing"); name_no_roles(&mut facts) } => true;
             { read_only(&mut facts, "owner"); name_no_roles(&mut facts) } => false;
             {
-                set(&mut facts, "billing", "row_security", "off");
+                add_setting(&mut facts, "billing", "row_security", "off");
                 facts.role("billing").is_under_row_security = true;
             } => true;
             {
-                set(&mut facts, "billing", "row_security", "on");
+                add_setting(&mut facts, "billing", "row_security", "on");
                 facts.role("billing").is_under_row_security = true;
             } => false;
         }

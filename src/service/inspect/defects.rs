@@ -60,8 +60,10 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
     ];
     let mut defects: Vec<_> = checks.into_iter().flatten().collect();
 
-    // A change of owner also removes privileges. Report only the new owner, which is the cause.
-    if other_owner(table).is_none() || table.owner_lacks_rights {
+    // A change of owner also removes privileges, so only that cause is reported. It does not
+    // explain why the inbox's owner would lack rights on the inbox itself.
+    let is_explained_by_owner = other_owner(table).is_some() && !table.owner_lacks_rights;
+    if !is_explained_by_owner {
         defects.extend(access_defects(table, stored));
     }
 
@@ -142,14 +144,14 @@ fn missing_change_trigger(table: &Parent) -> Option<Defect> {
         .filter(|day| day.is_marked() && !table.has_change_trigger(day))
         .map(|day| day.name.clone())
         .collect();
-    if days.is_empty() && guard_defects::has_change_function(table) {
+    if days.is_empty() && guard_defects::has_intact_change_function(table) {
         return None;
     }
     Some(Defect::MissingChangeTrigger(days))
 }
 
 fn missing_ctid_check(table: &Parent) -> Option<Defect> {
-    let is_missing = table.takes_triggers() && !guard_defects::has_ctid_check(table);
+    let is_missing = table.takes_triggers() && !guard_defects::has_intact_ctid_check(table);
     is_missing.then_some(Defect::MissingCtidCheck)
 }
 
@@ -192,12 +194,13 @@ fn other_unique_indexes(table: &Parent, key: &Key, stored: &StoredPolicy) -> Opt
         if is_closed(day, guard.as_ref()) {
             continue;
         }
+        // The oldest indexes come first, and `other_keys` of them were there from the start.
         let added = key.other_indexes(day).skip(stored.other_keys);
-        let special = day
+        let unsupported = day
             .unique_indexes
             .iter()
             .filter(|index| index.is_deferrable_or_exclusion);
-        origins.extend(added.chain(special).map(|index| index.origin.clone()));
+        origins.extend(added.chain(unsupported).map(|index| index.origin.clone()));
     }
     non_empty(origins).map(Defect::OtherUniqueIndexes)
 }
@@ -272,7 +275,8 @@ fn unlogged_days(table: &Parent) -> Option<Defect> {
     days_where(table, |day| day.is_unlogged && !day.is_adopted()).map(Defect::UnloggedDays)
 }
 
-/// The guard runs as the owner, so only forced row-level security can hide rows from it.
+/// Finds row-level security that hides rows from the guard. The guard runs as the owner, so that
+/// happens only if it is forced.
 fn forced_row_security(table: &Parent) -> Option<Defect> {
     let hides_rows = table.is_guarded() && table.has_row_security && table.forces_row_security;
     hides_rows.then_some(Defect::ForcedRowSecurity)
@@ -321,7 +325,7 @@ fn users_triggers(table: &Parent, matches: impl Fn(&Trigger) -> bool) -> Option<
         .filter(|(_, trigger)| {
             trigger.is_enabled && !is_our_trigger(table, trigger) && matches(trigger)
         })
-        .map(|(table, trigger)| TableObject::new(table, &trigger.name));
+        .map(|(table_name, trigger)| TableObject::new(table_name, &trigger.name));
     non_empty(triggers)
 }
 

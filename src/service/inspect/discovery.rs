@@ -103,19 +103,18 @@ pub(crate) fn discover(
 
     let mut found = Discovered::default();
     for table in tables {
-        let name = table.name.clone();
-        let is_known = named.contains(&name) || remembered.copy_of_policy(&name).is_some();
-        let is_trusted = table.is_managed() && table.owner_may_use_control_schema;
-        if !is_known && !is_trusted {
+        if !is_known_or_trusted(&table, &remembered, named) {
             continue;
         }
 
+        let name = table.name.clone();
         let mut stored = choose_policy(&table, &remembered);
         // A copy needs an id of its own. A replaced table gets one too, so that its old name stays
         // unmatched and is reported by rule 3.
         if is_replaced(&table, &ordinary_tables) || found.has_id(stored.id) {
             stored.id = Uuid::new_v4();
         }
+        // The copies that are left after the loop belong to inboxes whose table is missing.
         remembered.inboxes.retain(|copy| copy.id != stored.id);
         let seen = remembered.partitions.remove(&stored.id).unwrap_or_default();
         let doubled = remembered.doubled.remove(&stored.id).unwrap_or_default();
@@ -129,6 +128,14 @@ pub(crate) fn discover(
     found.add_missing_tables(named.iter().chain(unmatched));
     found.inboxes.sort_by(|a, b| a.name().cmp(b.name()));
     found
+}
+
+/// Whether the operator or an earlier run has named the table, or it is marked as an inbox by an
+/// owner who may write to the schema `inboxd`. [`discover`] ignores all other tables.
+fn is_known_or_trusted(table: &Parent, remembered: &Remembered, named: &[QualifiedName]) -> bool {
+    let is_known = named.contains(&table.name) || remembered.copy_of_policy(&table.name).is_some();
+    let is_trusted = table.is_managed() && table.owner_may_use_control_schema;
+    is_known || is_trusted
 }
 
 /// How well a table's comment supports its claim to an inbox id, the best first. A copied table has
@@ -184,13 +191,14 @@ fn choose_policy(table: &Parent, remembered: &Remembered) -> StoredPolicy {
     }
 }
 
-/// Keeps only the consumer roles that can read the inbox already, because other roles can edit the
-/// copy of a policy.
+/// Returns the copy of a policy with only those consumer roles that can use the inbox already.
+/// Other roles can edit the copy, and must not gain access through it.
 fn without_new_access(mut copy: StoredPolicy, table: &Parent) -> StoredPolicy {
     let consumers = &table.readers() - &table.backup_roles();
     copy.policy
         .consumer_roles
         .retain(|role| consumers.contains(role));
+    // The logins are not trusted either. `assemble_inbox` chooses them again.
     copy.logins.clear();
     copy
 }
@@ -214,7 +222,7 @@ fn assemble_inbox(
         stored.other_keys = key.count_other_keys(&table);
     }
     stored.key = key.names();
-    stored.logins = consumer_access::logins(&table, &stored);
+    stored.logins = consumer_access::choose_logins(&table, &stored);
 
     let abandoned_days = detached
         .iter()
@@ -227,6 +235,7 @@ fn assemble_inbox(
         doubled: Doubled::default(),
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),
+        // `check_layout` has made sure that the table is partitioned in one of the two ways.
         partition_by: table.partition_by().unwrap_or_default(),
         parent: table,
         key,

@@ -22,10 +22,10 @@ pub(crate) const FILTER_COLUMNS: [(&str, &str); 3] = [
 ];
 
 // The expected attributes of inboxd's functions, in the format of `Function::attributes`.
-const PLAIN: &str = "volatile";
-const OF_DAY: &str = "stable";
-const OF_GUARD: &str = "volatile definer";
-const OF_NOTE_CHANGE: &str = "volatile definer search_path=pg_catalog, pg_temp";
+const PLAIN_ATTRIBUTES: &str = "volatile";
+const DAY_ATTRIBUTES: &str = "stable";
+const GUARD_ATTRIBUTES: &str = "volatile definer";
+const NOTE_CHANGE_ATTRIBUTES: &str = "volatile definer search_path=pg_catalog, pg_temp";
 
 /// Lists the guard's defects, for a table that is partitioned by `inbox_day`.
 pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
@@ -46,11 +46,11 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if table.default_function() != Some(names.day_function()) {
         defects.push(GuardDefect::Default);
     }
-    if !has_intact_function(objects, &names.guard(), &state.checksum, OF_GUARD) {
+    if !has_intact_function(objects, &names.guard(), &state.checksum, GUARD_ATTRIBUTES) {
         defects.push(GuardDefect::Function(names.guard()));
     }
     let checksum = day_checksum(state.open);
-    if !has_intact_function(objects, &names.day_function(), &checksum, OF_DAY) {
+    if !has_intact_function(objects, &names.day_function(), &checksum, DAY_ATTRIBUTES) {
         defects.push(GuardDefect::Function(names.day_function()));
     }
     if state.signature != guard_signature(table, key, &names.prefix.schema) {
@@ -73,7 +73,8 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if is_bypassed(objects, &state) {
         defects.push(GuardDefect::Bypassed);
     }
-    if !has_intact_function(objects, &names.keep_key(), &body_checksum(KEEP_KEY), PLAIN) {
+    let checksum = body_checksum(KEEP_KEY);
+    if !has_intact_function(objects, &names.keep_key(), &checksum, PLAIN_ATTRIBUTES) {
         defects.push(GuardDefect::Function(names.keep_key()));
     }
     defects
@@ -102,14 +103,16 @@ fn has_intact_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
         && table.renamed_triggers().next().is_none();
 
     // A partition lists a cloned trigger only if it is enabled differently from the parent's.
+    let is_changed_clone = |clone: &Trigger| {
+        // The guard's own clone is recognized by its function too, in case it was renamed.
+        let is_disabled_guard = clone.function == names.guard() && !clone.is_enabled;
+        is_disabled_guard || expected.iter().any(|trigger| trigger.name == clone.name)
+    };
     let has_changed_clone = table
         .partitions
         .iter()
         .flat_map(|day| &day.triggers)
-        .any(|clone| {
-            let is_disabled_guard = clone.function == names.guard() && !clone.is_enabled;
-            is_disabled_guard || expected.iter().any(|trigger| trigger.name == clone.name)
-        });
+        .any(is_changed_clone);
 
     is_parent_intact && !has_changed_clone
 }
@@ -137,11 +140,10 @@ fn has_intact_sequence(objects: &OwnObjects, state: &GuardState) -> bool {
         return false;
     };
     let lowest_value = state.filter.as_ref().map_or(0, |filter| filter.latest_day);
-
+    let is_set_back = objects.latest_day.is_some_and(|value| value < lowest_value);
     let has_default_limits = sequence.limits == Some([1, i64::MAX]);
-    has_default_limits
-        && !sequence.is_unlogged
-        && objects.latest_day.is_none_or(|value| value >= lowest_value)
+
+    has_default_limits && !sequence.is_unlogged && !is_set_back
 }
 
 /// Whether the filter's table is as inboxd built it, and no change of its rows was recorded.
@@ -151,7 +153,6 @@ fn has_intact_filter_table(objects: &OwnObjects, filter: &Filter) -> bool {
     };
     // A column that somebody has added does no harm.
     let first_columns = table.typed_columns().take(FILTER_COLUMNS.len());
-
     let change_trigger = Trigger::of_filter_changes(&objects.names);
 
     first_columns.eq(FILTER_COLUMNS)
@@ -178,16 +179,17 @@ fn is_bypassed(objects: &OwnObjects, state: &GuardState) -> bool {
 }
 
 /// Whether the function that records a truncated partition is intact.
-pub(super) fn has_change_function(table: &Parent) -> bool {
+pub(super) fn has_intact_change_function(table: &Parent) -> bool {
     let Some(objects) = &table.objects else {
         return false;
     };
     let name = objects.names.note_change();
-    has_intact_function(objects, &name, &body_checksum(NOTE_CHANGE), OF_NOTE_CHANGE)
+    let checksum = body_checksum(NOTE_CHANGE);
+    has_intact_function(objects, &name, &checksum, NOTE_CHANGE_ATTRIBUTES)
 }
 
 /// Whether the triggers that refuse a statement by `ctid` alone, and their function, are intact.
-pub(super) fn has_ctid_check(table: &Parent) -> bool {
+pub(super) fn has_intact_ctid_check(table: &Parent) -> bool {
     let Some(objects) = &table.objects else {
         return false;
     };
@@ -196,7 +198,8 @@ pub(super) fn has_ctid_check(table: &Parent) -> bool {
         .iter()
         .all(|trigger| table.triggers.contains(trigger));
 
-    has_triggers && has_intact_function(objects, &name, &body_checksum(CHECK_CTID), PLAIN)
+    has_triggers
+        && has_intact_function(objects, &name, &body_checksum(CHECK_CTID), PLAIN_ATTRIBUTES)
 }
 
 /// Whether the default of `inbox_day` allows a different range of days than the stored state.
@@ -225,10 +228,10 @@ pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String
 }
 
 /// The SHA-256 of the last function body in an SQL script. The script must end with its `$tag$`.
-pub(crate) fn body_checksum(statement: &str) -> String {
-    let closing_tag = statement.lines().last().unwrap_or_default();
+pub(crate) fn body_checksum(script: &str) -> String {
+    let closing_tag = script.lines().last().unwrap_or_default();
     // The body is the text between the last two tags.
-    let body = statement.rsplit(closing_tag).nth(1).unwrap_or_default();
+    let body = script.rsplit(closing_tag).nth(1).unwrap_or_default();
     hex::encode(Sha256::digest(body))
 }
 

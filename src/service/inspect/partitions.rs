@@ -22,6 +22,7 @@ pub(super) fn list(
         let Some(range) = relation.range() else {
             continue;
         };
+        // All matching rows are taken out, so that none of them is reported as gone below.
         let row = rows
             .extract_if(.., |row| is_row_of_partition(row, relation, is_restored))
             .last();
@@ -33,20 +34,7 @@ pub(super) fn list(
         let relation = detached.iter().find(|relation| {
             relation.owner == table.owner.name && is_row_of_detached(&row, relation, is_restored)
         });
-        match relation {
-            Some(relation) => {
-                let stage = Stage::Detached(row.detached_by());
-                partitions.push(partition_from_relation(
-                    relation,
-                    row.range,
-                    stage,
-                    Some(&row),
-                ));
-            }
-            // A run has completed its removal.
-            None if row.is_removing => {}
-            None => partitions.push(Partition::gone(row.name, row.range)),
-        }
+        partitions.extend(partition_outside_parent(relation, row));
     }
 
     partitions.sort_by_key(|partition| partition.range);
@@ -63,7 +51,9 @@ fn is_row_of_partition(row: &PartitionRow, relation: &Relation, is_restored: boo
 /// Recognizes a detached partition by its name, or by its oid if it was renamed. A partition that
 /// was renamed during its removal is given up, so that a run does not drop it.
 fn is_row_of_detached(row: &PartitionRow, relation: &Relation, is_restored: bool) -> bool {
-    row.name == relation.name || (row.table_oid == relation.oid && !is_restored && !row.is_removing)
+    // After a restore, the recorded oid may belong to any other table.
+    let is_same_table = row.table_oid == relation.oid && !is_restored;
+    row.name == relation.name || (is_same_table && !row.is_removing)
 }
 
 /// Whether the row has the oid and the range of the table. The oid alone is not enough, because a
@@ -81,6 +71,20 @@ fn partition_in_parent(relation: &Relation, range: Range, row: Option<&Partition
         Stage::Attached
     };
     partition_from_relation(relation, range, stage, row)
+}
+
+/// Builds the partition for a row whose table is detached, or is gone if `detached` is `None`.
+/// Returns `None` if a run has completed the partition's removal.
+fn partition_outside_parent(detached: Option<&Relation>, row: PartitionRow) -> Option<Partition> {
+    match detached {
+        Some(relation) => {
+            let stage = Stage::Detached(row.detached_by());
+            let partition = partition_from_relation(relation, row.range, stage, Some(&row));
+            Some(partition)
+        }
+        None if row.is_removing => None,
+        None => Some(Partition::gone(row.name, row.range)),
+    }
 }
 
 /// Combines a table's catalog facts with the expiry that the last run recorded in `row`.

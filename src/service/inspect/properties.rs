@@ -38,8 +38,8 @@ pub(crate) fn adjustments(table: &Parent) -> Vec<Adjustment> {
     adjustments
 }
 
-/// Returns the row-level security that a partition needs, or `None` if it has it. It gets no
-/// policies, so that only the owner reads it directly.
+/// Whether to enable (`true`) or disable (`false`) row-level security on a partition. `None` if it
+/// needs no change. A run adds no policies, so that only the owner can read the partition directly.
 fn row_security_to_set(table: &Parent, descendant: &Descendant) -> Option<bool> {
     let needed = table.has_row_security || descendant.has_policies;
     (needed != descendant.has_row_security).then_some(needed)

@@ -14,7 +14,8 @@ pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     if !inbox.doubled.is_count_due || inbox.can_store_twice(now) {
         return None;
     }
-    if inbox.filter().is_none() || guard::reset(inbox, now).is_some() {
+    let needs_new_filter = inbox.filter().is_none() || guard::reset(inbox, now).is_some();
+    if needs_new_filter {
         return None;
     }
 
@@ -27,7 +28,7 @@ mod tests {
     use super::*;
     use crate::service::inbox::{Day, Defect, Filter, GuardDefect, GuardState, Policy};
 
-    fn with_filter(today: Day) -> GuardState {
+    fn guard_with_filter(today: Day) -> GuardState {
         let mut guard = GuardState::new(0, today);
         guard.filter = Some(Filter::default());
         guard
@@ -63,7 +64,7 @@ mod tests {
         let today: Day = "2027-03-01".parse().unwrap();
         for (name, change, is_planned) in cases {
             let mut inbox = Inbox::example("inbox", Policy::default(), [today]);
-            inbox.guard = Some(with_filter(today));
+            inbox.guard = Some(guard_with_filter(today));
             inbox.doubled.is_count_due = true;
             change(&mut inbox);
             assert_eq!(

@@ -47,6 +47,7 @@ fn needed_range(inbox: &Inbox, now: DateTime<Utc>) -> Range {
     let today = Day::containing(now);
 
     let first = if let Some(guard) = &inbox.guard {
+        // After the clock has stepped back, today may be closed. Inserts use the first open day.
         today.max(guard.open.first_open)
     } else if inbox.partition_by == PartitionBy::MessageId
         && let Some(retention) = policy.retention
@@ -58,6 +59,7 @@ fn needed_range(inbox: &Inbox, now: DateTime<Utc>) -> Range {
     };
     let last = today.plus(policy.ahead.into()).max(first);
 
+    // A day that was removed is never created again, even after the retention was raised.
     Range {
         from: Bound::At(first.start()).max(inbox.stored.removed_until),
         to: Bound::At(last.end()),

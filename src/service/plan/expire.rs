@@ -40,6 +40,7 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 }
 
 fn reason_to_remove(policy: &Policy) -> String {
+    // Without a retention nothing is removed, so the default is never shown.
     let retention = format::duration(policy.retention.unwrap_or_default());
     let mut reason = format!("expired; messages are remembered for {retention}");
     if policy.keep_while.is_some() {
@@ -57,7 +58,10 @@ fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Par
     })
 }
 
-/// For a UUIDv7 inbox, the end of the newest partition that this run or an earlier one removes.
+/// The bound below which no partition may be created again.
+///
+/// For a UUIDv7 inbox, it is the end of the newest partition that this run or an earlier one
+/// removes. Other inboxes never get past days, so their stored bound stays as it is.
 pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
     if inbox.partition_by != PartitionBy::MessageId {
         return inbox.stored.removed_until;
@@ -82,6 +86,7 @@ pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>)
 
     let lasted = match partition.expiry {
         Some(before) => {
+            // If the clock has gone back, the gap is negative and counts as zero.
             let gap = (now - before.last_seen).to_std().unwrap_or_default();
             let longest_gap = policy.removal_delay / 2;
             let counted = gap.min(longest_gap);
@@ -145,6 +150,7 @@ mod tests {
     use super::*;
     use crate::service::example::*;
 
+    /// Stores the expiry of day 18, as an earlier run would have.
     fn record(facts: &mut Facts, lasted: Duration, last_seen: DateTime<Utc>) {
         facts.row(18).expiry = Some(Expiry { lasted, last_seen });
     }

@@ -35,7 +35,8 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     // The days also differ if a dropped partition could not be recreated. Inserts must then stop
     // short of it.
     let days = guard.days_to_open(&attached, Day::containing(now));
-    if added.is_empty() && days == guard.open && attached.is_subset(&guard.known_days) {
+    let is_guard_up_to_date = days == guard.open && attached.is_subset(&guard.known_days);
+    if added.is_empty() && is_guard_up_to_date {
         return None;
     }
 
@@ -51,8 +52,8 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let objects = inbox.parent.objects.as_ref()?;
     let today = Day::containing(now);
     let tomorrow = today.plus(1);
-    let reset = |reason| {
-        let action = Action::ResetGuard { reopen: None };
+    let step = |reopen, reason| {
+        let action = Action::ResetGuard { reopen };
         Step::new(inbox, Phase::Close, action, reason)
     };
 
@@ -60,29 +61,36 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let has_today = inbox.attached().any(|day| day.range == today.into());
     if guard.open.first_open > tomorrow && has_today {
         let reason = "the clock has stepped back into closed days";
-        let action = Action::ResetGuard {
-            reopen: Some(today),
-        };
-        return Some(Step::new(inbox, Phase::Close, action, reason));
+        return Some(step(Some(today), reason));
     }
 
-    if objects.latest_day == Some(BYPASSED.into()) {
-        return Some(reset("rows have bypassed the guard"));
+    let reason = reason_to_distrust_filter(inbox, objects.latest_day, tomorrow)?;
+    let no_day_to_reopen = None;
+    Some(step(no_day_to_reopen, reason))
+}
+
+/// Why the guard must stop relying on its filter and its sequence. `None` if both are sound.
+/// `latest_day` is the value of the sequence.
+fn reason_to_distrust_filter(
+    inbox: &Inbox,
+    latest_day: Option<i64>,
+    tomorrow: Day,
+) -> Option<&'static str> {
+    let guard = inbox.guard.as_ref()?;
+    if latest_day == Some(BYPASSED.into()) {
+        return Some("rows have bypassed the guard");
     }
 
     let filter = guard.filter.as_ref()?;
     if filter.is_restored(&inbox.parent.partitions) {
-        return Some(reset("the inbox was restored"));
+        return Some("the inbox was restored");
     }
 
-    let latest_day = objects.latest_day?;
-    let latest_expected = tomorrow.max(guard.open.first_open).number();
     // A future day that the filter has recorded has had its reset, and must not cause another.
-    if latest_day > latest_expected && latest_day > filter.latest_day {
-        let reason = "a row was inserted into a future day, which slows down other inserts";
-        return Some(reset(reason));
-    }
-    None
+    let latest_expected = tomorrow.max(guard.open.first_open).number();
+    let has_new_future_day = latest_day? > latest_expected.max(filter.latest_day);
+    has_new_future_day
+        .then_some("a row was inserted into a future day, which slows down other inserts")
 }
 
 /// Plans to close the past days and to build their filter, unless the filter already has them.
@@ -124,6 +132,7 @@ mod tests {
     use super::*;
     use crate::service::example::*;
 
+    /// The first and the last day that the plan opens. `None` if it opens none.
     fn opened(facts: &Facts) -> Option<[Day; 2]> {
         match open(&facts.inbox(), &[], facts.conditions.now)?.action {
             Action::Open(days) => Some([days.first_open, days.last_day]),
@@ -131,7 +140,7 @@ mod tests {
         }
     }
 
-    fn reset_at(facts: &Facts) -> Option<Action> {
+    fn planned_reset(facts: &Facts) -> Option<Action> {
         reset(&facts.inbox(), facts.conditions.now).map(|step| step.action)
     }
 
@@ -166,7 +175,7 @@ mod tests {
         };
         cases! {
             given facts = Facts::guarded();
-            check reset_at(&facts);
+            check planned_reset(&facts);
 
             unchanged() => None;
             facts.restore() => plain;

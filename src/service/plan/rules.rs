@@ -61,14 +61,20 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps
 }
 
-/// Plans only what an operator has asked for, the undoing of unfinished removals, and a count. A
-/// pause may protect a replication that any DDL would break, even a new comment.
+/// Plans as little as possible, because a pause may protect a replication that any DDL would break,
+/// even a new comment. Only these steps remain:
+///
+/// 1. Storing a policy that was lost or changed.
+/// 2. Undoing an unfinished removal.
+/// 3. Building a filter that an operator has asked for.
+/// 4. Counting doubled messages.
 fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
 
+    // Mere bookkeeping waits for the end of the pause.
     let stored = inbox.parent.stored_policy();
-    // Only a lost or changed policy is stored. Mere bookkeeping waits for the end of the pause.
-    if stored.is_none_or(|stored| stored.policy != *inbox.policy()) {
+    let is_policy_lost_or_changed = stored.is_none_or(|stored| stored.policy != *inbox.policy());
+    if is_policy_lost_or_changed {
         steps.extend(store_policy(inbox));
     }
     steps.extend(reattach(inbox, conditions));

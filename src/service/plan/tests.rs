@@ -23,6 +23,7 @@ fn inbox(days: &[&str]) -> Inbox {
     Inbox::example("inbox", policy, days.iter().map(|day| day.parse().unwrap()))
 }
 
+/// Simulates a run, and returns its steps as text, such as `create 2026_12_30`.
 fn run(inbox: &mut Inbox, now: DateTime<Utc>) -> Vec<String> {
     let steps = simulate_run(inbox, Conditions::at(now));
     steps
@@ -71,7 +72,7 @@ fn a_gap_between_local_days_is_bridged_up_to_midnight() {
 }
 
 /// Applies `change` to an inbox with a partition due for removal, and returns its planned actions.
-fn fate(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
+fn planned_actions(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
     let mut conditions = Conditions::at(at("2026-12-22T12:00:00Z"));
     let mut inbox = inbox(&["2026-12-10"]);
     inbox.partitions[0].expiry = Some(Expiry {
@@ -118,26 +119,32 @@ const REASONS_TO_STAY: [(&str, Change); 6] = [
 
 #[test]
 fn only_a_day_of_ours_without_any_reason_to_stay_is_removed() {
-    assert_eq!(fate(|_, _| {}), "detach, drop");
+    assert_eq!(planned_actions(|_, _| {}), "detach, drop");
     assert_eq!(
-        fate(|inbox, _| inbox.stored.policy.on_expiry = OnExpiry::Keep),
+        planned_actions(|inbox, _| inbox.stored.policy.on_expiry = OnExpiry::Keep),
         "detach, keep"
     );
-    assert_eq!(fate(|_, conditions| conditions.clocks_agree = false), "");
-    assert_eq!(fate(|inbox, _| inbox.partitions[0].marker = None), "");
     assert_eq!(
-        fate(|inbox, _| inbox.partitions[0].stage = Stage::Detached(DetachedBy::Person)),
+        planned_actions(|_, conditions| conditions.clocks_agree = false),
+        ""
+    );
+    assert_eq!(
+        planned_actions(|inbox, _| inbox.partitions[0].marker = None),
+        ""
+    );
+    assert_eq!(
+        planned_actions(|inbox, _| inbox.partitions[0].stage = Stage::Detached(DetachedBy::Person)),
         ""
     );
     for (reason, change) in REASONS_TO_STAY {
-        assert_eq!(fate(change), "", "{reason}");
+        assert_eq!(planned_actions(change), "", "{reason}");
     }
 }
 
 #[test]
 fn a_removal_that_has_begun_is_undone_by_any_reason_to_stay() {
     for (reason, change) in REASONS_TO_STAY {
-        let halfway = fate(|inbox, conditions| {
+        let halfway = planned_actions(|inbox, conditions| {
             inbox.partitions[0].stage = Stage::Detaching(DetachedBy::Run);
             change(inbox, conditions);
         });

@@ -25,6 +25,7 @@ pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
 /// The first key of the two-key advisory lock that picks the inboxd process that calls a webhook.
 const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
 
+/// The error message of [`acquire`] spells this time out.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -49,7 +50,8 @@ pub(crate) async fn try_run_lock(session: &mut Session) -> Result<bool> {
     try_acquire(session, RUN_LOCK).await
 }
 
-/// Takes the adoption lock if no adoption is running, and returns whether it did.
+/// Takes the adoption lock if no adoption is running, and returns whether it did. Unlike
+/// [`try_acquire`], it leaves the session's `idle_session_timeout` alone.
 pub(crate) async fn try_adoption_lock(session: &mut Session) -> Result<bool> {
     let try_lock = sql!(
         "select pg_try_advisory_lock({ADOPTION_LOCK})",
@@ -71,7 +73,8 @@ pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Tries to take a webhook's lock. On success, the session keeps the lock until it disconnects.
+/// Tries to take a webhook's lock, and returns whether it did. The session keeps the lock until it
+/// disconnects.
 ///
 /// The lock is won in exclusive mode and then kept in shared mode, so that it can be handed over.
 pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<bool> {
@@ -138,7 +141,8 @@ async fn acquire(
     Ok(false)
 }
 
-/// Tries to take a lock. The server frees it if our session is idle for a minute.
+/// Takes a lock if it is free, and returns whether it did. The server frees the lock if our session
+/// is idle for a minute.
 async fn try_acquire(session: &mut Session, lock: i64) -> Result<bool> {
     let try_lock = sql!(
         "select pg_try_advisory_lock({lock})

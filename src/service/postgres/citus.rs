@@ -25,7 +25,7 @@ use crate::service::{
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Keeps the schemas that this session creates on the coordinator.
-pub(super) async fn prepare(session: &mut Session) -> Result<()> {
+pub(super) async fn keep_schemas_local(session: &mut Session) -> Result<()> {
     let keep_schemas_local = sql!(
         "select set_config(name, 'off', false) from pg_settings
          where name = 'citus.enable_schema_based_sharding'"
@@ -36,7 +36,7 @@ pub(super) async fn prepare(session: &mut Session) -> Result<()> {
 
 /// Gives the workers this transaction's `lock_timeout`. Without it, a statement would wait there
 /// for any open transaction, while inserts queue behind it. No other setting is passed on.
-pub(super) fn limit_locks_on_workers(lock_timeout: Duration) -> Sql {
+pub(super) fn limit_locks_on_workers_sql(lock_timeout: Duration) -> Sql {
     sql!(
         "do $body$ begin
            set local citus.propagate_set_commands = 'local';
@@ -48,7 +48,7 @@ pub(super) fn limit_locks_on_workers(lock_timeout: Duration) -> Sql {
 }
 
 /// The statement that must begin a transaction which changes the days of this inbox, if any.
-pub(super) fn before_change_of_days(table: &Parent) -> Option<Sql> {
+pub(super) fn before_change_of_days_sql(table: &Parent) -> Option<Sql> {
     if !table.is_distributed() || table.related_tables.is_empty() {
         return None;
     }
@@ -67,7 +67,7 @@ pub(super) fn routing_columns(inbox: &Inbox) -> Option<Vec<Identifier>> {
 ///
 /// Fails if Citus distributes the table's schema. The inbox would stay on the coordinator, away
 /// from the consumers' tables, because its partitions are in another schema.
-pub(crate) async fn of_new_table(session: &mut Session, table: &QualifiedName) -> Result<Citus> {
+pub(crate) async fn check_new_table(session: &mut Session, table: &QualifiedName) -> Result<Citus> {
     if !session.backend.has_citus {
         return Ok(Citus::Absent);
     }
@@ -75,7 +75,6 @@ pub(crate) async fn of_new_table(session: &mut Session, table: &QualifiedName) -
         "select exists (select from pg_dist_schema where schemaid = to_regnamespace({schema}))",
         schema = quote(&table.schema)
     );
-    // The query fails in a database without the extension, and before Citus 12.
     match session.fetch_value(&Role::Login, query).await {
         Ok(true) => Err(Error::refused(
             format!(
@@ -85,12 +84,14 @@ pub(crate) async fn of_new_table(session: &mut Session, table: &QualifiedName) -
             "Create the inbox in another schema, and distribute it by a column: see \
              docs/scaling.md",
         )),
+        // The query fails in a database without the extension, and before Citus 12. Neither can
+        // distribute a schema.
         Ok(false) | Err(_) => Ok(Citus::Installed),
     }
 }
 
 /// Wraps a statement in `execute`, so that Citus sees it alone.
-pub(super) fn isolate(statement: &Sql) -> Sql {
+pub(super) fn isolate_sql(statement: &Sql) -> Sql {
     sql!(
         "do $body$ begin execute {text}; end $body$",
         text = statement.to_string()

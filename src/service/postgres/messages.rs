@@ -36,11 +36,11 @@ pub(crate) enum Deletion {
     InProgress,
 }
 
-/// Finds the message whose key has the values `texts`. The result leaves out possible payloads.
+/// Finds the message whose key has the values `key_texts`. The result leaves out possible payloads.
 pub(crate) async fn find(
     session: &mut Session,
     inbox: &Inbox,
-    texts: &[String],
+    key_texts: &[String],
 ) -> Result<Option<Message>> {
     let shown: Vec<&String> = inbox
         .parent
@@ -49,7 +49,7 @@ pub(crate) async fn find(
         .filter(|column| !PAYLOAD_TYPES.contains(&column.base_type.name.as_str()))
         .map(|column| &column.name.0)
         .collect();
-    let values = key_sql::literals(&inbox.key, texts);
+    let values = key_sql::literals(&inbox.key, key_texts);
 
     let query = sql!(
         "select {name} as inbox, stored.tableoid::regclass as partition, (
@@ -73,10 +73,10 @@ pub(crate) async fn find(
 pub(crate) async fn delete(
     session: &mut Session,
     inbox: &Inbox,
-    texts: &[String],
+    key_texts: &[String],
     event: Sql,
 ) -> Result<Deletion> {
-    let values = key_sql::literals(&inbox.key, texts);
+    let values = key_sql::literals(&inbox.key, key_texts);
     let lock_id = inbox.guard.as_ref().map(|guard| {
         let hash = key_sql::hash(&inbox.key, &values, guard.seed);
         key_sql::lock(&inbox.key, &values, hash)

@@ -20,7 +20,7 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             .iter()
             .map(|day| deduplicate_and_add_key(day, key))
             .collect(),
-        Defect::UnmarkedDays(days) => days.iter().map(comments::mark).collect(),
+        Defect::UnmarkedDays(days) => days.iter().map(comments::mark_sql).collect(),
         Defect::UnloggedDays(days) => days
             .iter()
             .map(|day| sql!("alter table {day} set logged", day))

@@ -60,7 +60,7 @@ pub(super) enum Returns {
 impl Login {
     /// Wraps a statement in a `security definer` function of the role that should run it. With only
     /// `set role`, that role's triggers could regain the login role's rights with `reset role`.
-    pub(super) fn confine(&self, role: &Role, statement: Sql, returns: Returns) -> Sql {
+    pub(super) fn confine_sql(&self, role: &Role, statement: Sql, returns: Returns) -> Sql {
         let Role::Owner(owner) = role else {
             return statement;
         };

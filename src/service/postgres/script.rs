@@ -60,7 +60,7 @@ impl Script {
     }
 
     /// The statements that set the timeouts and the role.
-    pub(super) fn settings(&self, scope: Scope) -> Sql {
+    pub(super) fn settings_sql(&self, scope: Scope) -> Sql {
         let scope = match scope {
             Scope::Transaction => sql!("local"),
             Scope::Session => sql!("session"),
@@ -76,9 +76,9 @@ impl Script {
         )
     }
 
-    /// The statements of [`Self::as_login`]. Their lock timeout is very short, because inserts may
-    /// be waiting for this transaction by then.
-    pub(super) fn ending(&self) -> Vec<Sql> {
+    /// Returns the end of a transaction: back to the login role, and then [`Self::as_login`]. Its
+    /// lock timeout is very short, because inserts may be waiting for this transaction by then.
+    pub(super) fn ending_sql(&self) -> Vec<Sql> {
         if self.as_login.is_empty() {
             return Vec::new();
         }
@@ -93,14 +93,14 @@ impl Script {
     pub(crate) fn statements(&self) -> Vec<Sql> {
         let mut statements = vec![
             sql!("set search_path = pg_catalog, pg_temp"),
-            self.settings(Scope::Session),
+            self.settings_sql(Scope::Session),
         ];
         for part in &self.parts {
             match part {
                 Part::Transaction(inner) => {
                     statements.push(sql!("begin"));
                     statements.extend_from_slice(inner);
-                    statements.extend(self.ending());
+                    statements.extend(self.ending_sql());
                     statements.push(sql!("commit"));
                 }
                 Part::Standalone(statement) => statements.push(statement.clone()),

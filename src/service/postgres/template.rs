@@ -51,13 +51,7 @@ impl Sql {
     /// Fills in a template for [`sql!`], which has checked that each placeholder has a value. It
     /// makes only one pass, so that a value is never taken for a placeholder.
     pub(crate) fn render(template: &'static str, values: &[(&str, Self)]) -> Self {
-        let mut dollar_quote = DOLLAR_QUOTE.to_owned();
-        while values
-            .iter()
-            .any(|(_, value)| value.0.contains(&dollar_quote))
-        {
-            dollar_quote.insert(1, '_');
-        }
+        let dollar_quote = dollar_quote_for(values);
         let template = template.trim_end().replace(DOLLAR_QUOTE, &dollar_quote);
 
         let mut text = String::new();
@@ -95,7 +89,8 @@ impl Sql {
         Self::join(statements, "\n")
     }
 
-    /// Formats numbers as a PostgreSQL array, such as `{1, 2}`.
+    /// Formats numbers as an array such as `{1, 2}`. This is a value for [`Self::settings`], which
+    /// quotes it.
     pub(crate) fn array(numbers: Vec<impl ToSql>) -> String {
         format!("{{{}}}", numbers.to_sql())
     }
@@ -111,6 +106,17 @@ impl Sql {
     }
 }
 
+/// Returns a dollar quote that no value contains, so that no value can end the quoted text.
+fn dollar_quote_for(values: &[(&str, Sql)]) -> String {
+    let is_in_a_value = |quote: &str| values.iter().any(|(_, value)| value.0.contains(quote));
+    let mut dollar_quote = DOLLAR_QUOTE.to_owned();
+    while is_in_a_value(&dollar_quote) {
+        // `$body$` becomes `$_body$`.
+        dollar_quote.insert(1, '_');
+    }
+    dollar_quote
+}
+
 impl fmt::Display for Sql {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -123,7 +129,8 @@ pub(crate) trait ToSql {
 }
 
 impl ToSql for str {
-    /// Quotes safely with any `standard_conforming_strings`. An escaped NUL makes the server fail.
+    /// Quotes a string literal that means the same with any `standard_conforming_strings`. A NUL is
+    /// escaped, so that the server rejects the literal. A raw one would cut the query short.
     fn to_sql(&self) -> Sql {
         let escaped = self
             .replace('\\', r"\\")

@@ -23,7 +23,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) enum TestOutcome {
     Passed,
-    /// The test timed out or met a lock. `blockers::of_inserts` reports long-held locks.
+    /// The test timed out or met a lock. `blockers::find_insert_blockers` reports long-held locks.
     Skipped,
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn test_insert(
     }
 
     let role = Role::owner(&inbox.parent.owner);
-    let script = Script::transaction(role, vec![test_statement(inbox, now)])
+    let script = Script::transaction(role, vec![test_insert_sql(inbox, now)])
         .with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
@@ -66,7 +66,19 @@ pub(crate) async fn test_insert(
 }
 
 /// Records that duplicates can get in, and makes the guard search all days until it is repaired.
+/// Fails only if the database is unreachable.
 async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) -> Result<()> {
+    let statements = report_exposure_sql(inbox, error);
+    match session.execute_as(&inbox.parent.owner, statements).await {
+        Ok(()) => Ok(()),
+        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+        // Another error, such as a lock timeout, must not hide the accepted duplicate from the
+        // health report. The next test insert fails too, and repeats these statements.
+        Err(_) => Ok(()),
+    }
+}
+
+fn report_exposure_sql(inbox: &Inbox, error: &Error) -> Vec<Sql> {
     // The start time is unknown, because the earlier catalog checks could not see this fault.
     let exposure = [OpenProblem::exposure(
         inbox,
@@ -74,25 +86,20 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
         UNKNOWN_TIME,
     )];
     let no_event = None;
-    // End any open exposure first, because `begin` would keep its row, with its start time.
+    // End any open exposure first, because `begin_sql` would keep its row, with its start time.
     let mut statements = vec![
-        problems::end(&exposure, no_event),
-        problems::begin(&exposure, no_event),
+        problems::end_sql(&exposure, no_event),
+        problems::begin_sql(&exposure, no_event),
     ];
     if inbox.guard.is_some() {
-        let report = guard::report_bypass(&inbox.object_names());
+        let report = guard::report_bypass_sql(&inbox.object_names());
         statements.push(sql!("do $body$ begin {report}; end $body$", report));
     }
-
-    match session.execute_as(&inbox.parent.owner, statements).await {
-        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
-        // Other errors are ignored: the next test insert fails too, and repeats this report.
-        Ok(()) | Err(_) => Ok(()),
-    }
+    statements
 }
 
 /// Builds the test insert, which repeats a stored row if it finds one.
-fn test_statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+fn test_insert_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let columns: Vec<&Identifier> = inbox
         .parent
         .columns
@@ -104,6 +111,7 @@ fn test_statement(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let samples = sampled_days(inbox, now)
         .into_iter()
         .map(|day| find_sample_sql(inbox, day));
+    // The columns for the second insert, which has no rows and only tests `on conflict do nothing`.
     let named = match citus::routing_columns(inbox) {
         Some(columns) => columns,
         None => inbox.parent.range_column.iter().cloned().collect(),
@@ -134,6 +142,7 @@ fn sampled_days(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
         .collect();
     days.reverse();
     if inbox.guard.is_some() && !days.is_empty() {
+        // Move today from the front to the end.
         days.rotate_left(1);
     }
     days
@@ -148,7 +157,7 @@ fn find_sample_sql(inbox: &Inbox, day: &Partition) -> Sql {
            limit 1 for update skip locked;
          end if;",
         inbox = inbox.name(),
-        within = partitions::within(day.range, inbox),
+        within = partitions::within_sql(day.range, inbox),
         key = inbox.key.names(),
     )
 }

@@ -36,30 +36,34 @@ pub(super) async fn apply(
         if !is_pending(context, inbox) || context.stop.is_cancelled() {
             continue;
         }
-        let settings = context.scope.settings_for(inbox.name());
-        if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
-            tracing::warn!("a setting is ignored: {error}");
-        }
-
-        match change_policy::change(session, inbox, &settings, &context.audit).await {
-            Ok(change) => {
-                context.memory().configured.insert(inbox.stored.id);
-                if let Some(description) = change {
-                    records.push(policy_step_record(inbox, &description, StepOutcome::Done));
-                }
-            }
-            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
-            Err(error) => {
-                let reason = "the configured settings differ from it";
-                records.push(policy_step_record(
-                    inbox,
-                    reason,
-                    StepOutcome::Failed(error),
-                ));
-            }
-        }
+        records.extend(apply_to_inbox(session, context, inbox).await?);
     }
     Ok(records)
+}
+
+/// Returns the record of the change or of its failure. `None` if the policy had these settings.
+async fn apply_to_inbox(
+    session: &mut Session,
+    context: &Context,
+    inbox: &Inbox,
+) -> Result<Option<StepRecord>> {
+    let settings = context.scope.settings_for(inbox.name());
+    if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
+        tracing::warn!("a setting is ignored: {error}");
+    }
+
+    match change_policy::change(session, inbox, &settings, &context.audit).await {
+        Ok(description) => {
+            context.memory().configured.insert(inbox.stored.id);
+            Ok(description.map(|reason| policy_step_record(inbox, &reason, StepOutcome::Done)))
+        }
+        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+        Err(error) => {
+            let reason = "the configured settings differ from it";
+            let outcome = StepOutcome::Failed(error);
+            Ok(Some(policy_step_record(inbox, reason, outcome)))
+        }
+    }
 }
 
 fn policy_step_record(inbox: &Inbox, reason: &str, outcome: StepOutcome) -> StepRecord {

@@ -40,13 +40,7 @@ pub(crate) fn retry_after_failure(
     last_run: &[StepRecord],
     now: DateTime<Utc>,
 ) -> Option<Retry> {
-    let was_costly = match error.kind {
-        ErrorKind::Busy => took >= LONG_ATTEMPT,
-        ErrorKind::InvalidData => true,
-        // Any other error, such as a full disk, can come at the end of a scan.
-        _ => kind.reads_whole_days,
-    };
-    if !was_costly {
+    if !was_costly(kind, error, took) {
         return None;
     }
 
@@ -61,6 +55,17 @@ pub(crate) fn retry_after_failure(
         failures: earlier_failures.saturating_add(1),
         at: now + pause.min(longest),
     })
+}
+
+/// Whether a failed attempt may have done so much work that it should not be repeated every minute.
+fn was_costly(kind: &Kind, error: &Error, took: Duration) -> bool {
+    match error.kind {
+        ErrorKind::Busy => took >= LONG_ATTEMPT,
+        // The server finds a row that violates a bound or a key by scanning for it.
+        ErrorKind::InvalidData => true,
+        // Any other error, such as a full disk, can come at the end of a scan.
+        _ => kind.reads_whole_days,
+    }
 }
 
 /// Returns the step's last failure if its backoff has not ended yet.

@@ -89,14 +89,10 @@ impl Context {
     }
 
     /// The statement that records a command in the history, with its author and reason.
-    pub(crate) fn event_statement(
-        &self,
-        inbox: Option<&QualifiedName>,
-        description: String,
-    ) -> Sql {
+    pub(crate) fn event_sql(&self, inbox: Option<&QualifiedName>, description: String) -> Sql {
         Event::new(EventKind::Command, inbox, description)
             .by(&self.audit)
-            .insert()
+            .insert_sql()
     }
 
     /// Locks the memory. A poisoned lock is still usable, because each entry is valid on its own.

@@ -18,7 +18,10 @@ pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> 
     }
 
     let tables = own_inboxes(session).await?;
-    if !tables.is_empty() && advisory_locks::acquire_run_lock_unless(session, stop).await? {
+    if tables.is_empty() {
+        return Ok(());
+    }
+    if advisory_locks::acquire_run_lock_unless(session, stop).await? {
         let tables: Vec<&Parent> = tables.iter().collect();
         Store::install(session, &tables).await?;
     }

@@ -9,7 +9,11 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, Utc};
 use tokio::time::timeout;
 
-use super::{Context, Observation, apply_settings, backoff, control_schema, record, standbys};
+use super::{
+    Context, Observation, apply_settings, backoff, control_schema,
+    record::{self, DoneStep},
+    standbys,
+};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Inbox, Settings},
@@ -45,6 +49,17 @@ pub(crate) enum StartedBy {
     Repair,
 }
 
+impl StartedBy {
+    /// Whether a person has asked for the run, so that it ignores the backoff of failed steps.
+    fn is_manual(self) -> bool {
+        matches!(self, Self::Operator | Self::Repair)
+    }
+
+    fn waits_for_standbys(self) -> bool {
+        matches!(self, Self::Schedule | Self::Operator)
+    }
+}
+
 /// A maintenance run that has its row in `inboxd.runs`. [`Run::finish`] does the work.
 pub(crate) struct Run {
     pub(crate) id: i64,
@@ -54,7 +69,7 @@ pub(crate) struct Run {
     /// Each step of this run so far, with its outcome.
     steps: Vec<StepRecord>,
     /// The steps that have succeeded, for the run's event in the history.
-    done: Vec<(Step, History)>,
+    done: Vec<DoneStep>,
     steps_of_last_run: Vec<StepRecord>,
     /// Whether some work was put off in this turn, because no long turn was free.
     needs_long_turn: bool,
@@ -186,8 +201,7 @@ impl Run {
             self.steps_of_last_run = last_run.steps;
         }
         // A cheap failure of an earlier turn is tried again, as it would be by a new run.
-        self.steps
-            .retain(|record| record.error().is_none() || record.retry.is_some());
+        self.steps.retain(|record| !is_cheap_failure(record));
 
         if self.started_by != StartedBy::Repair {
             self.apply_settings().await?;
@@ -202,7 +216,7 @@ impl Run {
         let mut number = FIRST_PASS;
         loop {
             let observation = self.context.observe(&mut self.session).await?;
-            record::observation(&mut self.session, &self.context, &observation).await?;
+            record::store_observation(&mut self.session, &self.context, &observation).await?;
 
             let steps_before = self.steps.len();
             self.make_pass(&observation, number).await?;
@@ -223,7 +237,10 @@ impl Run {
         let records = apply_settings::apply(&mut self.session, &self.context, &inboxes).await?;
         for record in &records {
             if record.error().is_none() {
-                self.done.push((record.step.clone(), History::Policy));
+                self.done.push(DoneStep {
+                    step: record.step.clone(),
+                    history: History::Policy,
+                });
             }
         }
         self.steps.extend(records);
@@ -268,8 +285,8 @@ impl Run {
     /// last, so that no other step waits for that standby.
     async fn remove_after_standbys(&mut self, observation: &Observation) -> Result<()> {
         let removals = self.removals_left(observation);
-        // These runs do not wait for a standby, so they leave the removals to a later run.
-        if matches!(self.started_by, StartedBy::Service | StartedBy::Repair) {
+        if !self.started_by.waits_for_standbys() {
+            // The removals are left to a later run.
             for (_, step) in &removals {
                 self.repeat_last_failure(step);
             }
@@ -279,6 +296,16 @@ impl Run {
             return Ok(());
         }
 
+        self.remove_or_postpone(observation, removals).await
+    }
+
+    /// Waits for the standbys, and applies or postpones each removal. Stores which inboxes still
+    /// wait, unless the run is stopped first.
+    async fn remove_or_postpone(
+        &mut self,
+        observation: &Observation,
+        removals: Vec<(&Inbox, Step)>,
+    ) -> Result<()> {
         let mut due: Vec<&Inbox> = removals.iter().map(|(inbox, _)| *inbox).collect();
         due.dedup_by_key(|inbox| inbox.stored.id);
         let stop = self.context.stop.clone();
@@ -304,7 +331,8 @@ impl Run {
         standbys::store_postponements(&mut self.session, observation, &waiting).await
     }
 
-    /// The removals that wait for a standby, without those of a day that this run has attached.
+    /// The removals that the passes have left because of a standby. As in [`Self::may_remove`],
+    /// an inbox with pending settings and a day that this run has attached are left out.
     fn removals_left<'a>(&self, observation: &'a Observation) -> Vec<(&'a Inbox, Step)> {
         if !observation.server.has_standby {
             return Vec::new();
@@ -318,8 +346,9 @@ impl Run {
         removals
     }
 
+    /// Whether this run has created or attached the table that `removal` would remove.
     fn has_attached_table_of(&self, removal: &Step) -> bool {
-        self.done.iter().any(|(step, _)| {
+        self.done.iter().any(|DoneStep { step, .. }| {
             matches!(step.action, Action::Create(_) | Action::Attach(_))
                 && step.table() == removal.table()
         })
@@ -363,8 +392,7 @@ impl Run {
         inbox: &Inbox,
         now: DateTime<Utc>,
     ) -> Result<StepRecord> {
-        let is_manual = matches!(self.started_by, StartedBy::Operator | StartedBy::Repair);
-        if !is_manual
+        if !self.started_by.is_manual()
             && let Some(record) = backoff::failure_in_backoff(&step, &self.steps_of_last_run, now)
         {
             return Ok(record.clone());
@@ -414,7 +442,10 @@ impl Run {
         if let Some(event) = record::step_event(step, history) {
             self.record_event(event).await?;
         }
-        self.done.push((step.clone(), history));
+        self.done.push(DoneStep {
+            step: step.clone(),
+            history,
+        });
         Ok(())
     }
 
@@ -423,11 +454,11 @@ impl Run {
             run: Some(self.id),
             ..event.by(&self.context.audit)
         };
-        store::write(&mut self.session, vec![event.insert()]).await
+        store::write(&mut self.session, vec![event.insert_sql()]).await
     }
 }
 
-/// The steps of all inboxes, the most urgent first.
+/// Plans all inboxes, and returns each step with its inbox, the most urgent step first.
 fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
     let mut due = Vec::new();
     for inbox in &observation.inboxes {
@@ -442,6 +473,11 @@ fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
 /// Whether a step needs a long turn. A removal can scan for `keep_while`.
 fn can_take_long(step: &Step, inbox: &Inbox) -> bool {
     step.phase == Phase::Remove || steps::kind(&step.action, inbox).reads_whole_days
+}
+
+/// Whether a step has failed without a backoff, so that it may be tried again at once.
+fn is_cheap_failure(record: &StepRecord) -> bool {
+    record.error().is_some() && record.retry.is_none()
 }
 
 /// Finds a failed step of the same change, such as the detach before a drop.

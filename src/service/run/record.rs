@@ -17,22 +17,28 @@ use crate::service::{
     },
 };
 
+/// A step that has succeeded, and how the history records it.
+pub(super) struct DoneStep {
+    pub(super) step: Step,
+    pub(super) history: History,
+}
+
 /// The history event for a repair or a policy change. Other steps get no event of their own.
 pub(crate) fn step_event(step: &Step, history: History) -> Option<Event> {
-    let (kind, text) = match history {
+    let (kind, prefix) = match history {
         History::Routine | History::Summary(_) => return None,
         History::Repair => (EventKind::Repair, "Repaired"),
         History::Policy => (EventKind::Policy, "Policy of"),
     };
-    let text = format!("{text} {}: {}", step.table().short(), step.reason);
+    let text = format!("{prefix} {}: {}", step.table().short(), step.reason);
     Some(Event::new(kind, Some(&step.inbox), text))
 }
 
 /// The history event that sums up a run, as in `Run 7: created …`. `None` if it did nothing.
-pub(super) fn run_event(id: i64, done: &[(Step, History)]) -> Option<Event> {
-    let (first_step, _) = done.first()?;
+pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
+    let first_step = &done.first()?.step;
     let summary = summarize(done).unwrap_or_else(|| first_step.to_string());
-    let inboxes: BTreeSet<_> = done.iter().map(|(step, _)| step.inbox.clone()).collect();
+    let inboxes: BTreeSet<_> = done.iter().map(|done| done.step.inbox.clone()).collect();
 
     // A run can concern several inboxes, so they are set below and not passed to `new`.
     let mut event = Event::new(EventKind::Run, None, format!("Run {id}: {summary}"));
@@ -41,9 +47,9 @@ pub(super) fn run_event(id: i64, done: &[(Step, History)]) -> Option<Event> {
 }
 
 /// Groups the tables by verb, as in `created a and b; dropped c`. `None` if no step has a verb.
-fn summarize(done: &[(Step, History)]) -> Option<String> {
+fn summarize(done: &[DoneStep]) -> Option<String> {
     let mut tables_by_verb: Vec<(&str, Vec<&String>)> = Vec::new();
-    for (step, history) in done {
+    for DoneStep { step, history } in done {
         let History::Summary(verb) = history else {
             continue;
         };
@@ -66,7 +72,7 @@ fn summarize(done: &[(Step, History)]) -> Option<String> {
 
 /// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates. It
 /// also grants the inboxes' roles what they need in the schema `inboxd`, and deletes old events.
-pub(crate) async fn observation(
+pub(crate) async fn store_observation(
     session: &mut Session,
     context: &Context,
     observation: &Observation,
@@ -77,7 +83,7 @@ pub(crate) async fn observation(
         .map(|inbox| &inbox.parent)
         .collect();
     let mut store = Store::open(session).await?;
-    store.write(observation_statements(observation)).await?;
+    store.write(observation_sql(observation)).await?;
     store.share_with(&tables).await?;
     let stored_exact_times = store.exact_times().await?;
     request_doubled_counts(session, context, observation).await?;
@@ -101,7 +107,7 @@ async fn request_doubled_counts(
         // The id is removed only after the write, so that a failed write is repeated.
         let is_uncounted = context.memory().uncounted.contains(&id);
         if is_uncounted {
-            store::write(session, vec![doubled::request_count(inbox)]).await?;
+            store::write(session, vec![doubled::request_count_sql(inbox)]).await?;
             context.memory().uncounted.remove(&id);
         }
     }
@@ -109,7 +115,7 @@ async fn request_doubled_counts(
 }
 
 /// Returns the statements that store an observation, and that delete old events.
-fn observation_statements(observation: &Observation) -> Vec<Sql> {
+fn observation_sql(observation: &Observation) -> Vec<Sql> {
     let now = observation.now;
     let conditions = observation.conditions();
     let mut statements = Vec::new();
@@ -117,21 +123,21 @@ fn observation_statements(observation: &Observation) -> Vec<Sql> {
     for inbox in &observation.inboxes {
         // A policy that cannot be read must not overwrite the stored copy.
         if !inbox.parent.has_unreadable_policy() {
-            statements.push(inboxes::save(&inbox.stored));
+            statements.push(inboxes::save_sql(&inbox.stored));
         }
         // Time with a wrong clock or paused maintenance must not count towards `removal_delay`.
         if conditions.clocks_agree && !conditions.is_paused {
-            statements.push(partitions::save(inbox, now));
+            statements.push(partitions::save_sql(inbox, now));
         }
         if inbox.exposure(now).is_none() {
             exact_inboxes.push(inbox.stored.id);
         }
     }
 
-    statements.push(inboxes::confirm_exact(exact_inboxes, now));
+    statements.push(inboxes::confirm_exact_sql(exact_inboxes, now));
     // A clock that is ahead would make recent events look old enough to delete.
     if conditions.clocks_agree {
-        statements.push(events::prune());
+        statements.push(events::prune_sql());
     }
     statements
 }

@@ -76,9 +76,9 @@ pub(super) async fn store_postponements(
     for inbox in &observation.inboxes {
         let id = inbox.stored.id;
         if postponed.contains(&id) {
-            statements.push(inboxes::postpone_removals(id, observation.now));
+            statements.push(inboxes::postpone_removals_sql(id, observation.now));
         } else if observation.postponed_since.contains_key(&id) {
-            statements.push(inboxes::end_postponement(id));
+            statements.push(inboxes::end_postponement_sql(id));
         }
     }
     if statements.is_empty() {

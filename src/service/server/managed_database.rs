@@ -15,7 +15,7 @@ use tracing::Instrument;
 use super::{
     observer::{Observer, Snapshots},
     scheduler::{Runs, Scheduler},
-    set_up,
+    set_up::{self, InitMode},
     watchdog::Watchdog,
     webhook::Webhook,
 };
@@ -24,7 +24,7 @@ use crate::service::{
     error::{Error, Result},
     health::{Snapshot, check},
     inbox::QualifiedName,
-    postgres::Heartbeat,
+    postgres::{Audit, Heartbeat},
     run::Context,
 };
 
@@ -49,8 +49,8 @@ pub(super) struct ManagedDatabase {
 /// All databases of the service, sorted by name. There is at least one.
 pub(super) type Databases = Arc<[ManagedDatabase]>;
 
-/// The latest health check of each database. The database of `DATABASE_URL` has an empty name.
-pub(super) type SnapshotsByName = BTreeMap<String, Arc<Snapshot>>;
+/// The latest health check of each database. The database of `DATABASE_URL` has no name.
+pub(super) type SnapshotsByName = BTreeMap<Option<String>, Arc<Snapshot>>;
 
 /// The background work for one database.
 pub(super) struct Workers {
@@ -97,7 +97,8 @@ impl ManagedDatabase {
         self.context.database.name.as_deref()
     }
 
-    /// The path of this database's page and API, without a trailing slash.
+    /// The prefix of the paths of this database's page and API, without a trailing slash. The
+    /// database of `DATABASE_URL` is served at the root, so its prefix is empty.
     pub(super) fn path(&self) -> String {
         match self.name() {
             Some(name) => format!("/databases/{name}"),
@@ -118,7 +119,7 @@ impl ManagedDatabase {
         reason: impl Into<String>,
     ) -> Context {
         let mut context = self.context_for(inbox);
-        context.audit.reason = reason.into();
+        context.audit = Audit::new(context.audit.actor, Some(reason.into()));
         context
     }
 
@@ -128,18 +129,19 @@ impl ManagedDatabase {
     }
 
     /// Runs a command, after waiting until fewer than [`MAX_REQUESTS`] others are running.
-    pub(super) async fn request<T>(&self, command: impl Future<Output = T>) -> T {
+    pub(super) async fn execute<T>(&self, command: impl Future<Output = T>) -> T {
+        // This cannot fail, because the semaphore is never closed.
         let _permit = self.requests.acquire().await;
         command.instrument(self.context.database.span()).await
     }
 
     /// Runs a command and waits for a new health check, so the client's next read sees the change.
     /// If the command fails, its error is returned at once.
-    pub(super) async fn change<T, E>(
+    pub(super) async fn execute_and_refresh<T, E>(
         &self,
         command: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let result = self.request(command).await?;
+        let result = self.execute(command).await?;
         self.snapshots.refresh().await;
         Ok(result)
     }
@@ -147,15 +149,12 @@ impl ManagedDatabase {
 
 impl Workers {
     /// Spawns the scheduler and the observer. They end when the context's `stop` is cancelled.
-    pub(super) fn spawn(self, tasks: &mut JoinSet<()>) {
+    pub(super) fn spawn(self, tasks: &mut JoinSet<()>, init_mode: InitMode) {
         let span = self.context.database.span();
-        tasks.spawn(self.run().instrument(span));
-    }
-
-    /// Like [`Workers::spawn`], and also sets up the database if it needs that.
-    pub(super) fn spawn_with_init(self, tasks: &mut JoinSet<()>) {
-        let span = self.context.database.span();
-        tasks.spawn(self.run_with_init().instrument(span));
+        match init_mode {
+            InitMode::IfNeeded => tasks.spawn(self.run_with_init().instrument(span)),
+            InitMode::Never => tasks.spawn(self.run().instrument(span)),
+        };
     }
 
     async fn run(self) {
@@ -196,8 +195,7 @@ pub(super) async fn snapshots(databases: &Databases) -> Result<SnapshotsByName> 
             Err(_) if databases.len() == 1 => database.snapshot().await?,
             Err(_) => Arc::new(check::unchecked_snapshot()),
         };
-        let name = database.name().unwrap_or_default();
-        snapshots.insert(name.to_owned(), snapshot);
+        snapshots.insert(database.name().map(str::to_owned), snapshot);
     }
     Ok(snapshots)
 }

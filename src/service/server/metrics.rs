@@ -74,8 +74,7 @@ fn record_all(snapshots: &SnapshotsByName) {
 
     for (name, snapshot) in snapshots {
         let mut labels = Labels::default();
-        // The database of `DATABASE_URL` has no name.
-        if !name.is_empty() {
+        if let Some(name) = name {
             labels = labels.with("database", name);
         }
         record_database(&labels, snapshot);

@@ -14,4 +14,4 @@ mod set_up;
 mod watchdog;
 mod webhook;
 
-pub(crate) use self::serve::serve;
+pub(crate) use self::{serve::serve, set_up::InitMode};

@@ -81,8 +81,8 @@ pub(super) struct Observer {
     refreshes: mpsc::Receiver<Waiter>,
     /// Owns the connection that is kept from one health check to the next.
     checker: Option<Checker>,
-    /// The database that the checker is connected to. The file with the URL can name another one.
-    target: String,
+    /// The database that the checker is connected to. `None` before the first check.
+    target: Option<String>,
     /// When a health check last found the database unreadable or read-only.
     last_outage: Option<Instant>,
     recorder: Recorder,
@@ -108,7 +108,7 @@ impl Observer {
             latest: latest_sender,
             refreshes: refresh_receiver,
             checker: None,
-            target: String::new(),
+            target: None,
             last_outage: None,
             recorder: Recorder::new(),
             webhook,
@@ -133,7 +133,7 @@ impl Observer {
             // Subscribe before the check, so that a run that ends during it is not missed.
             let run_ended = self.runs.next_end();
 
-            let snapshot = Arc::new(self.check_and_repair().await);
+            let snapshot = Arc::new(self.take_snapshot().await);
             self.latest.send_replace(Some(Arc::clone(&snapshot)));
             // Dropping the waiters wakes them.
             waiters.clear();
@@ -152,18 +152,10 @@ impl Observer {
         }
     }
 
-    /// Checks health. If maintenance is needed, starts a run and checks again afterwards.
-    async fn check_and_repair(&mut self) -> Snapshot {
+    /// Checks health, records the changes, and returns the snapshot to publish.
+    async fn take_snapshot(&mut self) -> Snapshot {
         let deadline = Instant::now() + TIMEOUT;
-        let mut result = self.check(deadline).await;
-        while self.throttle.try_start(self.reasons_to_run(&result)) {
-            // A run that takes too long goes on in the background.
-            let _ = timeout_at(deadline - SECOND_CHECK, self.runs.run_to_end()).await;
-            // If there is no time left for another check, the earlier result is reported.
-            if let Ok(checked) = self.check(deadline).await {
-                result = Ok(checked);
-            }
-        }
+        let result = self.check_and_repair(deadline).await;
 
         let is_available = result
             .as_ref()
@@ -183,22 +175,30 @@ impl Observer {
         snapshot
     }
 
+    /// Checks health. If maintenance is needed, starts a run and checks again afterwards.
+    async fn check_and_repair(&mut self, deadline: Instant) -> Result<Checked> {
+        let mut result = self.check(deadline).await;
+        while self.throttle.try_start(self.reasons_to_run(&result)) {
+            // A run that takes too long goes on in the background.
+            let _ = timeout_at(deadline - SECOND_CHECK, self.runs.run_to_end()).await;
+            // If there is no time left for another check, the earlier result is reported.
+            if let Ok(checked) = self.check(deadline).await {
+                result = Ok(checked);
+            }
+        }
+        result
+    }
+
     /// Runs one health check. A connection that fails, times out or is read-only is not reused.
     async fn check(&mut self, deadline: Instant) -> Result<Checked> {
-        let target = self.context.database.to_string();
-        // The file with the URL can name another database now, which needs a new connection.
-        if target != self.target {
-            self.checker = None;
-            self.target = target;
-        }
-
+        self.disconnect_if_target_changed();
         let attempt = check_or_reconnect(self.checker.take(), &self.context);
         let Ok(result) = timeout_at(deadline, attempt).await else {
             return Err(Error::no_answer(TIMEOUT));
         };
         let (checker, mut checked) = result?;
 
-        self.rates.add(
+        self.rates.update(
             &checked.observation,
             &checker.statistics,
             &mut checked.snapshot.inboxes,
@@ -207,6 +207,15 @@ impl Observer {
             self.checker = Some(checker);
         }
         Ok(checked)
+    }
+
+    /// Drops the connection if the file with the URL names another database now.
+    fn disconnect_if_target_changed(&mut self) {
+        let target = Some(self.context.database.to_string());
+        if target != self.target {
+            self.checker = None;
+            self.target = target;
+        }
     }
 
     /// Replaces a connection whose backend has grown, to free its memory on the server.
@@ -263,7 +272,7 @@ impl Observer {
     /// Adds the problems that only the service knows: its runs cannot start, or are overdue.
     fn add_problems_of_runs(&self, snapshot: &mut Snapshot) {
         if let Some(problem) = self.overdue_problem(snapshot) {
-            snapshot.add(problem);
+            snapshot.add_problem(problem);
         }
 
         // A failure during an outage was reported with that outage, and is no news after it.
@@ -277,7 +286,7 @@ impl Observer {
             snapshot
                 .problems
                 .retain(|other| other.kind != ProblemKind::RunFailed);
-            snapshot.add(problem);
+            snapshot.add_problem(problem);
         }
     }
 

@@ -44,7 +44,7 @@ struct Counts {
 
 impl Rates {
     /// Adds the table statistics of one health check, and writes the resulting rates into `views`.
-    pub(super) fn add(
+    pub(super) fn update(
         &mut self,
         observation: &Observation,
         statistics: &StatisticsByTable,
@@ -144,7 +144,9 @@ fn count_messages(days: &[Statistics], guard_calls: i64) -> Counts {
     for day in days {
         inserted += day.inserted;
         fetched += day.fetched;
+        // Live rows grow by the committed inserts, less the deletes.
         committed += (day.live + day.deleted).clamp(0, day.inserted);
+        // A day that has lost live rows may have given them to today.
         removed += (-day.live).clamp(0, day.deleted);
     }
 

@@ -68,7 +68,9 @@ impl Recorder {
             if change.transition == Transition::Began {
                 open.extend(change.rows);
             } else {
-                open.retain(|known| change.rows.iter().all(|ended| ended.key != known.key));
+                let has_ended =
+                    |known: &OpenProblem| change.rows.iter().any(|row| row.key == known.key);
+                open.retain(|known| !has_ended(known));
             }
         }
     }

@@ -53,8 +53,9 @@ fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
     let mut reasons = Vec::new();
     for inbox in &observation.inboxes {
         for step in plan(inbox, observation.conditions()) {
-            let postponed = backoff::failure_in_backoff(&step, steps_of_last_run, observation.now);
-            if step.phase.is_urgent() && postponed.is_none() {
+            let is_in_backoff =
+                backoff::failure_in_backoff(&step, steps_of_last_run, observation.now).is_some();
+            if step.phase.is_urgent() && !is_in_backoff {
                 reasons.push(RunReason::UrgentStep(step));
             }
         }

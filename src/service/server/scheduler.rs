@@ -24,6 +24,9 @@ use crate::service::{
 /// How often the idle scheduler sends a heartbeat, so that `/livez` does not report it as stuck.
 const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 
+/// The limit for taking requests from the queue: one run serves all of them.
+const ALL_QUEUED: usize = usize::MAX;
+
 /// The task that executes the maintenance runs of one database.
 pub(super) struct Scheduler {
     context: Context,
@@ -109,10 +112,8 @@ impl Scheduler {
         let mut requests = vec![startup_request];
         while !stop.is_cancelled() {
             if !requests.is_empty() {
-                let Some(session) = stop
-                    .run_until_cancelled(self.connect_in_turn(&mut requests))
-                    .await
-                else {
+                let connect = self.connect_in_turn(&mut requests);
+                let Some(session) = stop.run_until_cancelled(connect).await else {
                     return;
                 };
                 let result = self.run_once(session, &mut requests).await;
@@ -125,7 +126,7 @@ impl Scheduler {
             }
 
             tokio::select! {
-                _ = self.queue.recv_many(&mut requests, usize::MAX) => {}
+                _ = self.queue.recv_many(&mut requests, ALL_QUEUED) => {}
                 () = sleep(IDLE_HEARTBEAT) => self.context.database.heartbeat.beat(),
                 () = stop.cancelled() => {}
             }
@@ -140,7 +141,7 @@ impl Scheduler {
         while !requests.iter().any(Request::is_from_operator) {
             tokio::select! {
                 turn = &mut turn => return database.connect_in(turn?).await,
-                _ = self.queue.recv_many(requests, usize::MAX) => {}
+                _ = self.queue.recv_many(requests, ALL_QUEUED) => {}
             }
         }
 
@@ -150,6 +151,7 @@ impl Scheduler {
     }
 
     /// Executes one run for these requests. Operators get its id or its error as soon as it begins.
+    /// `session` is a `Result`, because they must get the error of a failed connection too.
     async fn run_once(
         &self,
         session: Result<Session>,
@@ -176,7 +178,7 @@ impl Scheduler {
 impl Runs {
     /// Starts a run for an operator, unless one is in progress, and returns the run's id. An
     /// operator's run also retries failed steps whose backoff has not ended.
-    pub(super) async fn request(&self) -> Result<i64> {
+    pub(super) async fn start_for_operator(&self) -> Result<i64> {
         if let Some(id) = self.progress.borrow().running {
             return Ok(id);
         }
@@ -186,10 +188,8 @@ impl Runs {
             begun: Some(sender),
             ..Request::default()
         });
-        match begun.await {
-            Ok(id) => id,
-            Err(_) => Err(Error::shutting_down()),
-        }
+        // The scheduler drops a request without an answer only at shutdown.
+        begun.await.unwrap_or_else(|_| Err(Error::shutting_down()))
     }
 
     /// Requests a new run and waits for its end. A run in progress may have missed a recent change.
@@ -207,6 +207,7 @@ impl Runs {
     pub(super) fn next_end(&self) -> impl Future<Output = ()> + use<> {
         let mut progress = self.progress.subscribe();
         async move {
+            // This fails only if every `Runs` was dropped, and then there is no run to wait for.
             let _ = progress.changed().await;
         }
     }
@@ -251,9 +252,10 @@ impl Runs {
     }
 }
 
-/// Requests a run of each database at the times of the schedule.
+/// Starts the job that requests a run of each database at the times of the schedule. The caller
+/// keeps the returned scheduler for as long as the service runs.
 pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Result<JobScheduler> {
-    let job = Job::new(cron.pattern(), move |_, _| {
+    let job = Job::new(cron.pattern_with_seconds(), move |_, _| {
         for runs in &databases {
             runs.send(Request {
                 is_from_cron: true,

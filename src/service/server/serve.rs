@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{http, managed_database::ManagedDatabase, scheduler, webhook::Receiver};
+use super::{InitMode, http, managed_database::ManagedDatabase, scheduler, webhook::Receiver};
 use crate::service::{config::Config, run::Context};
 
 /// How long shutdown waits for tasks. Only statements that scan whole partitions can take longer.
@@ -20,7 +20,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(35);
 pub(crate) async fn serve(
     config: &Config,
     contexts: Vec<Context>,
-    with_init: bool,
+    init_mode: InitMode,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     let tokens = config.http.load_tokens(&config.variables)?;
@@ -34,13 +34,9 @@ pub(crate) async fn serve(
     let mut databases = Vec::new();
     for mut context in contexts {
         context.stop = stop.clone();
-        let webhook = receiver.as_ref().map(Receiver::webhook);
+        let webhook = receiver.as_ref().map(Receiver::new_webhook);
         let (database, workers) = ManagedDatabase::new(context, config, webhook);
-        if with_init {
-            workers.spawn_with_init(&mut tasks);
-        } else {
-            workers.spawn(&mut tasks);
-        }
+        workers.spawn(&mut tasks, init_mode);
         databases.push(database);
     }
 

@@ -6,10 +6,16 @@ use tokio_util::sync::DropGuard;
 
 use crate::service::{
     commands::init,
-    error::{ErrorKind, Result},
-    postgres::Store,
+    error::Result,
     run::{self, Context},
 };
+
+/// Whether the service runs `inboxd init` when it starts.
+#[derive(Clone, Copy)]
+pub(crate) enum InitMode {
+    IfNeeded,
+    Never,
+}
 
 /// Runs `init` until it succeeds or the service stops. Drops `first_attempt` after the first try,
 /// which lets the scheduler and the health checks begin.
@@ -18,9 +24,9 @@ use crate::service::{
 /// dropped inbox with an empty one, or manage an unmanaged inbox again.
 pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) {
     let mut first_attempt = Some(first_attempt);
-    let mut needs_init = false;
+    let mut set_up = SetUp::default();
     for delay in ExponentialBuilder::new().without_max_times().build() {
-        let Err(error) = try_set_up(context, &mut needs_init).await else {
+        let Err(error) = set_up.attempt(context).await else {
             return;
         };
         tracing::warn!(%error, "could not set up the database");
@@ -33,29 +39,33 @@ pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) 
     }
 }
 
-/// Sets up the database if it needs that. An attempt can fail after it has created the schema
-/// `inboxd`, so `needs_init` stays set for the next one.
-async fn try_set_up(context: &Context, needs_init: &mut bool) -> Result<()> {
-    let Some(result) = context.stop.run_until_cancelled(is_set_up(context)).await else {
-        return Ok(());
-    };
-    let is_set_up = result?;
-    if !is_set_up {
-        *needs_init = true;
-    }
+/// What one attempt to set up a database leaves for the next.
+#[derive(Default)]
+struct SetUp {
+    /// Once set, it stays set: an attempt can fail after it has created the schema `inboxd`.
+    is_needed: bool,
+}
 
-    if *needs_init {
-        init::init(context).await?;
-        run::run(context).await?;
+impl SetUp {
+    /// Sets up the database if it needs that. A shutdown counts as a success.
+    async fn attempt(&mut self, context: &Context) -> Result<()> {
+        let Some(result) = context.stop.run_until_cancelled(is_set_up(context)).await else {
+            return Ok(());
+        };
+        let is_set_up = result?;
+        if !is_set_up {
+            self.is_needed = true;
+        }
+
+        if self.is_needed {
+            init::init(context).await?;
+            run::run(context).await?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 async fn is_set_up(context: &Context) -> Result<bool> {
     let mut session = context.database.connect().await?;
-    match Store::open(&mut session).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(false),
-        Err(error) => Err(error),
-    }
+    init::has_control_schema(&mut session).await
 }

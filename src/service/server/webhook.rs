@@ -63,7 +63,7 @@ impl Receiver {
     }
 
     /// Creates the state of the posts about one database.
-    pub(super) fn webhook(&self) -> Webhook {
+    pub(super) fn new_webhook(&self) -> Webhook {
         let log = PostLog {
             receiver: self.clone(),
             // Until the lock can be tried, this process posts. So an outage at startup is reported.
@@ -121,13 +121,7 @@ impl Webhook {
             return;
         }
 
-        let message = json!({
-            "text": chat_text(database, snapshot),
-            "database": database.name,
-            "server": database.server(),
-            "status": snapshot.status,
-            "problems": snapshot.problems,
-        });
+        let message = post_body(database, snapshot);
         tokio::spawn(post_and_remember(log, message, verdict).in_current_span());
     }
 
@@ -155,15 +149,28 @@ impl PostLog {
 
         let mut store = Store::open(session).await?;
         if self.is_unsaved {
-            store.write(vec![webhooks::save(id, &self.posted)]).await?;
+            store
+                .write(vec![webhooks::save_sql(id, &self.posted)])
+                .await?;
             self.is_unsaved = false;
         } else if let Some(posted) = store.posted_verdict(id).await? {
             self.posted = posted;
         }
 
+        // This comes last: a process that took over without the last post could repeat it.
         self.is_responsible = has_lock;
         Ok(())
     }
+}
+
+fn post_body(database: &Database, snapshot: &Snapshot) -> Value {
+    json!({
+        "text": chat_text(database, snapshot),
+        "database": database.name,
+        "server": database.server(),
+        "status": snapshot.status,
+        "problems": snapshot.problems,
+    })
 }
 
 /// The status and the titles of the problems. A change of this text causes a post.

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::service::{
     adopt::{
-        facts::{Definitions, catalog_statements},
-        switch::{IN_TRANSIT, move_sequences, rename},
+        facts::{Definitions, catalog_sql},
+        switch::{IN_TRANSIT, move_sequences_sql, rename_table_sql},
     },
     error::Result,
     inbox::{Identifier, Parent, QualifiedName, Relation},
@@ -57,28 +57,35 @@ pub(super) async fn plan_locked_statements(
         });
     }
 
-    // A property may be refused. All other statements must succeed.
+    // The server may refuse a statement in `properties`. All other statements must succeed.
     let mut properties = Vec::new();
-    let mut all = vec![detach_only_day(parent, day), triggers::drop_from(&day.name)];
-    // The indexes move to the table's schema with it, where the inbox still has their names.
+    let mut statements = vec![
+        detach_only_day_sql(parent, day),
+        triggers::drop_from_day_sql(&day.name),
+    ];
+    // The day's indexes move to the inbox's schema with it. Their final names are taken there until
+    // the parent is dropped, so each gets a temporary name first.
     for (number, index) in index_names.iter().enumerate() {
         let in_transit = format!("{IN_TRANSIT}_{}_{number}", day.oid);
-        all.push(rename_index(&index.from, &Identifier(in_transit.clone())));
-        properties.push(rename_index(&table.sibling(in_transit), &index.to));
+        statements.push(rename_index_sql(
+            &index.from,
+            &Identifier(in_transit.clone()),
+        ));
+        properties.push(rename_index_sql(&table.sibling(in_transit), &index.to));
     }
-    all.extend(replace_parent(table, &day.name));
+    statements.extend(replace_parent_sql(table, &day.name));
 
-    properties.extend(catalog_statements(&preparation.statements));
-    properties.extend(catalog_statements(&definitions.properties));
-    properties.extend(replace_storage_parameters(table, expected));
-    properties.extend(set_recorded_parts(table, expected));
-    all.extend(properties.iter().map(skip_if_refused));
-    Ok(all)
+    properties.extend(catalog_sql(&preparation.statements));
+    properties.extend(catalog_sql(&definitions.properties));
+    properties.extend(replace_storage_parameters_sql(table, expected));
+    properties.extend(set_recorded_parts_sql(table, expected));
+    statements.extend(properties.iter().map(skip_if_refused_sql));
+    Ok(statements)
 }
 
 /// Detaches the day, and fails if the inbox has another partition. The parent is dropped next, and
 /// would take that partition with it.
-fn detach_only_day(parent: &Parent, day: &Relation) -> Sql {
+fn detach_only_day_sql(parent: &Parent, day: &Relation) -> Sql {
     sql!(
         "alter table {table} detach partition {day};
 if exists (select from pg_inherits where inhparent = {oid}) then
@@ -90,25 +97,25 @@ end if",
     )
 }
 
-fn rename_index(index: &QualifiedName, name: &Identifier) -> Sql {
+fn rename_index_sql(index: &QualifiedName, name: &Identifier) -> Sql {
     sql!("alter index {index} rename to {name}", index, name)
 }
 
 /// Drops the parent, and gives its name and its sequences to the day.
-fn replace_parent(table: &QualifiedName, day: &QualifiedName) -> Vec<Sql> {
+fn replace_parent_sql(table: &QualifiedName, day: &QualifiedName) -> Vec<Sql> {
     let in_transit = table.sibling(IN_TRANSIT);
     vec![
-        rename(day, &in_transit),
-        move_sequences(table, &in_transit),
+        rename_table_sql(day, &in_transit),
+        move_sequences_sql(table, &in_transit),
         sql!("drop table {table}", table),
-        rename(&in_transit, table),
-        grants::revoke_all_on_relations(&[table]),
+        rename_table_sql(&in_transit, table),
+        grants::revoke_all_on_relations_sql(&[table]),
         sql!("alter table {table} drop inbox_day", table),
     ]
 }
 
 /// Resets the day's storage parameters and sets the expected ones. Empty if neither has any.
-fn replace_storage_parameters(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
+fn replace_storage_parameters_sql(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
     // A name such as `toast.autovacuum_enabled` is quoted part by part.
     let parameter =
         |name: &str| Sql::join(name.split('.').map(|part| Identifier(part.into())), ".");
@@ -131,18 +138,18 @@ fn replace_storage_parameters(table: &QualifiedName, expected: &Expected) -> Vec
 }
 
 /// Sets the parts that only an ordinary table can have, and that need no new index.
-fn set_recorded_parts(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
+fn set_recorded_parts_sql(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
     let mut statements = vec![sql!(
         "alter table {table} set without cluster, replica identity default",
         table
     )];
     let parts = expected.table.parts();
-    statements.extend(parts.filter_map(|part| set_recorded_part(table, part)));
+    statements.extend(parts.filter_map(|part| set_recorded_part_sql(table, part)));
     statements
 }
 
 /// The statement that gives the table one part. `None` for a kind that is not set here.
-fn set_recorded_part(table: &QualifiedName, part: &Part) -> Option<Sql> {
+fn set_recorded_part_sql(table: &QualifiedName, part: &Part) -> Option<Sql> {
     let name = Identifier(part.name.clone());
     let index = table.sibling(&part.name);
     let text = &part.definition;
@@ -190,9 +197,9 @@ fn set_recorded_part(table: &QualifiedName, part: &Part) -> Option<Sql> {
     Some(statement)
 }
 
-/// Skips a statement whose object is gone or whose name is taken, so that the comparison can list
-/// all differences at once, and the operator can accept them.
-fn skip_if_refused(statement: &Sql) -> Sql {
+/// Wraps a statement so that it is skipped if its object is gone or its name is taken. The
+/// comparison can then list all differences at once, and the operator can accept them.
+fn skip_if_refused_sql(statement: &Sql) -> Sql {
     sql!(
         "begin execute {statement};
 exception when syntax_error_or_access_rule_violation or invalid_schema_name then

@@ -31,7 +31,8 @@ struct Unvalidated {
     condition: Option<String>,
 }
 
-/// Returns some clashes for each unique key of the target, with their rows. It reads all days.
+/// Finds rows of different days that would violate a unique key of the target. Returns a few
+/// examples for each key, as findings. It reads all days.
 pub(super) async fn check_unique_keys(
     session: &mut Session,
     inbox: &Inbox,

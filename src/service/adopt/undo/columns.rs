@@ -17,28 +17,41 @@ impl ColumnChanges {
     pub(super) fn between(recorded: &[String], present: &[Option<String>]) -> Self {
         // The adoption adds `inbox_day` last, so the columns before it are those of the old table.
         // If their number is the same, each column still has its recorded position.
-        let recorded_count = recorded.iter().position(|name| name == DAY_COLUMN);
-        let recorded_count = recorded_count.unwrap_or(recorded.len());
+        let recorded_count = recorded
+            .iter()
+            .take_while(|name| *name != DAY_COLUMN)
+            .count();
         let present_count = present
             .iter()
-            .position(|name| name.as_deref() == Some(DAY_COLUMN))
-            .unwrap_or(present.len());
+            .take_while(|name| name.as_deref() != Some(DAY_COLUMN))
+            .count();
         if recorded_count == present_count {
-            let names = recorded.iter().cloned().zip(present.iter().cloned());
-            return Self {
-                names: names.collect(),
-            };
+            Self::by_position(recorded, present)
+        } else {
+            Self::by_name(recorded, &present[..present_count])
         }
+    }
 
-        // A dump and a restore have closed the gaps of dropped columns, so only the names are left.
-        // If one of those is new, a missing column may be the renamed one. Its keys then keep the
-        // old name, cannot be created, and are reported as differences.
-        let present: Vec<&String> = present[..present_count].iter().flatten().collect();
+    fn by_position(recorded: &[String], present: &[Option<String>]) -> Self {
+        let names = recorded.iter().cloned().zip(present.iter().cloned());
+        Self {
+            names: names.collect(),
+        }
+    }
+
+    /// Finds the dropped columns after a dump and a restore have closed the gaps that they left.
+    /// `present` has the columns before `inbox_day`.
+    fn by_name(recorded: &[String], present: &[Option<String>]) -> Self {
+        let present: Vec<&String> = present.iter().flatten().collect();
+        // If a name is new, a missing column may be the renamed one. Its keys then keep the old
+        // name, cannot be created, and are reported as differences.
         if present.iter().any(|name| !recorded.contains(name)) {
             return Self::default();
         }
-        let dropped = recorded[..recorded_count]
+
+        let dropped = recorded
             .iter()
+            .take_while(|name| *name != DAY_COLUMN)
             .filter(|name| !present.contains(name));
         Self {
             names: dropped.map(|name| (name.clone(), None)).collect(),
@@ -53,7 +66,10 @@ impl ColumnChanges {
         while !rest.is_empty() {
             let (token, after) = rest.split_at(token_length(rest));
             match self.names.get(token) {
-                Some(name) if is_column_position(&result, after) => result += name.as_ref()?,
+                Some(present_name) if is_column_position(&result, after) => match present_name {
+                    Some(name) => result += name,
+                    None => return None,
+                },
                 Some(_) | None => result += token,
             }
             rest = after;
@@ -64,28 +80,30 @@ impl ColumnChanges {
 
 /// The length of the word, quoted name, string or single character at the start of a text.
 fn token_length(text: &str) -> usize {
-    let Some(first) = text.chars().next() else {
-        return 0;
-    };
-    if is_in_word(first) {
-        return text.find(|next| !is_in_word(next)).unwrap_or(text.len());
+    match text.chars().next() {
+        None => 0,
+        Some(quote @ ('"' | '\'')) => quoted_length(text, quote),
+        Some(first) if is_word_character(first) => text
+            .find(|next| !is_word_character(next))
+            .unwrap_or(text.len()),
+        Some(other) => other.len_utf8(),
     }
-    if first != '"' && first != '\'' {
-        return first.len_utf8();
-    }
+}
 
+/// The length of the quoted name or string at the start of a text, including its quotes.
+fn quoted_length(text: &str, quote: char) -> usize {
     // A doubled quote looks like the end of one token and the start of the next.
     let mut end = 0;
-    while text[end..].starts_with(first) {
-        match text[end + 1..].find(first) {
-            Some(length) => end += length + 2,
-            None => return text.len(),
-        }
+    while let Some(after_opening) = text[end..].strip_prefix(quote) {
+        let Some(inner_length) = after_opening.find(quote) else {
+            return text.len();
+        };
+        end += inner_length + 2 * quote.len_utf8();
     }
     end
 }
 
-fn is_in_word(character: char) -> bool {
+fn is_word_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || character == '_'
 }
 

@@ -31,10 +31,22 @@ pub(super) fn cancel(undo: &Undo) -> Command {
 /// The command that adopts the table again. It spells out the key and the policy, because the undo
 /// deletes them.
 pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> Command {
-    let policy = inbox.policy();
+    let mut flags = vec![("key", comma_separated(&inbox.key.names()))];
+    flags.extend(policy_flags(inbox.policy()));
+
+    let mut command = command_for_inbox(undo, "adopt");
+    for (flag, value) in flags {
+        command = command.with(format!("--{flag} {}", format::shell_word(&value)));
+    }
+    command
+}
+
+/// The names and the values of the flags that restore a policy. Defaults are left out, except for
+/// the retention, which the adoption of a table with rows requires.
+fn policy_flags(policy: &Policy) -> Vec<(&'static str, String)> {
     let default = Policy::default();
 
-    let mut flags = vec![("key", comma_separated(&inbox.key.names()))];
+    let mut flags = Vec::new();
     if let Some(retention) = policy.retention {
         flags.push(("retention", format::duration_argument(retention)));
     }
@@ -60,12 +72,7 @@ pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> Command {
     if let Some(condition) = &policy.keep_while {
         flags.push(("keep-while", condition.clone()));
     }
-
-    let mut command = command_for_inbox(undo, "adopt");
-    for (flag, value) in flags {
-        command = command.with(format!("--{flag} {}", format::shell_word(&value)));
-    }
-    command
+    flags
 }
 
 fn command_for_inbox(undo: &Undo, subcommand: &str) -> Command {

@@ -271,15 +271,30 @@ impl Description {
         self.parts.insert(part);
     }
 
+    /// Replaces the part of which a table has only one. `None` removes it.
+    pub(super) fn replace_sole_definition(&mut self, kind: Kind, definition: Option<String>) {
+        self.remove_where(|part| part.kind == kind);
+        if let Some(definition) = definition {
+            self.parts.insert(Part {
+                kind,
+                name: String::new(),
+                definition,
+            });
+        }
+    }
+
     pub(super) fn remove_where(&mut self, matches: impl Fn(&Part) -> bool) {
         self.parts.retain(|part| !matches(part));
     }
 
-    /// Gives indexes other names, all at once, so that two of them can swap theirs.
+    /// Returns a copy with renamed indexes. All renames apply at once, so two can swap their names.
     pub(super) fn with_index_names(&self, renames: &[Rename]) -> Self {
         let mut renamed = Self::default();
         for mut part in self.parts().cloned() {
-            if let Some(rename) = renames.iter().find(|one| part.belongs_to_index(&one.from)) {
+            let rename = renames
+                .iter()
+                .find(|rename| part.belongs_to_index(&rename.from));
+            if let Some(rename) = rename {
                 part.name.clone_from(&rename.to);
             }
             renamed.parts.insert(part);
@@ -287,7 +302,7 @@ impl Description {
         renamed
     }
 
-    /// Compares a table with this description, which is the expected one.
+    /// Lists the parts in which `actual` differs from this description, which is the expected one.
     pub(super) fn differences(&self, actual: &Self) -> Vec<Difference> {
         let unequal = self.parts.symmetric_difference(&actual.parts);
         let subjects: BTreeSet<(Kind, &str)> = unequal
@@ -353,6 +368,7 @@ impl fmt::Display for Difference {
 
 #[cfg(test)]
 impl Description {
+    /// Builds a description from the kind, the name and the definition of each part.
     pub(super) fn of(parts: &[(Kind, &str, &str)]) -> Self {
         let part = |&(kind, name, definition): &(Kind, &str, &str)| Part {
             kind,

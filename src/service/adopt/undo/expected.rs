@@ -3,7 +3,7 @@
 //! so that a part which they forget becomes a difference.
 
 use super::{
-    description::{Description, Kind, Part},
+    description::{Description, Kind},
     original::Original,
 };
 use crate::service::{
@@ -38,6 +38,15 @@ pub(super) struct Expected {
     is_identity_uncertain: bool,
 }
 
+/// Who is responsible if an inbox has the replica identity `full`.
+#[derive(Clone, Copy, PartialEq)]
+enum FullSetBy {
+    /// A run has set it for a publication, so the table gets its recorded identity back.
+    Run,
+    /// It was the user's choice, so the table keeps it.
+    User,
+}
+
 impl Expected {
     /// Reads the inbox, the day and the record of the adoption, and derives the ordinary table from
     /// them. Without a record, the table gets the keys of the day.
@@ -60,18 +69,21 @@ impl Expected {
             .publications
             .iter()
             .any(|publication| publication.is_via_root);
-        let is_full_ours = is_recorded && is_published;
-        let mut table = merge_descriptions(&inbox, &recorded, is_full_ours);
+        let full_set_by = if is_recorded && is_published {
+            FullSetBy::Run
+        } else {
+            FullSetBy::User
+        };
+        let mut table = merge_descriptions(&inbox, &recorded, full_set_by);
 
-        table.remove_where(|part| part.kind == Kind::StorageParameters);
-        if let Some(definition) = merge_storage_parameters(&recorded, &day, partition.is_adopted())
-        {
-            table.set(Part {
-                kind: Kind::StorageParameters,
-                name: String::new(),
-                definition,
-            });
-        }
+        let parameters = if partition.is_adopted() {
+            // The day is the old table itself, so it has its parameters and any later change.
+            day.sole_definition(Kind::StorageParameters)
+                .map(String::from)
+        } else {
+            merge_storage_parameters(&recorded, &day)
+        };
+        table.replace_sole_definition(Kind::StorageParameters, parameters);
 
         let is_full = |table: &Description| table.sole_definition(Kind::ReplicaIdentity) == FULL;
         let uses_index = table.of_kind(Kind::IdentityIndex).next().is_some();
@@ -97,13 +109,7 @@ impl Expected {
             ));
         }
         if self.is_identity_uncertain {
-            let identity = match self.table.of_kind(Kind::IdentityIndex).next() {
-                Some(index) => format!("using index {}", index.name),
-                None => {
-                    let identity = self.table.sole_definition(Kind::ReplicaIdentity);
-                    identity.unwrap_or("default").into()
-                }
-            };
+            let identity = self.replica_identity();
             notes.push(format!(
                 "The table gets the replica identity `{identity}`. The inbox does not show whether \
                  a migration has asked for another, so check that."
@@ -111,14 +117,22 @@ impl Expected {
         }
         notes
     }
+
+    /// The table's replica identity, as it is written after `alter table … replica identity`.
+    fn replica_identity(&self) -> String {
+        if let Some(index) = self.table.of_kind(Kind::IdentityIndex).next() {
+            return format!("using index {}", index.name);
+        }
+        let identity = self.table.sole_definition(Kind::ReplicaIdentity);
+        identity.unwrap_or("default").into()
+    }
 }
 
 /// Adds the recorded parts to those of the inbox. If both have a part, the inbox has the newer one.
-/// `is_full_ours` means that a run, and not a migration, has set a replica identity of `full`.
 fn merge_descriptions(
     inbox: &Description,
     recorded: &Description,
-    is_full_ours: bool,
+    full_set_by: FullSetBy,
 ) -> Description {
     let mut table = recorded.clone();
     for part in inbox.parts() {
@@ -127,7 +141,7 @@ fn merge_descriptions(
 
     // An inbox gets the identity of its table, except that it cannot use an index.
     match inbox.sole_definition(Kind::ReplicaIdentity) {
-        FULL if is_full_ours => {
+        FULL if full_set_by == FullSetBy::Run => {
             table.remove_where(|part| part.kind == Kind::ReplicaIdentity);
             for part in recorded.of_kind(Kind::ReplicaIdentity) {
                 table.set(part.clone());
@@ -153,20 +167,11 @@ fn keys_of_day(day: &Description, day_name: &QualifiedName, inbox: &QualifiedNam
     keys
 }
 
+/// Returns the table's list of storage parameters, or `None` if it gets none.
+///
 /// An inbox has no storage parameters, so an operator changes them on its days. The table gets the
 /// recorded ones in their order, with the values of the day, and then the day's further ones.
-fn merge_storage_parameters(
-    recorded: &Description,
-    day: &Description,
-    is_adopted: bool,
-) -> Option<String> {
-    // The day is the old table itself, so it has its parameters and any later change to them.
-    if is_adopted {
-        return day
-            .sole_definition(Kind::StorageParameters)
-            .map(String::from);
-    }
-
+fn merge_storage_parameters(recorded: &Description, day: &Description) -> Option<String> {
     let mut parameters = recorded.storage_parameters();
     for (name, value) in day.storage_parameters() {
         if OWN_PARAMETERS.contains(&name) {
@@ -194,6 +199,7 @@ fn merge_storage_parameters(
 mod tests {
     use super::*;
 
+    /// A table that has only a replica identity: `default`, `index`, `full` or `nothing`.
     fn identity(name: &str) -> Description {
         match name {
             "default" => Description::default(),
@@ -204,17 +210,17 @@ mod tests {
 
     #[test]
     fn the_replica_identity_is_the_recorded_one_unless_a_migration_has_changed_it() {
-        for (recorded, inbox, is_published, expected) in [
-            ("index", "default", false, "index"),
-            ("index", "full", true, "index"),
-            ("index", "full", false, "full"),
-            ("default", "full", true, "default"),
-            ("default", "nothing", false, "nothing"),
-            ("nothing", "full", true, "nothing"),
-            ("full", "full", true, "full"),
-            ("full", "default", false, "default"),
+        for (recorded, inbox, full_set_by, expected) in [
+            ("index", "default", FullSetBy::User, "index"),
+            ("index", "full", FullSetBy::Run, "index"),
+            ("index", "full", FullSetBy::User, "full"),
+            ("default", "full", FullSetBy::Run, "default"),
+            ("default", "nothing", FullSetBy::User, "nothing"),
+            ("nothing", "full", FullSetBy::Run, "nothing"),
+            ("full", "full", FullSetBy::Run, "full"),
+            ("full", "default", FullSetBy::User, "default"),
         ] {
-            let table = merge_descriptions(&identity(inbox), &identity(recorded), is_published);
+            let table = merge_descriptions(&identity(inbox), &identity(recorded), full_set_by);
             assert_eq!(table, identity(expected), "{recorded}, then {inbox}");
         }
     }
@@ -227,7 +233,7 @@ mod tests {
         let describe = |list| Description::of(&[(Kind::StorageParameters, "", list)]);
 
         assert_eq!(
-            merge_storage_parameters(&describe(recorded), &describe(day), false).unwrap(),
+            merge_storage_parameters(&describe(recorded), &describe(day)).unwrap(),
             "vacuum_truncate=true, fillfactor=70, parallel_workers=2, toast.vacuum_truncate=false"
         );
     }

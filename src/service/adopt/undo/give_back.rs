@@ -61,27 +61,28 @@ impl<'a> GiveBack<'a> {
             carry_over::plan_locked_statements(session, parent, self.day, expected).await?;
         let comparison = Comparison::prepare(session).await?;
 
-        let condition = keep_while::function(&self.inbox.object_names(), &self.inbox.stored);
-        let again = commands::adopt_again(self.undo, self.inbox);
+        let keep_while = keep_while::function_name(&self.inbox.object_names(), &self.inbox.stored);
+        let adopt_again = commands::adopt_again(self.undo, self.inbox);
         let before = vec![
             // From here on, the transaction's first lock keeps migrations out.
-            comparison.require_unchanged(parent, &expected.inbox),
-            inboxes::delete(&parent.name),
-            sql!("drop function if exists {condition}", condition),
-            self.undo.event(format!(
-                "undo the adoption of {}. To adopt it again, run {again}",
+            comparison.require_unchanged_sql(parent, &expected.inbox),
+            inboxes::delete_sql(&parent.name),
+            sql!("drop function if exists {keep_while}", keep_while),
+            self.undo.event_sql(format!(
+                "undo the adoption of {}. To adopt it again, run {adopt_again}",
                 parent.name
             )),
         ];
 
         let lock_timeout = self.undo.lock_timeout;
         let mut step = AdoptionStep::exclusive(self.title(), parent, lock_timeout, before, locked);
+        // These run as the connected role, because the table's owner may not own the publications.
         let ending = &mut step.script.as_login;
         for membership in &source.memberships {
-            ending.push(membership.add_table_statement(&parent.name));
+            ending.push(membership.add_table_sql(&parent.name));
         }
         if !self.undo.accepts_differences {
-            ending.push(comparison.require_result(self.day, &expected.table));
+            ending.push(comparison.require_result_sql(self.day, &expected.table));
         }
         Ok(step)
     }
@@ -147,18 +148,18 @@ impl Comparison {
 
     /// Returns a statement that fails if the inbox has changed, so that the step is retried. It
     /// also makes the server plan the query before any insert waits.
-    fn require_unchanged(&self, inbox: &Parent, expected: &Description) -> Sql {
-        self.compare_or_raise(inbox.oid, expected, sql!("serialization_failure"))
+    fn require_unchanged_sql(&self, inbox: &Parent, expected: &Description) -> Sql {
+        self.compare_or_raise_sql(inbox.oid, expected, sql!("serialization_failure"))
     }
 
     /// Returns a statement that fails with [`ErrorKind::TableDiffers`] unless the day has become
     /// the expected table.
-    fn require_result(&self, day: &Relation, expected: &Description) -> Sql {
-        self.compare_or_raise(day.oid, expected, sql!("sqlstate 'IX010'"))
+    fn require_result_sql(&self, day: &Relation, expected: &Description) -> Sql {
+        self.compare_or_raise_sql(day.oid, expected, sql!("sqlstate 'IX010'"))
     }
 
     /// A statement that raises the PL/pgSQL `condition` unless the table has the expected parts.
-    fn compare_or_raise(&self, table_oid: u32, expected: &Description, condition: Sql) -> Sql {
+    fn compare_or_raise_sql(&self, table_oid: u32, expected: &Description, condition: Sql) -> Sql {
         sql!(
             sql_file!("adopt/compare"),
             table = table_oid.to_string(),

@@ -21,7 +21,7 @@ pub(super) struct KeyChanges {
 }
 
 impl KeyChanges {
-    /// Decides by these rules. There are no changes if the day has the right keys already.
+    /// Plans the changes by these rules. There are none if the day has the right keys already.
     ///
     /// 1. An old key comes back if it has held all the time: it contains the messages' key, or the
     ///    day has the same index. One that an operator has removed would skip new messages.
@@ -59,29 +59,27 @@ impl KeyChanges {
     /// The day as it will be after these changes.
     pub(super) fn preview(&self, expected: &Expected) -> Description {
         let mut day = expected.day.clone();
-        day.remove_where(|part| {
-            self.dropped
-                .iter()
-                .any(|key| part.belongs_to_index(&key.name))
-        });
+        day.remove_where(|part| belongs_to_any(part, &self.dropped));
         for part in expected.table.parts() {
-            if self
-                .created
-                .iter()
-                .any(|key| part.belongs_to_index(&key.name))
-            {
+            if belongs_to_any(part, &self.created) {
                 day.set(part.clone());
             }
         }
         day
     }
 
-    /// The statement that applies the changes to a day. It fails if that has rows.
-    pub(super) fn statement(&self, expected: &Expected, day: &QualifiedName, key: &Key) -> Sql {
-        let mut changes: Vec<Sql> = self.dropped.iter().map(|own| drop_key(day, own)).collect();
+    /// The statement that applies the changes to a day. It fails if the day has rows.
+    pub(super) fn apply_sql(&self, expected: &Expected, day: &QualifiedName, key: &Key) -> Sql {
+        let mut changes: Vec<Sql> = self
+            .dropped
+            .iter()
+            .map(|own| drop_key_sql(day, own))
+            .collect();
         for (number, old) in (1..).zip(&self.created) {
             let index = day.sibling(temporary_name(day, number));
-            changes.extend(create_key(day, &index, old));
+            changes.extend(create_key_sql(day, &index, old));
+            // A tablespace that is gone or forbidden is skipped. The last step reports that as a
+            // difference.
             if let Some(tablespace) = expected.table.definition(Kind::IndexTablespace, &old.name) {
                 changes.push(sql!(
                     "begin alter index {index} set tablespace {tablespace};
@@ -102,28 +100,33 @@ exception when insufficient_privilege or undefined_object then end",
     }
 }
 
-/// Finds the key of the day that gets the name of each expected one. Among equal keys, one that has
-/// the name already keeps it.
+/// Pairs each key of the expected table with an equal key of the day, and returns the renames that
+/// give the day's keys the expected names. A key that has its name already keeps it.
 pub(super) fn plan_renames(table: &Description, day: &Description) -> Vec<Rename> {
-    let mut unnamed: Vec<&Part> = day.of_kind(Kind::Key).collect();
+    let mut unmatched: Vec<&Part> = day.of_kind(Kind::Key).collect();
     let mut wanted: Vec<&Part> = table.of_kind(Kind::Key).collect();
     // Keys that have their name already go first, so that no equal key takes their index.
-    wanted.sort_by_key(|key| !unnamed.contains(key));
+    wanted.sort_by_key(|key| !unmatched.contains(key));
 
     let mut renames = Vec::new();
     for key in wanted {
-        let same_name_too = unnamed.iter().position(|own| *own == key);
-        let same_definition = unnamed
+        let same_name_too = unmatched.iter().position(|own| *own == key);
+        let same_definition = unmatched
             .iter()
             .position(|own| own.definition == key.definition);
         if let Some(position) = same_name_too.or(same_definition) {
             renames.push(Rename {
-                from: unnamed.remove(position).name.clone(),
+                from: unmatched.remove(position).name.clone(),
                 to: key.name.clone(),
             });
         }
     }
     renames
+}
+
+/// Whether the part is one of these keys, or a property of one.
+fn belongs_to_any(part: &Part, keys: &[Part]) -> bool {
+    keys.iter().any(|key| part.belongs_to_index(&key.name))
 }
 
 /// The definitions and the tablespaces of some keys, in an order that allows a comparison.
@@ -147,7 +150,7 @@ fn index_definition(key: &Part) -> &str {
 }
 
 /// The words for the key in `add constraint`. `None` if it is only an index.
-fn constraint_keywords(key: &Part) -> Option<Sql> {
+fn constraint_keywords_sql(key: &Part) -> Option<Sql> {
     if key.definition.starts_with("primary key ") {
         Some(sql!("primary key"))
     } else if key.definition.starts_with("unique constraint ") {
@@ -157,8 +160,8 @@ fn constraint_keywords(key: &Part) -> Option<Sql> {
     }
 }
 
-fn drop_key(day: &QualifiedName, key: &Part) -> Sql {
-    if constraint_keywords(key).is_some() {
+fn drop_key_sql(day: &QualifiedName, key: &Part) -> Sql {
+    if constraint_keywords_sql(key).is_some() {
         let name = Identifier(key.name.clone());
         sql!("alter table {day} drop constraint {name}", day, name)
     } else {
@@ -166,7 +169,7 @@ fn drop_key(day: &QualifiedName, key: &Part) -> Sql {
     }
 }
 
-fn create_key(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql> {
+fn create_key_sql(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql> {
     let name = Identifier(index.name.clone());
     let mut statements = vec![sql!(
         "create unique index {name} on {day} {definition}",
@@ -174,7 +177,7 @@ fn create_key(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql
         day,
         definition = Sql::from_catalog(index_definition(key)),
     )];
-    if let Some(constraint) = constraint_keywords(key) {
+    if let Some(constraint) = constraint_keywords_sql(key) {
         statements.push(sql!(
             "alter table {day} add constraint {name} {constraint} using index {name}",
             day,

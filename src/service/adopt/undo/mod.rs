@@ -92,7 +92,7 @@ impl Undo {
         report.add(refusals::check_surroundings(session, &inbox, &source).await?);
 
         let Some(target) = pin::likely_target(session, &inbox).await? else {
-            report.add([refusals::no_day_for_rows()]);
+            report.add([refusals::explain_missing_target()]);
             return Ok(report);
         };
         report.add(refusals::check_day_dependents(session, &inbox, &target).await?);
@@ -120,7 +120,7 @@ impl Undo {
         report: &mut Report,
     ) -> Result<()> {
         let moves = Moves::count(session, inbox, target).await?;
-        report.add(refusals::check_defects(inbox, &moves, self.accepts_moves));
+        report.add(refusals::check_defects(self, inbox, &moves));
         if moves.rows == 0 {
             return Ok(());
         }
@@ -197,7 +197,7 @@ impl Undo {
     /// Adds the commands that resume and cancel the undo to an error that leaves the inbox pinned.
     fn add_resume_and_cancel_hint(&self, mut error: Error) -> Error {
         let resume = commands::resume(self);
-        let forward = match error.kind {
+        let remedy = match error.kind {
             ErrorKind::TableDiffers => {
                 format!("Accept them with {}", resume.with("--accept-differences"))
             }
@@ -210,7 +210,7 @@ impl Undo {
         }
 
         let text = format!(
-            "{error}\nThe table still works. {forward}, or go back to daily partitions with {}.",
+            "{error}\nThe table still works. {remedy}, or go back to daily partitions with {}.",
             commands::cancel(self)
         );
         Error::new(error.kind, text)
@@ -234,7 +234,7 @@ impl Undo {
             .change(session, |state| state.is_pinned = false)
             .await?;
 
-        let event = self.event(format!("cancel the undo of {}", self.name));
+        let event = self.event_sql(format!("cancel the undo of {}", self.name));
         store::write(session, vec![event]).await?;
         advisory_locks::release_run_lock(session).await
     }
@@ -245,12 +245,7 @@ impl Undo {
         if Pin::choose(session, &inbox).await?.is_none() {
             advisory_locks::release_run_lock(session).await?;
             progress("do a run first, to repair the guard or to create a day");
-            // The server would end this session if that run takes longer than a minute.
-            let stay_connected = sql!("select set_config('idle_session_timeout', '0', false)");
-            session
-                .fetch_value::<String>(&Role::Login, stay_connected)
-                .await?;
-            run::run_after_repair(&self.context).await?;
+            self.run_maintenance(session).await?;
             inbox = self.lock_and_observe(session).await?;
         }
 
@@ -261,12 +256,23 @@ impl Undo {
             ));
         };
         if !inbox.is_pinned() {
-            let event = self.event(format!("begin to undo the adoption of {}", self.name));
+            let event = self.event_sql(format!("begin to undo the adoption of {}", self.name));
             let step = pin.step(&inbox, self.lock_timeout, event);
             progress(&step.title);
             step.apply(session, &inbox.parent).await?;
         }
         advisory_locks::release_run_lock(session).await
+    }
+
+    /// Does a maintenance run, which has a connection of its own, while `session` stays idle.
+    async fn run_maintenance(&self, session: &mut Session) -> Result<()> {
+        // The server would end the idle session if the run takes longer than a minute.
+        let stay_connected = sql!("select set_config('idle_session_timeout', '0', false)");
+        session
+            .fetch_value::<String>(&Role::Login, stay_connected)
+            .await?;
+        run::run_after_repair(&self.context).await?;
+        Ok(())
     }
 
     /// Empties and drops every day but the pinned one. Returns the inbox as it is afterwards, and
@@ -310,13 +316,13 @@ impl Undo {
     async fn lock_and_observe(&self, session: &mut Session) -> Result<Inbox> {
         advisory_locks::acquire_run_lock(session).await?;
         let observation = self.context.observe(session).await?;
-        record::observation(session, &self.context, &observation).await?;
+        record::store_observation(session, &self.context, &observation).await?;
         observation.only_inbox(&self.context.scope)
     }
 
     /// The statement that adds an event about this inbox to the history.
-    fn event(&self, text: String) -> Sql {
-        self.context.event_statement(Some(&self.name), text)
+    fn event_sql(&self, text: String) -> Sql {
+        self.context.event_sql(Some(&self.name), text)
     }
 }
 
@@ -344,6 +350,7 @@ async fn detach_and_drop(session: &mut Session, inbox: &Inbox, name: &QualifiedN
         return Ok(());
     };
 
+    // A removal checks under its lock that the stored policy is the one that was observed.
     if let Some(step) = plan::store_policy(inbox) {
         steps::apply(session, &step.action, inbox).await?;
     }

@@ -77,6 +77,7 @@ pub(super) async fn move_all_rows(
     day: &Partition,
     progress: &impl Fn(&str),
 ) -> Result<()> {
+    // Without a guard there is no pinned day to move to, and `pin::other_days` lists no day.
     let Some(state) = &inbox.guard else {
         return Ok(());
     };
@@ -154,14 +155,18 @@ impl<'a> Mover<'a> {
 
             if self.last_progress.elapsed() > PROGRESS_INTERVAL {
                 self.last_progress = Instant::now();
-                let rows = format::count(self.moved_rows, "row");
-                let visited_pages = position.page.min(leaf.pages);
-                let percent = u64::from(visited_pages) * 100 / u64::from(leaf.pages);
-                let table = &leaf.name;
-                progress(&format!("  {rows} moved, {percent} % of {table} visited"));
+                progress(&self.progress_line(leaf, position));
             }
         }
         Ok(())
+    }
+
+    /// Returns an indented line such as `1200 rows moved, 43 % of inbox_2027_03_01 visited`.
+    fn progress_line(&self, leaf: &Leaf, position: Address) -> String {
+        let rows = format::count(self.moved_rows, "row");
+        let visited_pages = position.page.min(leaf.pages);
+        let percent = u64::from(visited_pages) * 100 / u64::from(leaf.pages);
+        format!("  {rows} moved, {percent} % of {} visited", leaf.name)
     }
 
     /// Moves some rows between two addresses. Returns the address of the last moved row if more
@@ -174,11 +179,12 @@ impl<'a> Mover<'a> {
         before: Address,
     ) -> Result<Option<Address>> {
         let role = Role::owner(&self.inbox.parent.owner);
-        let statement = self.batch_statement(leaf, after, before);
+        let statement = self.batch_sql(leaf, after, before);
         let batch: Batch = match session.fetch_json(&role, statement, MAX_STANDSTILL).await {
             Ok(batch) => batch,
             // A consumer was in the way. The next pass visits these pages again.
             Err(error) if error.kind == ErrorKind::Busy => return Ok(None),
+            // The search for an explanation would need the server too.
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
             Err(error) => return Err(clashes::explain_move_error(session, self.inbox, error).await),
         };
@@ -191,7 +197,7 @@ impl<'a> Mover<'a> {
         Ok(batch.last)
     }
 
-    fn batch_statement(&self, leaf: &Leaf, after: Address, before: Address) -> Sql {
+    fn batch_sql(&self, leaf: &Leaf, after: Address, before: Address) -> Sql {
         let key = &self.inbox.key;
         let fields = key_sql::fields(key, "stored");
         let hash = key_sql::hash(key, &fields, self.state.seed);
@@ -211,7 +217,7 @@ impl<'a> Mover<'a> {
             size = Sql::join(sizes, " + "),
             lock = key_sql::lock(key, &fields, hash),
             day = self.state.open.first_open,
-            within = partitions::within(self.day.range, self.inbox),
+            within = partitions::within_sql(self.day.range, self.inbox),
         )
     }
 }

@@ -59,7 +59,7 @@ impl Original {
     }
 
     /// The statement that stores this record with the inbox.
-    pub(in crate::service::adopt) fn record_statement(&self, inbox: &QualifiedName) -> Sql {
+    pub(in crate::service::adopt) fn record_sql(&self, inbox: &QualifiedName) -> Sql {
         sql!(
             "comment on trigger inboxd_guard on {inbox} is {comment}",
             inbox,
@@ -68,7 +68,7 @@ impl Original {
     }
 
     /// Reads the record, and applies the migrations since the adoption to it. `None` if `init` has
-    /// created the inbox, or if the adopted table was partitioned.
+    /// created the inbox, or if the adopted table was partitioned. `present` describes the inbox.
     pub(super) async fn read(
         session: &mut Session,
         inbox: &Parent,

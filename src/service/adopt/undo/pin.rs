@@ -89,7 +89,7 @@ impl<'a> Pin<'a> {
         Self::choose_despite_defects(session, inbox).await
     }
 
-    /// Chooses the day by these rules.
+    /// Chooses the first of these days that exists. `None` if none does.
     ///
     /// 1. The day that is pinned already.
     /// 2. The adopted table, as long as it has not expired, because it has all its original parts.
@@ -115,6 +115,16 @@ impl<'a> Pin<'a> {
             return Ok(Some(Self { day, target, state }));
         }
 
+        Self::choose_among_open_days(session, inbox, state).await
+    }
+
+    /// Chooses the current day if it has the right keys, or else the first later open day that is
+    /// empty. `None` if there is no such day.
+    async fn choose_among_open_days(
+        session: &mut Session,
+        inbox: &'a Inbox,
+        state: &'a GuardState,
+    ) -> Result<Option<Self>> {
         let current = state.open.current(catalog::today(session).await?);
         for &day in inbox.parent.attached_days().range(current..) {
             let Some(partition) = partition_of(inbox, day) else {
@@ -140,7 +150,7 @@ impl<'a> Pin<'a> {
     pub(super) fn step(&self, inbox: &Inbox, lock_timeout: Duration, event: Sql) -> AdoptionStep {
         let mut guard = Guard::new(inbox, self.state.clone());
         guard.state.pin(self.day, &inbox.parent.attached_days());
-        let mut before = guard.save();
+        let mut before = guard.save_sql();
         before.push(event);
 
         let target = &self.target;
@@ -151,7 +161,7 @@ impl<'a> Pin<'a> {
         } else {
             target
                 .key_changes
-                .statement(&target.expected, day, &inbox.key)
+                .apply_sql(&target.expected, day, &inbox.key)
         };
         let title = format!("send all new rows to {day}");
         AdoptionStep::exclusive(title, &inbox.parent, lock_timeout, before, vec![locked])

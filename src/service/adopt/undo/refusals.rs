@@ -62,7 +62,14 @@ pub(super) async fn check_surroundings(
         findings.extend(refusals::check_may_alter_publication(table, membership));
     }
     findings.extend(inbox.partitions.iter().filter_map(check_day_can_be_dropped));
+    findings.extend(check_create_privileges(session, inbox).await?);
+    Ok(findings)
+}
 
+/// Asks for the owner's right to create objects in the table's schema and in that of its days.
+async fn check_create_privileges(session: &mut Session, inbox: &Inbox) -> Result<Vec<Finding>> {
+    let table = &inbox.parent;
+    let mut findings = Vec::new();
     for schema in [&table.name.schema, &inbox.object_names().prefix.schema] {
         if !catalog::may_create_in(session, &table.owner.name, schema).await? {
             let grant = remedy_sql::grant_create(schema, &table.owner.name);
@@ -73,7 +80,8 @@ pub(super) async fn check_surroundings(
     Ok(findings)
 }
 
-pub(super) fn no_day_for_rows() -> Finding {
+/// The finding for an inbox that has no day which could take all rows.
+pub(super) fn explain_missing_target() -> Finding {
     Finding::change(
         "it has no day that could become the table",
         "`inboxd status` shows the remedy",
@@ -151,12 +159,12 @@ async fn taken_names(
 }
 
 /// The defects that would make the undo fail, or that would harm a moved row.
-pub(super) fn check_defects(inbox: &Inbox, moves: &Moves, accepts_moves: bool) -> Vec<Finding> {
+pub(super) fn check_defects(undo: &Undo, inbox: &Inbox, moves: &Moves) -> Vec<Finding> {
     let has_moves = moves.rows > 0;
     let mut findings = Vec::new();
     for defect in &inbox.defects {
         match defect {
-            Defect::AfterTriggers(triggers) if has_moves && !accepts_moves => {
+            Defect::AfterTriggers(triggers) if has_moves && !undo.accepts_moves => {
                 findings.push(explain_after_triggers(triggers));
             }
             Defect::ForcedRowSecurity if has_moves => findings.push(explain_forced_security(inbox)),
@@ -189,7 +197,7 @@ pub(super) fn check_publications(source: &Source) -> Option<Finding> {
     ))
 }
 
-/// The inbox's parent table is dropped at the end, so nothing may depend on it.
+/// Returns a finding if the object would keep the undo from dropping the inbox's parent table.
 fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     let cause = match kind {
         DependentKind::IncomingForeignKey => format!("the foreign key {name} references it"),
@@ -205,6 +213,7 @@ fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     Some(Finding::change(cause, CREATE_AGAIN))
 }
 
+/// Returns a finding if the undo may not drop this day, or would lose its messages.
 fn check_day_can_be_dropped(day: &Partition) -> Option<Finding> {
     let finding = |cause: &str, remedy: &str| {
         Finding::change(format!("the partition {} {cause}", day.name), remedy)

@@ -148,7 +148,8 @@ impl Parent {
         self.column(&Identifier(DAY_COLUMN.into()))
     }
 
-    /// The function that the default of `inbox_day` calls.
+    /// The function that the default of `inbox_day` calls. `None` if the column or its default is
+    /// missing, or if the default is not a plain call.
     pub(crate) fn default_function(&self) -> Option<QualifiedName> {
         let call = self.day_column()?.default.as_ref()?;
         call.strip_suffix("()")?.parse().ok()
@@ -185,9 +186,11 @@ impl Parent {
 
     /// Whether `init` or `adopt` has made this table an inbox, even if it was renamed since.
     pub(crate) fn is_managed(&self) -> bool {
-        self.stored_policy()
-            .is_some_and(|stored| stored.table == self.name)
-            || self.partitions.iter().any(Relation::is_marked)
+        // A policy that names another table may have been copied by `create table … (like …)`.
+        let has_own_policy = self
+            .stored_policy()
+            .is_some_and(|stored| stored.table == self.name);
+        has_own_policy || self.partitions.iter().any(Relation::is_marked)
     }
 
     pub(crate) fn default_partition(&self) -> Option<&Relation> {
@@ -204,7 +207,8 @@ impl Parent {
             .filter(|relation| relation.is_marked())
     }
 
-    /// Whether inboxd may add triggers. They would keep Citus from distributing a UUIDv7 inbox.
+    /// Whether inboxd may add triggers to the table. A UUIDv7 inbox gets none if Citus is
+    /// installed, because they would keep Citus from distributing it.
     pub(crate) fn takes_triggers(&self) -> bool {
         self.is_guarded() || self.citus == Citus::Absent
     }
@@ -253,6 +257,7 @@ impl Parent {
     pub(crate) fn needed_identity(&self) -> ReplicaIdentity {
         let lacks_identity = match self.replica_identity {
             ReplicaIdentity::Default => !self.unique_indexes.iter().any(|index| index.is_primary),
+            // The user's choice of `nothing` is overridden only if there is a guard to move rows.
             ReplicaIdentity::Nothing => self.is_guarded(),
             ReplicaIdentity::Full | ReplicaIdentity::Index => false,
         };

@@ -73,10 +73,11 @@ impl Relation {
         format!("{}/{guard_version}", self.attach_version)
     }
 
+    /// The name and the type of each column.
     pub(crate) fn typed_columns(&self) -> impl Iterator<Item = (&str, &str)> {
         self.columns
             .iter()
-            .map(|(name, kind)| (name.0.as_str(), kind.as_str()))
+            .map(|(name, type_name)| (name.0.as_str(), type_name.as_str()))
     }
 
     /// Whether the comment starts with inboxd's marker, whatever follows it.

@@ -98,7 +98,9 @@ impl Trigger {
     pub(crate) fn fires_for_moves(&self) -> bool {
         let is_on_update = self.kind & UPDATE != 0 && !self.is_for_other_columns;
         if self.is_for_each_row() {
-            self.is_on_insert() || self.kind & DELETE != 0 || (is_on_update && self.is_before())
+            let is_on_delete = self.kind & DELETE != 0;
+            // A row that changes its partition fires `before update`, but not `after update`.
+            self.is_on_insert() || is_on_delete || (is_on_update && self.is_before())
         } else {
             is_on_update
         }

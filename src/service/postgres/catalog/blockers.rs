@@ -63,6 +63,7 @@ pub(crate) async fn explain(
     let mut details: Vec<String> = error.detail.iter().cloned().collect();
     for blocker in blockers.iter().take(MAX_NAMED) {
         let text = blocker.to_string();
+        // A step with retries of its own may have named this transaction already.
         if !error.to_string().contains(&text) {
             details.push(text);
         }
@@ -80,6 +81,21 @@ async fn find_statement_blockers(
     waits_for: WaitsFor,
     waited: Duration,
 ) -> Result<Vec<Blocker>> {
+    let min_age = waited / 2;
+    let matches = is_blocking_sql(inbox, waits_for, min_age);
+    let mut blockers = read_locks(session, &matches).await?;
+    // There is a row for each lock, but a transaction should be named only once.
+    blockers.dedup_by(|a, b| a.id == b.id);
+    if blockers.iter().all(|blocker| blocker.since.is_some()) {
+        return Ok(blockers);
+    }
+    // The server hides when another role's transaction began, so watch whether it lasts.
+    keep_lasting(session, &matches, blockers, LONG_LOCK.min(min_age)).await
+}
+
+/// Returns the condition that a lock can block a statement on the inbox. It leaves out the
+/// transactions that are known to be younger than `min_age`.
+fn is_blocking_sql(inbox: &Parent, waits_for: WaitsFor, min_age: Duration) -> Sql {
     let tables: Vec<String> = inbox
         .related_tables
         .iter()
@@ -91,36 +107,30 @@ async fn find_statement_blockers(
         WaitsFor::Writers => "and mode <> 'AccessShareLock'",
         WaitsFor::Snapshots => "or has_snapshot",
     };
-    let matches = sql!(
+    sql!(
         "(granted and table_oid in (
            select to_regclass(name) from unnest(array[{tables}]) as name
            union all
            select inhrelid from pg_inherits where inhparent = to_regclass({inbox})
-         ) {refinement}) and (pid is not null and since > now() - {half} * interval '1 ms')
+         ) {refinement}) and (pid is not null and since > now() - {min_age} * interval '1 ms')
            is not true",
         tables,
         inbox = inbox.name.quoted(),
         refinement = Sql::fixed(refinement),
-        half = waited / 2,
-    );
-
-    let mut blockers = read_locks(session, &matches).await?;
-    // There is a row for each lock, but a transaction should be named only once.
-    blockers.dedup_by(|a, b| a.id == b.id);
-    if blockers.iter().all(|blocker| blocker.since.is_some()) {
-        return Ok(blockers);
-    }
-    // The server hides when another role's transaction began, so watch whether it lasts.
-    keep_lasting(session, &matches, blockers, LONG_LOCK.min(waited / 2)).await
+        min_age,
+    )
 }
 
 /// Returns the transactions that have blocked inserts for a second by holding or awaiting a lock.
-pub(crate) async fn of_inserts(session: &mut Session, inboxes: &[&Parent]) -> Result<Vec<Blocker>> {
+pub(crate) async fn find_insert_blockers(
+    session: &mut Session,
+    inboxes: &[&Parent],
+) -> Result<Vec<Blocker>> {
     let matches = sql!(
         "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
     );
     let mut blockers = read_locks(session, &matches).await?;
-    blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.locks(inbox)));
+    blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.is_lock_on(inbox)));
     keep_lasting(session, &matches, blockers, LONG_LOCK).await
 }
 
@@ -152,7 +162,7 @@ async fn read_locks(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>
 
 impl Blocker {
     /// Whether this lock is on the inbox, on one of its partitions, or on an object of its guard.
-    pub(crate) fn locks(&self, inbox: &Parent) -> bool {
+    pub(crate) fn is_lock_on(&self, inbox: &Parent) -> bool {
         let Some(oid) = self.table_oid else {
             return false;
         };

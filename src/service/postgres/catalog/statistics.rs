@@ -39,27 +39,35 @@ impl Statistics {
     }
 }
 
-/// Refreshes `known`. Measuring a table's size costs a dozen system calls, so only today's
-/// partition is measured again, unless the catalog has changed.
+/// How much of the statistics is read again. Measuring a table's size costs a dozen system calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    /// The counters and the sizes of all tables. This is needed after a change of the catalog.
+    Everything,
+    /// The counters that may have changed, and only the size of today's partition.
+    Changes,
+}
+
+/// Reads the statistics of the inboxes' tables into `known`.
 pub(crate) async fn update(
     session: &mut Session,
     known: &mut StatisticsByTable,
     inboxes: &[Inbox],
     now: DateTime<Utc>,
-    has_catalog_changed: bool,
+    refresh: Refresh,
 ) -> Result<()> {
     let mut rows: Vec<Statistics> = Vec::new();
     let mut request = Request::default();
     for inbox in inboxes {
-        // The coordinator's tables are empty, so only the workers have these numbers.
-        if inbox.parent.is_distributed() {
-            if has_catalog_changed {
+        let is_distributed = inbox.parent.is_distributed();
+        match refresh {
+            // The coordinator's tables are empty, so only the workers have these numbers.
+            Refresh::Everything if is_distributed => {
                 rows.extend(citus::statistics::<Statistics>(session, &inbox.parent).await);
             }
-        } else if has_catalog_changed {
-            request.add_all(inbox);
-        } else {
-            request.add_changes(inbox, known, now);
+            Refresh::Changes if is_distributed => {}
+            Refresh::Everything => request.add_all(inbox),
+            Refresh::Changes => request.add_changes(inbox, known, now),
         }
     }
     rows.extend(request.send(session).await?);
@@ -70,7 +78,7 @@ pub(crate) async fn update(
             row.bytes = known.get(&row.oid).and_then(|last| last.bytes);
         }
     }
-    if has_catalog_changed {
+    if refresh == Refresh::Everything {
         // All tables were read again. Forget those that no longer exist.
         known.clear();
     }

@@ -119,12 +119,14 @@ impl Database {
                 self.heartbeat.beat();
                 continue;
             };
-            match finished {
-                Some(Ok(Ok(session))) if !session.backend.is_read_only => return Ok(session),
-                Some(Ok(Ok(session))) => read_only = read_only.or(Some(session)),
-                Some(Ok(Err(error))) => errors.push(error),
-                Some(Err(panic)) => errors.push(Error::bug(panic)),
-                None => return read_only.ok_or_else(|| combine_errors(errors)),
+            let Some(joined) = finished else {
+                // All hosts have been tried, and none accepts writes.
+                return read_only.ok_or_else(|| combine_errors(errors));
+            };
+            match joined.unwrap_or_else(|panic| Err(Error::bug(panic))) {
+                Ok(session) if !session.backend.is_read_only => return Ok(session),
+                Ok(session) => read_only = read_only.or(Some(session)),
+                Err(error) => errors.push(error),
             }
         }
     }

@@ -55,7 +55,7 @@ pub(super) struct Deadline<'a> {
     pub(super) heartbeat: &'a Heartbeat,
     /// Whether to cancel the statement if a migration waits for it, as autovacuum does. Inserts
     /// would queue behind that migration.
-    pub(super) yields: bool,
+    pub(super) yields_to_migrations: bool,
 }
 
 impl Deadline<'_> {
@@ -77,12 +77,15 @@ impl Deadline<'_> {
         let seconds = start.elapsed().as_secs();
         let message = format!("no answer from the server for {seconds} s");
         // If this fails too, the server's `idle_session_timeout` frees the run lock.
-        let _ = self.query_backend(sql!("pg_terminate_backend(pid)")).await;
+        let _ = self
+            .evaluate_on_backend(sql!("pg_terminate_backend(pid)"))
+            .await;
         Err(Error::new(ErrorKind::Unreachable, message))
     }
 
-    /// Returns once the backend is idle, gone or unreachable, so that no response will arrive. If
-    /// [`Self::yields`] is set, each check also cancels a statement that holds up a migration.
+    /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
+    /// If [`Self::yields_to_migrations`] is set, each check also cancels the statement when a
+    /// migration waits for it.
     async fn wait_until_lost(&self) {
         let is_working = sql!(
             "case when {yields} and exists (
@@ -91,28 +94,28 @@ impl Deadline<'_> {
                  'AccessExclusiveLock') and locktype = 'relation'
                  and pg_stat_activity.pid = any (pg_blocking_pids(waiting.pid))
              ) then pg_cancel_backend(pid) else state not like 'idle%' end",
-            yields = self.yields
+            yields = self.yields_to_migrations
         );
 
-        let mut idle = 0;
-        let mut failed = 0;
-        while idle < MAX_IDLE_CHECKS && failed < MAX_FAILED_CHECKS {
+        let mut idle_checks = 0;
+        let mut failed_checks = 0;
+        while idle_checks < MAX_IDLE_CHECKS && failed_checks < MAX_FAILED_CHECKS {
             sleep(CHECK_INTERVAL).await;
             self.heartbeat.beat();
-            match self.query_backend(is_working.clone()).await {
-                Ok(false) => idle += 1,
-                Err(error) if error.kind == ErrorKind::Unreachable => failed += 1,
+            match self.evaluate_on_backend(is_working.clone()).await {
+                Ok(false) => idle_checks += 1,
+                Err(error) if error.kind == ErrorKind::Unreachable => failed_checks += 1,
                 // Any other error, such as "too many connections", shows that the server is up.
                 Ok(true) | Err(_) => {
-                    idle = 0;
-                    failed = 0;
+                    idle_checks = 0;
+                    failed_checks = 0;
                 }
             }
         }
     }
 
     /// Evaluates a condition on the backend's row in `pg_stat_activity`. False if the row is gone.
-    async fn query_backend(&self, condition: Sql) -> Result<bool> {
+    async fn evaluate_on_backend(&self, condition: Sql) -> Result<bool> {
         // After a failover, another session may have the same pid.
         let query = sql!(
             "set role none; set search_path = pg_catalog;

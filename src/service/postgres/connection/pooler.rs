@@ -13,7 +13,7 @@ use crate::service::error::{Error, Result};
 const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Detects a pooler: it sets the time zone with `set`, so the setting's source is not `client`.
-const BACKEND: &str = "set local statement_timeout = 0; set local search_path = pg_catalog;
+const BACKEND_QUERY: &str = "set local statement_timeout = 0; set local search_path = pg_catalog;
     select pg_backend_pid(), source = 'client' from pg_settings where name = 'TimeZone'";
 
 /// Fails unless this connection has a backend to itself for the whole session.
@@ -39,16 +39,16 @@ pub(crate) async fn require_own_backend(
     Ok(())
 }
 
-struct Reached {
+struct ReachedBackend {
     pid: i32,
     /// Whether there is no pooler in between.
     is_direct: bool,
 }
 
 /// Returns the backend that a statement on this connection reaches now.
-async fn query_backend(connection: &mut PgConnection) -> sqlx::Result<Reached> {
-    let row = sqlx::raw_sql(BACKEND).fetch_one(connection).await?;
-    Ok(Reached {
+async fn query_backend(connection: &mut PgConnection) -> sqlx::Result<ReachedBackend> {
+    let row = sqlx::raw_sql(BACKEND_QUERY).fetch_one(connection).await?;
+    Ok(ReachedBackend {
         pid: row.try_get(0)?,
         is_direct: row.try_get(1)?,
     })

@@ -74,13 +74,13 @@ impl Session {
         let backend = sql!(sql_file!("catalog/session"));
         session.backend = session.fetch_one(&Role::Login, backend).await?;
         if session.backend.has_citus {
-            citus::prepare(&mut session).await?;
+            citus::keep_schemas_local(&mut session).await?;
         }
         Ok(session)
     }
 
-    /// Returns whether this session may scan or wait for long, and takes a long turn if one is
-    /// free.
+    /// Takes a long turn if one is free. Returns whether the session has one now, and so may scan
+    /// or wait for long.
     pub(crate) fn try_long_turn(&mut self) -> bool {
         self.turn.as_mut().is_some_and(Turn::try_extend)
     }
@@ -108,8 +108,8 @@ impl Session {
     /// Executes a statement outside a transaction. Its settings would last for the session, so they
     /// are reset afterwards, even after an error.
     async fn execute_standalone(&mut self, script: &Script, statement: &Sql) -> Result<()> {
-        let settings = script.settings(Scope::Session);
-        let usual_settings = Script::new(Role::Login, Vec::new()).settings(Scope::Session);
+        let settings = script.settings_sql(Scope::Session);
+        let usual_settings = Script::new(Role::Login, Vec::new()).settings_sql(Scope::Session);
 
         self.send(&settings, STATEMENT_TIMEOUT).await?;
         let executed = self.send(statement, script.statement_timeout).await;
@@ -201,7 +201,7 @@ impl Session {
         self.fetch_json(role, query, STATEMENT_TIMEOUT).await
     }
 
-    /// Returns the only value of a query, or a null if it has no row.
+    /// Returns the only value of a query. If the query may have no row, `T` must be an `Option`.
     pub(crate) async fn fetch_value<T: DeserializeOwned>(
         &mut self,
         role: &Role,
@@ -229,31 +229,40 @@ impl Session {
             .map_err(|error| Error::bug(format!("unexpected result: {error}")))
     }
 
-    /// Runs statements in one transaction, with the role and the timeouts of `script`.
+    /// Runs statements in one transaction, with the role and the timeouts of `script`. Returns the
+    /// first column of the last row, if there is one.
     async fn transact(
         &mut self,
         script: &Script,
         statements: &[Sql],
         returns: Returns,
     ) -> Result<Option<String>> {
-        let mut transaction = vec![script.settings(Scope::Transaction)];
+        let query = self.transaction_sql(script, statements, returns);
+        self.send(&query, script.statement_timeout).await
+    }
+
+    /// Joins the settings of `script` and the statements into one query string.
+    fn transaction_sql(&self, script: &Script, statements: &[Sql], returns: Returns) -> Sql {
+        let mut transaction = vec![script.settings_sql(Scope::Transaction)];
         // Only statements without a result can be DDL, which needs the workarounds of `citus.rs`.
         let may_change_shards = self.backend.has_citus && returns == Returns::Nothing;
         if may_change_shards {
-            transaction.push(citus::limit_locks_on_workers(script.lock_timeout));
+            transaction.push(citus::limit_locks_on_workers_sql(script.lock_timeout));
         }
         for statement in statements {
             let statement = if may_change_shards {
-                citus::isolate(statement)
+                citus::isolate_sql(statement)
             } else {
                 statement.clone()
             };
-            transaction.push(self.backend.login.confine(&script.role, statement, returns));
+            transaction.push(
+                self.backend
+                    .login
+                    .confine_sql(&script.role, statement, returns),
+            );
         }
-        transaction.extend(script.ending());
-
-        let query = Sql::join(transaction, ";\n");
-        self.send(&query, script.statement_timeout).await
+        transaction.extend(script.ending_sql());
+        Sql::join(transaction, ";\n")
     }
 
     /// Sends one query string, whose statements the server runs as one transaction. Returns the
@@ -271,7 +280,7 @@ impl Session {
             pid: self.backend.pid,
             connected_at: self.backend.connected_at,
             heartbeat: &self.heartbeat,
-            yields: self.yields_to_migrations,
+            yields_to_migrations: self.yields_to_migrations,
         };
 
         let response = sqlx::raw_sql(AssertSqlSafe(query.to_string())).fetch_all(&mut connection);
@@ -280,6 +289,7 @@ impl Session {
         self.connection = Some(connection);
 
         let rows = result?;
+        // A null or a row without columns cannot be decoded, and counts as no value.
         Ok(rows.last().and_then(|row| row.try_get_unchecked(0).ok()))
     }
 }

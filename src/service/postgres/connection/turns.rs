@@ -53,6 +53,7 @@ impl Turns {
         }
     }
 
+    /// Waits until a turn of this length is free, and takes it.
     pub(super) async fn wait(self, length: TurnLength) -> Result<Turn> {
         // Take the long permit first. Otherwise the sessions that wait for one could hold all
         // ordinary permits, and block the short turns.
@@ -91,5 +92,6 @@ impl Turn {
 
 async fn acquire(semaphore: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit> {
     let permit = Arc::clone(semaphore).acquire_owned().await;
+    // This fails only for a closed semaphore, and these are never closed.
     permit.map_err(Error::bug)
 }

@@ -66,20 +66,9 @@ impl ConnectionString {
 
     /// Builds the options for one connection. Rereads the password file, which may be rotated.
     pub(crate) fn options(&self, host: &Host) -> sqlx::Result<PgConnectOptions> {
-        // sqlx reads `.pgpass` only when it parses a URL. In that file, a socket is `localhost`.
-        let is_socket = host.name.starts_with('/') || host.name.is_empty();
-        let mut url =
-            Url::parse("postgres://?application_name=inboxd").map_err(sqlx::Error::config)?;
-        url.query_pairs_mut()
-            .append_pair("host", if is_socket { "localhost" } else { &host.name })
-            .append_pair("port", &host.port.to_string());
-        if let Some(name) = self.database() {
-            url.query_pairs_mut().append_pair("dbname", name);
-        }
-        url.query_pairs_mut().extend_pairs(&self.passed_to_sqlx);
-
+        let url = self.url_for_sqlx(host)?;
         let mut options = PgConnectOptions::from_url(&url)?.ssl_mode(self.ssl_mode);
-        if is_socket {
+        if host.is_socket() {
             // libpq ignores `sslmode` on a Unix socket.
             options = options
                 .socket(host.name_or_default_socket())
@@ -90,10 +79,31 @@ impl ConnectionString {
         }
         options = match &self.root_certificate {
             Some(file) => options.ssl_root_cert(file),
+            // The empty list overrides `PGSSLROOTCERT`, which sqlx would take for a file name.
             None => options.ssl_root_cert_from_pem(Vec::new()),
         };
         // pgbouncer refuses `extra_float_digits`.
         Ok(options.extra_float_digits(None).disable_statement_logging())
+    }
+
+    /// Builds a URL for one host, because sqlx reads `.pgpass` only when it parses a URL.
+    fn url_for_sqlx(&self, host: &Host) -> sqlx::Result<Url> {
+        // In `.pgpass`, a socket is `localhost`.
+        let host_name = if host.is_socket() {
+            "localhost"
+        } else {
+            &host.name
+        };
+        let mut url =
+            Url::parse("postgres://?application_name=inboxd").map_err(sqlx::Error::config)?;
+        url.query_pairs_mut()
+            .append_pair("host", host_name)
+            .append_pair("port", &host.port.to_string());
+        if let Some(name) = self.database() {
+            url.query_pairs_mut().append_pair("dbname", name);
+        }
+        url.query_pairs_mut().extend_pairs(&self.passed_to_sqlx);
+        Ok(url)
     }
 
     /// The hosts with their ports, as in `db1:5432, db2:5432`.
@@ -111,14 +121,22 @@ impl ConnectionString {
 }
 
 impl Host {
+    fn is_socket(&self) -> bool {
+        self.name.starts_with('/') || self.name.is_empty()
+    }
+
     /// The host's name. Without one, Debian's socket directory if it has the socket, or else
     /// `/tmp`.
     fn name_or_default_socket(&self) -> &str {
-        const USUAL: &str = "/var/run/postgresql";
-        match self.name.as_str() {
-            "" if PathBuf::from(format!("{USUAL}/.s.PGSQL.{}", self.port)).exists() => USUAL,
-            "" => "/tmp",
-            folder => folder,
+        const DEBIAN_DIRECTORY: &str = "/var/run/postgresql";
+        if !self.name.is_empty() {
+            return &self.name;
+        }
+        let debian_socket = PathBuf::from(format!("{DEBIAN_DIRECTORY}/.s.PGSQL.{}", self.port));
+        if debian_socket.exists() {
+            DEBIAN_DIRECTORY
+        } else {
+            "/tmp"
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::service::{
 };
 
 /// Returns the statement that marks a table as inboxd's. It overwrites any other comment.
-pub(crate) fn mark(partition: &QualifiedName) -> Sql {
+pub(crate) fn mark_sql(partition: &QualifiedName) -> Sql {
     sql!(
         "comment on table {partition} is {MARKER}",
         partition,
@@ -19,19 +19,19 @@ pub(crate) fn mark(partition: &QualifiedName) -> Sql {
 }
 
 /// Returns the statement that removes a table's comment, so that inboxd no longer manages it.
-pub(crate) fn unmark(partition: &QualifiedName) -> Sql {
+pub(crate) fn unmark_sql(partition: &QualifiedName) -> Sql {
     sql!("comment on table {partition} is null", partition)
 }
 
 /// Stores the policy, and grants access to new consumer roles.
-pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
+pub(crate) fn store_policy_sql(inbox: &Inbox) -> Vec<Sql> {
     let table = &inbox.parent;
-    let mut statements = vec![replace_policy(table, &inbox.stored)];
+    let mut statements = vec![replace_policy_sql(table, &inbox.stored)];
 
     let granted = table.stored_consumer_roles();
     for role in &inbox.policy().consumer_roles {
         if !granted.contains(role) {
-            statements.push(grants::grant_to_consumer(&table.name, role));
+            statements.push(grants::grant_to_consumer_sql(&table.name, role));
         }
     }
     statements
@@ -39,24 +39,24 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Vec<Sql> {
 
 /// Returns the statement that stores the policy, and keeps the user's own lines of the comment. It
 /// fails if the comment has changed since `table` was read.
-pub(crate) fn replace_policy(table: &Parent, stored: &StoredPolicy) -> Sql {
+pub(crate) fn replace_policy_sql(table: &Parent, stored: &StoredPolicy) -> Sql {
     let old = table.policy_comment.as_deref();
     let new = stored.to_comment(old);
-    replace_comment(&table.name, table.range_column.as_ref(), old, &new)
+    replace_comment_sql(&table.name, table.range_column.as_ref(), old, &new)
 }
 
 /// Removes the policy from the column comment, and keeps the user's own lines.
-pub(crate) fn remove_policy(table: &Parent) -> Sql {
+pub(crate) fn remove_policy_sql(table: &Parent) -> Sql {
     let old = table.policy_comment.as_deref();
     let new = marker::users_lines(old).join("\n");
-    replace_comment(&table.name, table.range_column.as_ref(), old, &new)
+    replace_comment_sql(&table.name, table.range_column.as_ref(), old, &new)
 }
 
 /// Returns the statement that stores a partition's state in its table comment. It fails if the
 /// comment has changed since `partition` was read.
-pub(crate) fn replace_marker(partition: &Partition, new: &PartitionMarker) -> Sql {
+pub(crate) fn replace_marker_sql(partition: &Partition, new: &PartitionMarker) -> Sql {
     let no_column = None;
-    replace_comment(
+    replace_comment_sql(
         &partition.name,
         no_column,
         partition.comment.as_deref(),
@@ -66,7 +66,7 @@ pub(crate) fn replace_marker(partition: &Partition, new: &PartitionMarker) -> Sq
 
 /// Replaces the comment on a column, or on the table if `column` is `None`. The statement fails if
 /// the comment is no longer `old`.
-fn replace_comment(
+fn replace_comment_sql(
     table: &QualifiedName,
     column: Option<&Identifier>,
     old: Option<&str>,

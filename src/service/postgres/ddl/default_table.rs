@@ -14,19 +14,19 @@ pub(crate) const NO_CONFLICT_TARGET: &str = "Insert with `on conflict do nothing
     matching the ON CONFLICT specification\".";
 
 /// Creates the inbox with its policy and with today's partition, in one transaction.
-pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
+pub(crate) fn create_sql(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
     let mut statements = Vec::new();
     match inbox.partition_by {
         PartitionBy::MessageId => {
-            statements.push(create_parent(inbox, sql!("primary key (message_id)")));
+            statements.push(create_parent_sql(inbox, sql!("primary key (message_id)")));
         }
         PartitionBy::InboxDay => {
             // The guard comes first, because the default of `inbox_day` calls its day function.
-            statements.extend(guard::create(inbox, today));
+            statements.extend(guard::create_sql(inbox, today));
             statements.extend([
-                create_parent(inbox, partitions::day_column(inbox)),
-                alter::replica_identity(inbox.name(), inbox.parent.replica_identity),
-                guard::triggers(inbox),
+                create_parent_sql(inbox, partitions::day_column_sql(inbox)),
+                alter::replica_identity_sql(inbox.name(), inbox.parent.replica_identity),
+                guard::triggers_sql(inbox),
                 sql!(
                     "comment on table {inbox} is {text}",
                     inbox = inbox.name(),
@@ -35,16 +35,16 @@ pub(crate) fn create(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
             ]);
         }
     }
-    statements.extend(triggers::create_ctid_check(inbox));
-    statements.extend(triggers::create_change_function(inbox));
-    statements.extend(partitions::create_day(inbox, today));
-    statements.extend(comments::store_policy(inbox));
-    statements.extend(keep_while::compile(inbox, settings.condition()));
+    statements.extend(triggers::create_ctid_check_sql(inbox));
+    statements.extend(triggers::create_change_function_sql(inbox));
+    statements.extend(partitions::create_day_sql(inbox, today));
+    statements.extend(comments::store_policy_sql(inbox));
+    statements.extend(keep_while::compile_sql(inbox, settings.condition()));
     Script::transaction(Role::owner(&inbox.parent.owner), statements)
 }
 
 /// Returns the `create table` of the inbox. `last_line` is its primary key or its day column.
-fn create_parent(inbox: &Inbox, last_line: Sql) -> Sql {
+fn create_parent_sql(inbox: &Inbox, last_line: Sql) -> Sql {
     sql!(
         "create table {inbox} (
   message_id   uuid not null,
@@ -59,7 +59,7 @@ fn create_parent(inbox: &Inbox, last_line: Sql) -> Sql {
 }
 
 /// An example insert for users. Its id is a UUIDv7 from today, which every kind of inbox accepts.
-pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
+pub(crate) fn example_insert_sql(inbox: &QualifiedName, today: Day) -> String {
     let milliseconds = today.start().timestamp_millis().unsigned_abs();
     // Any bytes will do. Fixed ones give the same example all day.
     let random_bytes = [7; 10];
@@ -69,11 +69,11 @@ pub(crate) fn example_insert(inbox: &QualifiedName, today: Day) -> String {
     } else {
         inbox.quoted()
     };
-    format!("{};", insert(&table, id, "orders"))
+    format!("{};", insert_sql(&table, id, "orders"))
 }
 
 /// Returns the insert of one message. The caller must already have quoted `table` as SQL requires.
-pub(crate) fn insert(table: &str, id: Uuid, topic: &str) -> Sql {
+pub(crate) fn insert_sql(table: &str, id: Uuid, topic: &str) -> Sql {
     sql!(
         "insert into {table} (message_id, topic) values ({id}, {topic}) on conflict do nothing",
         table = Sql::from_catalog(table),

@@ -8,8 +8,8 @@ use crate::service::{
 };
 
 /// Revokes all but the owner's privileges on `relations`, then lets the inbox's readers read them.
-pub(crate) fn restrict(inbox: &Parent, relations: Vec<&QualifiedName>) -> Vec<Sql> {
-    let mut statements = vec![revoke_all_on_relations(&relations)];
+pub(crate) fn restrict_sql(inbox: &Parent, relations: Vec<&QualifiedName>) -> Vec<Sql> {
+    let mut statements = vec![revoke_all_on_relations_sql(&relations)];
     let readers = inbox.readers();
     if readers.is_empty() || relations.is_empty() {
         return statements;
@@ -35,21 +35,21 @@ pub(crate) fn restrict(inbox: &Parent, relations: Vec<&QualifiedName>) -> Vec<Sq
     statements
 }
 
-pub(crate) fn revoke_all_on_relations(relations: &[&QualifiedName]) -> Sql {
+pub(crate) fn revoke_all_on_relations_sql(relations: &[&QualifiedName]) -> Sql {
     let names: Vec<String> = relations.iter().map(|name| name.quoted()).collect();
-    revoke_all(Objects {
+    revoke_all_sql(Objects {
         relations: Some(sql!("array[{names}]", names)),
         ..Objects::default()
     })
 }
 
 /// Revokes default grants on the control tables created in this transaction, but not on older ones.
-pub(crate) fn revoke_all_on_new_control_tables() -> Sql {
+pub(crate) fn revoke_all_on_new_control_tables_sql() -> Sql {
     let new = sql!(
         "array(select oid from pg_class
           where relnamespace = 'inboxd'::regnamespace and xmin = pg_current_xact_id()::xid)"
     );
-    revoke_all(Objects {
+    revoke_all_sql(Objects {
         relations: Some(new),
         ..Objects::default()
     })
@@ -57,20 +57,20 @@ pub(crate) fn revoke_all_on_new_control_tables() -> Sql {
 
 /// Lets only the owner execute a function without arguments. Otherwise another role could use our
 /// `security definer` function in a trigger on its own table.
-pub(crate) fn revoke_all_on_function(function: &QualifiedName) -> Sql {
-    revoke_all_on_signature(format!("{}()", function.quoted()))
+pub(crate) fn revoke_all_on_function_sql(function: &QualifiedName) -> Sql {
+    revoke_all_on_signature_sql(format!("{}()", function.quoted()))
 }
 
-/// Like [`revoke_all_on_function`], for a function with arguments, such as `name(regclass)`.
-pub(crate) fn revoke_all_on_signature(signature: String) -> Sql {
-    revoke_all(Objects {
+/// Like [`revoke_all_on_function_sql`], for a function with arguments, such as `name(regclass)`.
+pub(crate) fn revoke_all_on_signature_sql(signature: String) -> Sql {
+    revoke_all_sql(Objects {
         function: Some(signature),
         ..Objects::default()
     })
 }
 
-pub(crate) fn revoke_all_on_schema(schema: &Identifier) -> Sql {
-    revoke_all(Objects {
+pub(crate) fn revoke_all_on_schema_sql(schema: &Identifier) -> Sql {
+    revoke_all_sql(Objects {
         schema: Some(schema.0.clone()),
         ..Objects::default()
     })
@@ -85,7 +85,7 @@ struct Objects {
 }
 
 /// Returns the statement that revokes the privileges of all roles but the owner on these objects.
-fn revoke_all(objects: Objects) -> Sql {
+fn revoke_all_sql(objects: Objects) -> Sql {
     sql!(
         sql_file!("privileges/revoke_all"),
         relations = objects.relations,
@@ -94,7 +94,7 @@ fn revoke_all(objects: Objects) -> Sql {
     )
 }
 
-pub(crate) fn grant_to_consumer(inbox: &QualifiedName, role: &Identifier) -> Sql {
+pub(crate) fn grant_to_consumer_sql(inbox: &QualifiedName, role: &Identifier) -> Sql {
     sql!(
         sql_file!("privileges/grant_to_consumer"),
         inbox,

@@ -12,7 +12,7 @@ use crate::service::{
 
 /// Returns a statement that fails if the condition is not valid SQL for this table. It reads no
 /// rows.
-pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
+pub(crate) fn validate_sql(table: &QualifiedName, condition: &str) -> Sql {
     // The alias rejects a condition that uses the inbox's name, which would fail on a partition.
     let query = format!(
         "select from {} as day where ({condition}\n) limit 0",
@@ -27,16 +27,16 @@ pub(crate) fn validate(table: &QualifiedName, condition: &str) -> Sql {
 
 /// Returns the statements that create the `keep_while` function, or none without a condition. The
 /// condition is run as SQL, so it must come from an operator, never from the stored policy.
-pub(crate) fn compile(inbox: &Inbox, condition: Option<&str>) -> Vec<Sql> {
+pub(crate) fn compile_sql(inbox: &Inbox, condition: Option<&str>) -> Vec<Sql> {
     let Some(condition) = condition else {
         return Vec::new();
     };
 
-    let function = function(&inbox.object_names(), &inbox.stored);
+    let function = function_name(&inbox.object_names(), &inbox.stored);
     vec![
-        validate(inbox.name(), condition),
+        validate_sql(inbox.name(), condition),
         sql!(sql_file!("partitions/keep_while"), function, condition),
-        grants::revoke_all_on_signature(format!("{}(regclass)", function.quoted())),
+        grants::revoke_all_on_signature_sql(format!("{}(regclass)", function.quoted())),
     ]
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn needs_compiling(
     let Some(condition) = settings.condition() else {
         return Ok(false);
     };
-    let function = function(&inbox.object_names(), &inbox.stored);
+    let function = function_name(&inbox.object_names(), &inbox.stored);
     let query = sql!(
         "select not exists (
            select from pg_proc join pg_namespace on pg_namespace.oid = pronamespace
@@ -63,16 +63,16 @@ pub(crate) async fn needs_compiling(
 }
 
 /// Returns statements that fail if a row of the partition matches `keep_while`, if that is set.
-pub(crate) fn check(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
+pub(crate) fn check_sql(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
     match inbox.policy().keep_while {
-        Some(_) => vec![fail_if_kept(inbox, partition)],
+        Some(_) => vec![fail_if_kept_sql(inbox, partition)],
         None => Vec::new(),
     }
 }
 
 /// Returns the name of the `keep_while` function. It contains the inbox's id, so that renaming the
 /// inbox does not lose the function.
-pub(crate) fn function(names: &ObjectNames, stored: &StoredPolicy) -> QualifiedName {
+pub(crate) fn function_name(names: &ObjectNames, stored: &StoredPolicy) -> QualifiedName {
     names
         .prefix
         .sibling(format!("keep_while_{}", stored.id.simple()))
@@ -89,7 +89,7 @@ pub(crate) async fn keeps(
     if inbox.policy().keep_while.is_none() {
         return Ok(false);
     }
-    let statements = vec![fail_if_kept(inbox, day)];
+    let statements = vec![fail_if_kept_sql(inbox, day)];
     match session.execute_as(&inbox.parent.owner, statements).await {
         Ok(()) => Ok(false),
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
@@ -99,8 +99,8 @@ pub(crate) async fn keeps(
 }
 
 /// Returns a statement that fails if a row of the day matches the condition.
-fn fail_if_kept(inbox: &Inbox, day: &QualifiedName) -> Sql {
-    let function = function(&inbox.object_names(), &inbox.stored);
+fn fail_if_kept_sql(inbox: &Inbox, day: &QualifiedName) -> Sql {
+    let function = function_name(&inbox.object_names(), &inbox.stored);
     sql!(
         "select {function}({day}::regclass)",
         function,

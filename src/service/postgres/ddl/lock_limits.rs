@@ -9,7 +9,7 @@ use crate::service::{
     error::Result,
     inbox::{Parent, QualifiedName},
     postgres::{
-        Part, Role, Script, Session, Sql, citus,
+        Part, Role, Script, Session, Sql, ToSql, citus,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql, sql_file,
     },
@@ -18,9 +18,27 @@ use crate::service::{
 /// The longest wait for a lock that blocks inserts. It leaves 20 ms of their 100 ms for the work.
 pub(crate) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
 
+/// The lock modes that block inserts.
+#[derive(Clone, Copy)]
+pub(crate) enum LockMode {
+    /// Blocks writers.
+    ShareRowExclusive,
+    /// Blocks readers too.
+    AccessExclusive,
+}
+
+impl ToSql for LockMode {
+    fn to_sql(&self) -> Sql {
+        match self {
+            Self::ShareRowExclusive => sql!("share row exclusive"),
+            Self::AccessExclusive => sql!("access exclusive"),
+        }
+    }
+}
+
 /// Locks a table and its partitions. Inserts wait up to 80 ms, plus the rest of the transaction. A
 /// weaker lock is taken first, which cancels any autovacuum without blocking inserts.
-pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql> {
+pub(crate) fn lock_briefly_sql(table: &QualifiedName, mode: LockMode) -> Vec<Sql> {
     vec![
         sql!("lock table {table} in share update exclusive mode", table),
         // The lock lasts until the commit ends, so the commit must not wait for a standby.
@@ -29,11 +47,7 @@ pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql
             "set local statement_timeout = {SHORT_LOCK_TIMEOUT}",
             SHORT_LOCK_TIMEOUT
         ),
-        sql!(
-            "lock table {table} in {mode} mode",
-            table,
-            mode = Sql::fixed(mode)
-        ),
+        sql!("lock table {table} in {mode} mode", table, mode),
         sql!("set local statement_timeout = {LOCK_TIMEOUT}", LOCK_TIMEOUT),
         // Inserts are waiting from here on, so give up quickly on any further lock.
         sql!("set local lock_timeout = '5ms'"),
@@ -42,16 +56,16 @@ pub(crate) fn lock_briefly(table: &QualifiedName, mode: &'static str) -> Vec<Sql
 
 /// Locks a distributed inbox on all nodes before a detach, within one short timeout. The detach
 /// itself would wait for each shard in turn, while inserts queue on the coordinator.
-pub(crate) fn lock_before_detach(table: &Parent) -> Vec<Sql> {
+pub(crate) fn lock_before_detach_sql(table: &Parent) -> Vec<Sql> {
     if table.is_distributed() {
-        lock_briefly(&table.name, "access exclusive")
+        lock_briefly_sql(&table.name, LockMode::AccessExclusive)
     } else {
         Vec::new()
     }
 }
 
 /// Locks a table exclusively, or fails if it is in use. A weaker lock first cancels any autovacuum.
-pub(crate) fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
+pub(crate) fn lock_if_unused_sql(table: &QualifiedName) -> Vec<Sql> {
     vec![
         sql!("lock table {table} in share update exclusive mode", table),
         sql!("lock table {table} in access exclusive mode nowait", table),
@@ -59,14 +73,14 @@ pub(crate) fn lock_if_unused(table: &QualifiedName) -> Vec<Sql> {
 }
 
 /// Drops a table, or fails at once if a dump or any other session uses it.
-pub(crate) fn drop_table(table: &QualifiedName) -> Vec<Sql> {
-    let mut statements = lock_if_unused(table);
+pub(crate) fn drop_table_sql(table: &QualifiedName) -> Vec<Sql> {
+    let mut statements = lock_if_unused_sql(table);
     statements.push(sql!("drop table {table}", table));
     statements
 }
 
 /// Returns a statement that fails during a dump, which a wait for an exclusive lock could abort.
-pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql {
+pub(crate) fn yield_to_dump_sql(table: &QualifiedName, inbox: &QualifiedName) -> Sql {
     sql!(
         sql_file!("partitions/yield_to_dump"),
         table = table.quoted(),
@@ -78,7 +92,7 @@ pub(crate) fn yield_to_dump(table: &QualifiedName, inbox: &QualifiedName) -> Sql
 /// checking `keep_while` or reattaching a partition reads all of that partition's rows.
 pub(crate) async fn execute(session: &mut Session, table: &Parent, mut part: Part) -> Result<()> {
     if let Part::Transaction(statements) = &mut part
-        && let Some(first) = citus::before_change_of_days(table)
+        && let Some(first) = citus::before_change_of_days_sql(table)
     {
         statements.insert(0, first);
     }

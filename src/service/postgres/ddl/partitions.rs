@@ -14,7 +14,7 @@ use crate::service::{
 };
 
 /// The definition of the column `inbox_day`, padded to line up in a `create table`.
-pub(crate) fn day_column(inbox: &Inbox) -> Sql {
+pub(crate) fn day_column_sql(inbox: &Inbox) -> Sql {
     sql!(
         "inbox_day    date not null default {function}()",
         function = inbox.object_names().day_function()
@@ -22,22 +22,22 @@ pub(crate) fn day_column(inbox: &Inbox) -> Sql {
 }
 
 /// Creates and attaches the first partition of a new inbox.
-pub(crate) fn create_day(inbox: &Inbox, day: Day) -> Vec<Sql> {
+pub(crate) fn create_day_sql(inbox: &Inbox, day: Day) -> Vec<Sql> {
     let target = Target {
         partition: inbox.object_names().partition(day),
         range: day.into(),
     };
-    let mut statements = create(&target, inbox);
-    statements.push(attach_partition(&target, inbox));
+    let mut statements = create_sql(&target, inbox);
+    statements.push(attach_sql(&target, inbox));
     statements
 }
 
 /// Creates a partition as a separate table, with its unique keys. Attaching adds the other indexes.
-pub(crate) fn create(target: &Target, inbox: &Inbox) -> Vec<Sql> {
+pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     let parent = &inbox.parent;
     let partition = &target.partition;
-    let mut statements = create_table(target, inbox);
-    statements.extend(triggers::create_on_day(inbox, partition));
+    let mut statements = create_table_sql(target, inbox);
+    statements.extend(triggers::create_on_day_sql(inbox, partition));
 
     // Add the unique key only if the parent lacks it. Otherwise attaching creates it.
     let needs_own_key = inbox.key.find_index(&parent.unique_indexes).is_none();
@@ -50,27 +50,27 @@ pub(crate) fn create(target: &Target, inbox: &Inbox) -> Vec<Sql> {
         ));
     }
     if let Some(newest) = parent.partitions.iter().max_by_key(|day| day.range()) {
-        statements.extend(copy_other_keys(partition, newest, inbox));
-        statements.extend(alter::copy_storage_parameters(partition, newest));
+        statements.extend(copy_other_keys_sql(partition, newest, inbox));
+        statements.extend(alter::copy_storage_parameters_sql(partition, newest));
     }
 
     let has_primary_key = parent.unique_indexes.iter().any(|index| index.is_primary)
         || (needs_own_key && !inbox.key.is_nullable());
     let identity = parent.identity_of_day(has_primary_key);
     if identity != ReplicaIdentity::Default {
-        statements.push(alter::replica_identity(partition, identity));
+        statements.push(alter::replica_identity_sql(partition, identity));
     }
 
     if parent.has_row_security {
-        statements.push(alter::enable_row_security(partition));
+        statements.push(alter::enable_row_security_sql(partition));
     }
-    statements.extend(grants::restrict(parent, vec![partition]));
+    statements.extend(grants::restrict_sql(parent, vec![partition]));
     statements
 }
 
 /// Creates the table of a partition, and marks it as ours. If it replaces a lost day, it is also
 /// marked as damaged.
-fn create_table(target: &Target, inbox: &Inbox) -> Vec<Sql> {
+fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     let partition = &target.partition;
     let replaces_lost_day = inbox
         .partitions
@@ -103,7 +103,8 @@ fn create_table(target: &Target, inbox: &Inbox) -> Vec<Sql> {
 }
 
 /// Copies an adopted table's extra unique keys to a new partition, unless the parent has them.
-fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
+/// `None` if there are none to copy.
+fn copy_other_keys_sql(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
     let indexes: Vec<String> = inbox
         .key
         .other_indexes(newest)
@@ -122,32 +123,32 @@ fn copy_other_keys(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) 
 }
 
 /// Returns the SQL condition that a row belongs to this range.
-pub(crate) fn within(range: Range, inbox: &Inbox) -> Sql {
+pub(crate) fn within_sql(range: Range, inbox: &Inbox) -> Sql {
     let column = &inbox.parent.range_column;
     let mut within = vec![sql!("{column} is not null", column)];
     if let Bound::At(_) = range.from {
-        let from = bound_literal(range.from, inbox.partition_by);
+        let from = bound_sql(range.from, inbox.partition_by);
         within.push(sql!("{column} >= {from}", column, from));
     }
     if let Bound::At(_) = range.to {
-        let to = bound_literal(range.to, inbox.partition_by);
+        let to = bound_sql(range.to, inbox.partition_by);
         within.push(sql!("{column} < {to}", column, to));
     }
     Sql::join(within, " and ")
 }
 
-pub(crate) fn attach_partition(target: &Target, inbox: &Inbox) -> Sql {
+pub(crate) fn attach_sql(target: &Target, inbox: &Inbox) -> Sql {
     sql!(
         "alter table {inbox} attach partition {partition}\n  for values from ({from}) to ({to})",
         inbox = inbox.name(),
         partition = target.partition,
-        from = bound_literal(target.range.from, inbox.partition_by),
-        to = bound_literal(target.range.to, inbox.partition_by)
+        from = bound_sql(target.range.from, inbox.partition_by),
+        to = bound_sql(target.range.to, inbox.partition_by)
     )
 }
 
 /// Formats a bound as a value of the column by which the inbox is partitioned.
-fn bound_literal(bound: Bound, partition_by: PartitionBy) -> Sql {
+fn bound_sql(bound: Bound, partition_by: PartitionBy) -> Sql {
     match (bound, partition_by) {
         (Bound::Min, _) => sql!("minvalue"),
         (Bound::Max, _) => sql!("maxvalue"),

@@ -41,7 +41,7 @@ async fn read_rights(
 
 /// Returns a script that creates the schema for `owner`, or `None` if a usable one exists. Fails if
 /// the owner may not use the existing schema, or if neither it nor the login role may create one.
-pub(crate) async fn create(
+pub(crate) async fn create_sql(
     session: &mut Session,
     schema: &Identifier,
     owner: &Identifier,
@@ -68,14 +68,17 @@ pub(crate) async fn create(
         schema,
         owner
     );
-    let statements = vec![create, grants::revoke_all_on_schema(schema)];
+    let statements = vec![create, grants::revoke_all_on_schema_sql(schema)];
     Ok(Some(Script::transaction(role, statements)))
 }
 
 /// Returns a script that creates the schema for an inbox's partitions, if it is missing.
-pub(crate) async fn create_for(session: &mut Session, inbox: &Inbox) -> Result<Option<Script>> {
+pub(crate) async fn create_for_inbox_sql(
+    session: &mut Session,
+    inbox: &Inbox,
+) -> Result<Option<Script>> {
     let schema = Identifier(inbox.object_names().prefix.schema);
-    create(session, &schema, &inbox.parent.owner.name).await
+    create_sql(session, &schema, &inbox.parent.owner.name).await
 }
 
 /// Sets the partition schema in a new inbox's policy, and fails if its names are taken there.
@@ -158,13 +161,13 @@ async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> 
 }
 
 /// If somebody has dropped all of inboxd's objects for an inbox, recreates their schema if needed.
-pub(crate) async fn restore(session: &mut Session, inbox: &Inbox) -> Result<()> {
+pub(crate) async fn restore_if_dropped(session: &mut Session, inbox: &Inbox) -> Result<()> {
     if inbox.parent.objects.is_some() {
         return Ok(());
     }
 
     require_free_names(session, inbox).await?;
-    if let Some(create) = create_for(session, inbox).await? {
+    if let Some(create) = create_for_inbox_sql(session, inbox).await? {
         session.execute(&create).await?;
     }
     Ok(())

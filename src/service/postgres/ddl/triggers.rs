@@ -9,40 +9,44 @@ use crate::service::{
 };
 
 /// Creates the function that the change triggers call, if the inbox can have triggers.
-pub(crate) fn create_change_function(inbox: &Inbox) -> Vec<Sql> {
+pub(crate) fn create_change_function_sql(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
     let function = inbox.object_names().note_change();
     vec![
         sql!(NOTE_CHANGE, function),
-        grants::revoke_all_on_function(&function),
+        grants::revoke_all_on_function_sql(&function),
     ]
 }
 
 /// Creates the change trigger of a partition. `None` if the inbox cannot have triggers.
-pub(crate) fn create_on_day(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
+pub(crate) fn create_on_day_sql(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
     if !inbox.parent.takes_triggers() {
         return None;
     }
-    Some(create_change_trigger(
+    Some(create_change_trigger_sql(
         &inbox.object_names(),
         day,
         "truncate",
     ))
 }
 
-pub(crate) fn create_on_filter(names: &ObjectNames, filter: &QualifiedName) -> Sql {
-    create_change_trigger(names, filter, "insert or update or delete or truncate")
+pub(crate) fn create_on_filter_sql(names: &ObjectNames, filter: &QualifiedName) -> Sql {
+    create_change_trigger_sql(names, filter, "insert or update or delete or truncate")
 }
 
-pub(crate) fn drop_from(day: &QualifiedName) -> Sql {
+pub(crate) fn drop_from_day_sql(day: &QualifiedName) -> Sql {
     sql!("drop trigger if exists inboxd_change on {day}", day)
 }
 
 /// Creates the change trigger for these events. It is `enable always`, because cleanup scripts
 /// often set `session_replication_role`.
-fn create_change_trigger(names: &ObjectNames, table: &QualifiedName, events: &'static str) -> Sql {
+fn create_change_trigger_sql(
+    names: &ObjectNames,
+    table: &QualifiedName,
+    events: &'static str,
+) -> Sql {
     sql!(
         "create or replace trigger inboxd_change before {events} on {table}
   execute function {function}();
@@ -55,14 +59,14 @@ alter table {table} enable always trigger inboxd_change",
 
 /// Creates the triggers that refuse an update or delete by `ctid` alone, which would hit a row in
 /// every partition. The inbox must be new, or locked by this transaction.
-pub(crate) fn create_ctid_check(inbox: &Inbox) -> Vec<Sql> {
+pub(crate) fn create_ctid_check_sql(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
     let function = inbox.object_names().check_ctid();
     vec![
         sql!(CHECK_CTID, function),
-        grants::revoke_all_on_function(&function),
+        grants::revoke_all_on_function_sql(&function),
         sql!(
             sql_file!("partitions/ctid_triggers"),
             inbox = inbox.name(),

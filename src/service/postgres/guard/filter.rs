@@ -43,7 +43,11 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     };
     let latest_day = match &guard.state.filter {
         Some(current) => current.latest_day,
-        None => recount_latest_day(session, &guard).await?,
+        None => {
+            // The guard trusts its sequence again once it has a filter, so correct that first.
+            execute_scan(session, &guard.parent, vec![guard.raise_latest_day_sql()]).await?;
+            latest_future_day(session, &guard).await?
+        }
     };
     let filter = Filter {
         number: next_free_number(&guard),
@@ -54,31 +58,22 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     };
 
     let table = guard.names.filter(filter.number);
-    let mut statements = create_and_fill(&guard, &filter, base.as_ref());
-    statements.push(triggers::create_on_filter(&guard.names, &table));
-    statements.extend(attach(&guard, filter.number));
+    let mut statements = create_and_fill_sql(&guard, &filter, base.as_ref());
+    statements.push(triggers::create_on_filter_sql(&guard.names, &table));
+    statements.extend(attach_sql(&guard, filter.number));
 
     // Retention counts from this time. Use the later clock, so a slow one cannot shorten it.
     let server = catalog::server_state(session).await?;
     let now = server.now.max(clock::now());
     guard.state.use_filter(filter, now, oldest);
-    statements.extend(guard.save());
+    statements.extend(guard.save_sql());
     execute_scan(session, &guard.parent, statements).await
 }
 
 /// Fails if a filter cannot be built from all days within `temp_file_limit`. If that is in doubt,
 /// it builds one and drops it again, because only the server knows how much its plan spills.
 pub(crate) async fn try_full_build(session: &mut Session, guard: &Guard) -> Result<()> {
-    let query = sql!(
-        "select setting::bigint >= 0 and setting::bigint * 1024 < {MAX_SPILL_FACTOR} * (
-           select sum(pg_relation_size(relid)) from pg_partition_tree({inbox}::oid::regclass)
-         )
-         from pg_settings where name = 'temp_file_limit'",
-        MAX_SPILL_FACTOR,
-        inbox = guard.parent.oid,
-    );
-    let may_exceed_limit: bool = session.fetch_value(&Role::Login, query).await?;
-    if !may_exceed_limit {
+    if !may_exceed_temp_file_limit(session, &guard.parent).await? {
         return Ok(());
     }
 
@@ -91,9 +86,25 @@ pub(crate) async fn try_full_build(session: &mut Session, guard: &Guard) -> Resu
         ..Filter::default()
     };
     let no_base = None;
-    let mut statements = create_and_fill(guard, &filter, no_base);
-    statements.extend(lock_limits::drop_table(&guard.names.filter(filter.number)));
+    let mut statements = create_and_fill_sql(guard, &filter, no_base);
+    statements.extend(lock_limits::drop_table_sql(
+        &guard.names.filter(filter.number),
+    ));
     execute_scan(session, &guard.parent, statements).await
+}
+
+/// Whether `temp_file_limit` is set, and so low that a build from all days could reach it.
+async fn may_exceed_temp_file_limit(session: &mut Session, inbox: &Parent) -> Result<bool> {
+    // The setting is in kilobytes, and -1 means no limit.
+    let query = sql!(
+        "select setting::bigint >= 0 and setting::bigint * 1024 < {MAX_SPILL_FACTOR} * (
+           select sum(pg_relation_size(relid)) from pg_partition_tree({inbox}::oid::regclass)
+         )
+         from pg_settings where name = 'temp_file_limit'",
+        MAX_SPILL_FACTOR,
+        inbox = inbox.oid,
+    );
+    session.fetch_value(&Role::Login, query).await
 }
 
 /// Drops a filter table, unless the guard uses it. Fails at once if it is locked, as by a dump.
@@ -118,12 +129,12 @@ pub(crate) async fn drop_old(
             parent = guard.names.filter_parent()
         ));
     }
-    statements.extend(lock_limits::drop_table(table));
+    statements.extend(lock_limits::drop_table_sql(table));
     session.execute_as(&guard.parent.owner, statements).await
 }
 
 /// Returns the filter's table for a `from` clause, or an empty subquery if there is no filter.
-pub(super) fn source(names: &ObjectNames, filter: Option<&Filter>) -> Sql {
+pub(super) fn source_sql(names: &ObjectNames, filter: Option<&Filter>) -> Sql {
     match filter {
         Some(filter) => names.filter(filter.number).to_sql(),
         None => sql!("(select 0 as bucket, null::pg_catalog.bytea as fingerprints limit 0)"),
@@ -131,13 +142,13 @@ pub(super) fn source(names: &ObjectNames, filter: Option<&Filter>) -> Sql {
 }
 
 /// Creates the table of the filter `new`, with the hashes of `base` and of the days closed since.
-fn create_and_fill(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Vec<Sql> {
+fn create_and_fill_sql(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Vec<Sql> {
     let filter = guard.names.filter(new.number);
     let stored_key = key_sql::fields(&guard.key, "stored");
 
     // A filter has no dead rows and is dropped after a day, so a vacuum gains nothing.
     let options = sql!("with (autovacuum_vacuum_insert_threshold = -1)");
-    let mut statements = create_table(&guard.parent, &filter, options);
+    let mut statements = create_table_sql(&guard.parent, &filter, options);
     statements.push(sql!(
         "alter table {filter} alter fingerprints set storage plain,
          alter number set default {number}",
@@ -147,11 +158,11 @@ fn create_and_fill(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Vec<Sq
     statements.push(sql!(
         sql_file!("guard/filter"),
         filter,
-        base = source(&guard.names, base),
+        base = source_sql(&guard.names, base),
         inbox = guard.parent.name,
         hash = key_sql::hash(&guard.key, &stored_key, guard.state.seed),
         last_bucket = new.buckets - 1,
-        from = first_uncovered_day(base),
+        from = first_uncovered_day_sql(base),
         until = new.until,
     ));
     statements
@@ -159,12 +170,12 @@ fn create_and_fill(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Vec<Sq
 
 /// Attaches a filter table to the partitioned table that groups all filters, creating that parent
 /// if needed. If a user's table has the parent's name, the filter stays unattached.
-fn attach(guard: &Guard, number: u32) -> Vec<Sql> {
+fn attach_sql(guard: &Guard, number: u32) -> Vec<Sql> {
     let parent = guard.names.filter_parent();
     let mut statements = Vec::new();
     if guard.parent.guard_relation(&parent).is_none() {
         let options = sql!("partition by list (number)");
-        statements.extend(create_table(&guard.parent, &parent, options));
+        statements.extend(create_table_sql(&guard.parent, &parent, options));
     } else if !has_filter_parent(&guard.parent) {
         return Vec::new();
     }
@@ -186,7 +197,7 @@ fn has_filter_parent(inbox: &Parent) -> bool {
 }
 
 /// Creates a table with a filter's columns, which is as well protected as the inbox.
-fn create_table(inbox: &Parent, name: &QualifiedName, options: Sql) -> Vec<Sql> {
+fn create_table_sql(inbox: &Parent, name: &QualifiedName, options: Sql) -> Vec<Sql> {
     let mut columns = Vec::new();
     for (column, data_type) in FILTER_COLUMNS {
         columns.push(sql!(
@@ -207,9 +218,9 @@ fn create_table(inbox: &Parent, name: &QualifiedName, options: Sql) -> Vec<Sql> 
         sql!("comment on table {name} is {comment}", name, comment),
     ];
     if inbox.has_row_security {
-        statements.push(alter::enable_row_security(name));
+        statements.push(alter::enable_row_security_sql(name));
     }
-    statements.extend(grants::restrict(inbox, vec![name]));
+    statements.extend(grants::restrict_sql(inbox, vec![name]));
     statements
 }
 
@@ -245,7 +256,7 @@ async fn filter_to_copy(session: &mut Session, guard: &Guard) -> Result<Option<F
          from {filter}",
         buckets = current.buckets,
         room = current.buckets * FULL_BUCKET_SIZE,
-        new = message_count_query(guard, Some(current)),
+        new = count_messages_sql(guard, Some(current)),
         filter,
     );
     let has_room: bool = scan_value(session, parent, query).await?;
@@ -255,7 +266,7 @@ async fn filter_to_copy(session: &mut Session, guard: &Guard) -> Result<Option<F
 /// Returns the number of buckets for a filter that is built from scratch. It is a power of two.
 async fn choose_bucket_count(session: &mut Session, guard: &Guard) -> Result<i64> {
     let no_base = None;
-    let query = message_count_query(guard, no_base);
+    let query = count_messages_sql(guard, no_base);
     let messages: i64 = scan_value(session, &guard.parent, query).await?;
 
     let mut buckets = MIN_BUCKETS;
@@ -266,20 +277,17 @@ async fn choose_bucket_count(session: &mut Session, guard: &Guard) -> Result<i64
 }
 
 /// Returns a query that counts the messages of closed days that the filter `base` lacks.
-fn message_count_query(guard: &Guard, base: Option<&Filter>) -> Sql {
+fn count_messages_sql(guard: &Guard, base: Option<&Filter>) -> Sql {
     sql!(
         "select count(*) from {inbox} where inbox_day >= {from} and inbox_day < {until}",
         inbox = guard.parent.name,
-        from = first_uncovered_day(base),
+        from = first_uncovered_day_sql(base),
         until = guard.state.closed_before,
     )
 }
 
-/// Raises the guard's sequence to the latest day with rows, before the guard trusts it again.
 /// Returns the number of the latest day after the first open day that has rows, or 0.
-async fn recount_latest_day(session: &mut Session, guard: &Guard) -> Result<i64> {
-    execute_scan(session, &guard.parent, vec![guard.raise_latest_day()]).await?;
-
+async fn latest_future_day(session: &mut Session, guard: &Guard) -> Result<i64> {
     let query = sql!(
         "select coalesce(max(inbox_day) - date 'epoch', 0)
          from {inbox} where inbox_day >= {closed_before} + 1",
@@ -308,7 +316,7 @@ async fn scan_value<T: DeserializeOwned>(
 }
 
 /// The first day that a filter does not cover. Without a filter, no day is covered.
-fn first_uncovered_day(filter: Option<&Filter>) -> Sql {
+fn first_uncovered_day_sql(filter: Option<&Filter>) -> Sql {
     match filter {
         Some(filter) => filter.until.to_sql(),
         None => sql!("'-infinity'"),

@@ -9,7 +9,7 @@ use crate::service::{
 
 /// Creates a temporary default for `inbox_day`, used until the guard is installed. It is a function
 /// from the start, because an ORM would cache a constant default and keep sending it.
-pub(crate) fn create_day_function(inbox: &Inbox, day: Day) -> Sql {
+pub(crate) fn create_day_function_sql(inbox: &Inbox, day: Day) -> Sql {
     sql!(
         "create or replace function {function}() returns date language sql stable return {day};
 grant execute on function {function}() to public",
@@ -19,14 +19,14 @@ grant execute on function {function}() to public",
 }
 
 /// Creates the guard's functions and sequence, with only `day` open. The inbox need not exist yet.
-pub(crate) fn create(inbox: &Inbox, day: Day) -> Vec<Sql> {
+pub(crate) fn create_sql(inbox: &Inbox, day: Day) -> Vec<Sql> {
     let seed = fastrand::i64(0..);
     let mut guard = Guard::new(inbox, GuardState::new(seed, day));
-    create_objects(&mut guard)
+    create_objects_sql(&mut guard)
 }
 
 /// Creates the triggers that call the guard's functions. This waits for all writers of the inbox.
-pub(crate) fn triggers(inbox: &Inbox) -> Sql {
+pub(crate) fn triggers_sql(inbox: &Inbox) -> Sql {
     let names = inbox.object_names();
     sql!(
         sql_file!("guard/triggers"),
@@ -40,15 +40,15 @@ pub(crate) fn triggers(inbox: &Inbox) -> Sql {
 }
 
 /// Creates or replaces the sequence and the functions of a guard, and sets their privileges.
-pub(crate) fn create_objects(guard: &mut Guard) -> Vec<Sql> {
-    let mut statements = create_sequence(guard);
-    statements.extend(guard.save());
+pub(crate) fn create_objects_sql(guard: &mut Guard) -> Vec<Sql> {
+    let mut statements = create_sequence_sql(guard);
+    statements.extend(guard.save_sql());
 
     let names = &guard.names;
     statements.extend([
         sql!(KEEP_KEY, function = names.keep_key()),
-        grants::revoke_all_on_function(&names.guard()),
-        grants::revoke_all_on_function(&names.keep_key()),
+        grants::revoke_all_on_function_sql(&names.guard()),
+        grants::revoke_all_on_function_sql(&names.keep_key()),
         sql!(
             "grant execute on function {function}() to public",
             function = names.day_function()
@@ -68,7 +68,7 @@ pub(crate) fn create_objects(guard: &mut Guard) -> Vec<Sql> {
     statements
 }
 
-fn create_sequence(guard: &Guard) -> Vec<Sql> {
+fn create_sequence_sql(guard: &Guard) -> Vec<Sql> {
     let sequence = guard.names.sequence();
     let mut statements = vec![
         sql!("create sequence if not exists {sequence}", sequence),
@@ -78,6 +78,6 @@ fn create_sequence(guard: &Guard) -> Vec<Sql> {
             comment = format!("{MARKER}: the latest day with messages"),
         ),
     ];
-    statements.extend(grants::restrict(&guard.parent, vec![&sequence]));
+    statements.extend(grants::restrict_sql(&guard.parent, vec![&sequence]));
     statements
 }

@@ -5,7 +5,9 @@ pub(super) mod filter;
 mod install;
 pub(super) mod writers;
 
-pub(crate) use self::install::{create, create_day_function, create_objects, triggers};
+pub(crate) use self::install::{
+    create_day_function_sql, create_objects_sql, create_sql, triggers_sql,
+};
 use crate::service::{
     error::{Error, Result},
     inbox::{
@@ -63,7 +65,7 @@ impl Guard {
             return Ok(());
         }
 
-        let statements = self.save();
+        let statements = self.save_sql();
         session.execute_as(&self.parent.owner, statements).await
     }
 
@@ -71,7 +73,7 @@ impl Guard {
     ///
     /// It first updates `self.state` to match: it sets the signature and the checksum, and forgets
     /// an outdated filter and the transactions that were listed for the previous change.
-    pub(crate) fn save(&mut self) -> Vec<Sql> {
+    pub(crate) fn save_sql(&mut self) -> Vec<Sql> {
         let signature = guard_signature(&self.parent, &self.key, &self.names.prefix.schema);
         if self.state.signature != signature {
             // The key's definition changed, so the hashes in the filter may no longer match.
@@ -86,7 +88,7 @@ impl Guard {
     }
 
     /// Returns the statement that raises the guard's sequence to the latest day that has rows.
-    pub(crate) fn raise_latest_day(&self) -> Sql {
+    pub(crate) fn raise_latest_day_sql(&self) -> Sql {
         sql!(
             sql_file!("guard/raise_latest_day"),
             inbox = self.parent.name,
@@ -120,7 +122,7 @@ impl Guard {
             hash,
             lock,
             bypassed = BYPASSED,
-            report_bypass = report_bypass(&self.names),
+            report_bypass = report_bypass_sql(&self.names),
             same_key = key_sql::matches(&self.key, &new_key),
             conflict_target,
             first_open = state.open.first_open,
@@ -132,7 +134,7 @@ impl Guard {
             has_keyless_day,
             latest = self.names.sequence().quoted(),
             sequence_locks = SEQUENCE_LOCKS,
-            filter = filter::source(&self.names, filter),
+            filter = filter::source_sql(&self.names, filter),
             last_bucket,
             filter_until,
             yesterday = state.last_filtered_day(),
@@ -152,7 +154,7 @@ impl Guard {
 }
 
 /// The PL/pgSQL statements that make the guard search all days, until a run has repaired it.
-pub(super) fn report_bypass(names: &ObjectNames) -> Sql {
+pub(super) fn report_bypass_sql(names: &ObjectNames) -> Sql {
     sql!(
         sql_file!("guard/report_bypass"),
         sequence = names.sequence(),

@@ -29,20 +29,13 @@ struct Transaction {
 /// Waits until no transaction that has written with an older guard is open.
 pub(crate) async fn wait_for_writers(session: &mut Session, guard: &mut Guard) -> Result<()> {
     let old = load_or_record_old_transactions(session, guard).await?;
-    wait_while(session, &guard.parent, &old, |transaction| {
-        transaction.is_writer
-    })
-    .await?;
+    let is_writer = |transaction: &Transaction| transaction.is_writer;
+    wait_while(session, &guard.parent, &old, is_writer).await?;
 
     // `prepare transaction` changes a transaction's id here, so also wait for prepared ones.
-    let prepared = transaction_ids(session, &guard.parent, |transaction| {
-        transaction.is_prepared
-    })
-    .await?;
-    wait_while(session, &guard.parent, &prepared, |transaction| {
-        transaction.is_writer
-    })
-    .await
+    let is_prepared = |transaction: &Transaction| transaction.is_prepared;
+    let prepared = transaction_ids(session, &guard.parent, is_prepared).await?;
+    wait_while(session, &guard.parent, &prepared, is_writer).await
 }
 
 /// Waits until no transaction that may have seen an older guard is executing a statement.
@@ -51,10 +44,8 @@ pub(crate) async fn wait_for_active_sessions(
     guard: &mut Guard,
 ) -> Result<()> {
     let old = load_or_record_old_transactions(session, guard).await?;
-    wait_while(session, &guard.parent, &old, |transaction| {
-        transaction.is_active
-    })
-    .await
+    let is_active = |transaction: &Transaction| transaction.is_active;
+    wait_while(session, &guard.parent, &old, is_active).await
 }
 
 /// Returns the transactions that may use the old guard. The first call after a change of the guard

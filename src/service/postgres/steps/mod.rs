@@ -39,12 +39,13 @@ use crate::service::{error::Result, inbox::Inbox, plan::Action};
 pub(crate) use self::{
     kind::{History, Kind},
     repairs::{
-        count_doubled::doubled_messages,
-        repair_guard::{guard_repair_script, require_room_for_filter},
+        count_doubled::doubled_messages_sql,
+        repair_guard::{repair_guard_sql, require_room_for_filter},
         reset_guard::request_filter,
     },
 };
 
+/// The properties of a step: its retries, its possible blockers and its event.
 pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
     match action {
         Action::StorePolicy => store_policy::kind(inbox),

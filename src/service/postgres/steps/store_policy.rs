@@ -30,6 +30,6 @@ pub(super) fn kind(inbox: &Inbox) -> Kind {
 }
 
 pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    let statements = comments::store_policy(inbox);
+    let statements = comments::store_policy_sql(inbox);
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
 }

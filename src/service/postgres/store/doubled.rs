@@ -16,11 +16,11 @@ pub(super) struct Row {
     pub(super) doubled: Doubled,
 }
 
-pub(super) fn select() -> Sql {
+pub(super) fn select_sql() -> Sql {
     sql!("select id, is_count_due, doubled_messages as messages from inboxd.inboxes")
 }
 
-pub(crate) fn request_count(inbox: &Inbox) -> Sql {
+pub(crate) fn request_count_sql(inbox: &Inbox) -> Sql {
     sql!(
         "update inboxd.inboxes set is_count_due = true where id = {id}",
         id = inbox.stored.id
@@ -28,7 +28,7 @@ pub(crate) fn request_count(inbox: &Inbox) -> Sql {
 }
 
 /// Gives up a count that is due.
-pub(crate) fn cancel_count(inbox: &Inbox) -> Sql {
+pub(crate) fn cancel_count_sql(inbox: &Inbox) -> Sql {
     sql!(
         "update inboxd.inboxes set is_count_due = false where id = {id}",
         id = inbox.stored.id
@@ -36,7 +36,7 @@ pub(crate) fn cancel_count(inbox: &Inbox) -> Sql {
 }
 
 /// Stores the result of a count. It replaces the result of an earlier one.
-pub(crate) fn save_count(inbox: &Inbox, messages: i64) -> Sql {
+pub(crate) fn save_count_sql(inbox: &Inbox, messages: i64) -> Sql {
     sql!(
         "update inboxd.inboxes set is_count_due = false, doubled_messages = {messages}
          where id = {id}",
@@ -46,7 +46,7 @@ pub(crate) fn save_count(inbox: &Inbox, messages: i64) -> Sql {
 }
 
 /// Forgets the result of the last count. A count that is due stays due.
-pub(crate) fn acknowledge(inbox: &Inbox) -> Sql {
+pub(crate) fn acknowledge_sql(inbox: &Inbox) -> Sql {
     sql!(
         "update inboxd.inboxes set doubled_messages = 0 where id = {id}",
         id = inbox.stored.id

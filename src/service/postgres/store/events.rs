@@ -69,7 +69,18 @@ pub(crate) enum Level {
 pub(crate) struct Audit {
     /// The name of a person or of an API token.
     pub(crate) actor: String,
-    pub(crate) reason: String,
+    /// `None` if the actor gave no reason.
+    pub(crate) reason: Option<String>,
+}
+
+impl Audit {
+    /// Creates an audit. An empty reason, as from `--reason ""`, counts as no reason.
+    pub(crate) fn new(actor: String, reason: Option<String>) -> Self {
+        Self {
+            actor,
+            reason: reason.filter(|reason| !reason.is_empty()),
+        }
+    }
 }
 
 /// By default, a change is attributed to inboxd itself.
@@ -77,7 +88,7 @@ impl Default for Audit {
     fn default() -> Self {
         Self {
             actor: OWN_NAME.into(),
-            reason: String::new(),
+            reason: None,
         }
     }
 }
@@ -108,14 +119,12 @@ impl Event {
     /// Attributes the event to the author of a change, with the reason if there is one.
     pub(crate) fn by(mut self, audit: &Audit) -> Self {
         self.actor.clone_from(&audit.actor);
-        if !audit.reason.is_empty() {
-            self.reason = Some(audit.reason.clone());
-        }
+        self.reason.clone_from(&audit.reason);
         self
     }
 
     /// Returns the `insert` for this event. Append a `where` clause to make it conditional.
-    pub(crate) fn insert(&self) -> Sql {
+    pub(crate) fn insert_sql(&self) -> Sql {
         sql!(
             "insert into inboxd.events (at, {columns})
              select coalesce(nullif(at, 'epoch'), clock_timestamp()), {columns}
@@ -137,7 +146,7 @@ impl Event {
 
 /// Returns the query for the newest events with an id below `before`. A filter by `inbox` also
 /// keeps the events of the whole database.
-pub(super) fn select(inbox: Option<&QualifiedName>, before: Option<i64>, limit: u32) -> Sql {
+pub(super) fn select_sql(inbox: Option<&QualifiedName>, before: Option<i64>, limit: u32) -> Sql {
     sql!(
         "select id, at, kind, level, inboxes, description, detail, actor, reason, run
          from inboxd.events
@@ -150,7 +159,7 @@ pub(super) fn select(inbox: Option<&QualifiedName>, before: Option<i64>, limit: 
 }
 
 /// Deletes old events and runs. The last run stays, so that its id is not used again.
-pub(crate) fn prune() -> Sql {
+pub(crate) fn prune_sql() -> Sql {
     sql!(
         "delete from inboxd.events where at < now() - {HISTORY_DAYS} * interval '1 day';
          delete from inboxd.runs where started_at < now() - {HISTORY_DAYS} * interval '1 day'

@@ -24,19 +24,19 @@ impl Row {
     }
 }
 
-pub(super) fn select() -> Sql {
+pub(super) fn select_sql() -> Sql {
     sql!("select policy from inboxd.inboxes")
 }
 
 /// Returns the query for the last time at which each inbox was known to refuse all duplicates.
-pub(super) fn select_exact_times() -> Sql {
+pub(super) fn select_exact_times_sql() -> Sql {
     sql!(
         "select coalesce(json_agg(json_build_array(id, exact_at)), '[]') from inboxd.inboxes
          where isfinite(exact_at)"
     )
 }
 
-pub(super) fn select_postponements() -> Sql {
+pub(super) fn select_postponements_sql() -> Sql {
     sql!(
         "select coalesce(json_object_agg(id, postponed_since), '{}') from inboxd.inboxes
          where isfinite(postponed_since)"
@@ -44,7 +44,7 @@ pub(super) fn select_postponements() -> Sql {
 }
 
 /// Records that the inbox's removals wait for a standby. An earlier start of that wait stays.
-pub(crate) fn postpone_removals(id: Uuid, now: DateTime<Utc>) -> Sql {
+pub(crate) fn postpone_removals_sql(id: Uuid, now: DateTime<Utc>) -> Sql {
     sql!(
         "update inboxd.inboxes set postponed_since = least(postponed_since, {now}) where id = {id}",
         now,
@@ -52,7 +52,7 @@ pub(crate) fn postpone_removals(id: Uuid, now: DateTime<Utc>) -> Sql {
     )
 }
 
-pub(crate) fn end_postponement(id: Uuid) -> Sql {
+pub(crate) fn end_postponement_sql(id: Uuid) -> Sql {
     sql!(
         "update inboxd.inboxes set postponed_since = null where id = {id}",
         id
@@ -60,7 +60,7 @@ pub(crate) fn end_postponement(id: Uuid) -> Sql {
 }
 
 /// Stores the copy of an inbox's policy. An unchanged row is not written again.
-pub(crate) fn save(stored: &StoredPolicy) -> Sql {
+pub(crate) fn save_sql(stored: &StoredPolicy) -> Sql {
     sql!(
         "insert into inboxd.inboxes as old (id, policy) values ({id}, {policy})
          on conflict (id) do update set policy = excluded.policy
@@ -71,7 +71,7 @@ pub(crate) fn save(stored: &StoredPolicy) -> Sql {
 }
 
 /// Records that these inboxes were known to refuse all duplicates at the time `at`.
-pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
+pub(crate) fn confirm_exact_sql(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
     sql!(
         "update inboxd.inboxes set exact_at = {at} where id = any (array[{ids}]::uuid[])",
         ids,
@@ -80,7 +80,7 @@ pub(crate) fn confirm_exact(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
 }
 
 /// Deletes all that the control tables know about an inbox and its partitions, except history.
-pub(crate) fn delete(name: &QualifiedName) -> Sql {
+pub(crate) fn delete_sql(name: &QualifiedName) -> Sql {
     sql!(
         "with gone as (delete from inboxd.inboxes where policy ->> 'table' = {name} returning id),
            exposure as (delete from inboxd.problems using gone where key = 'exposure/' || id)

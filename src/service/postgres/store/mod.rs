@@ -89,7 +89,7 @@ impl<'a> Store<'a> {
     /// Grants the roles of these inboxes what they need in the control schema, if this session can.
     pub(crate) async fn share_with(&mut self, inboxes: &[&Parent]) -> Result<()> {
         match self.owner() {
-            Some(owner) => self.write(schema::share(&owner, inboxes)).await,
+            Some(owner) => self.write(schema::share_sql(&owner, inboxes)).await,
             None => Ok(()),
         }
     }
@@ -101,19 +101,20 @@ impl<'a> Store<'a> {
         before: Option<i64>,
         limit: u32,
     ) -> Result<Vec<Event>> {
-        self.read(events::select(inbox, before, limit)).await
+        self.read(events::select_sql(inbox, before, limit)).await
     }
 
     /// Returns the latest events of all inboxes, newest first.
     pub(crate) async fn latest_events(&mut self, limit: u32) -> Result<Vec<Event>> {
         let any_inbox = None;
         let before_id = None;
-        self.read(events::select(any_inbox, before_id, limit)).await
+        self.read(events::select_sql(any_inbox, before_id, limit))
+            .await
     }
 
     /// Returns the policies of the inboxes that runs have seen.
     pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>> {
-        let rows: Vec<inboxes::Row> = self.read(inboxes::select()).await?;
+        let rows: Vec<inboxes::Row> = self.read(inboxes::select_sql()).await?;
         Ok(rows
             .into_iter()
             .filter_map(inboxes::Row::into_policy)
@@ -122,17 +123,17 @@ impl<'a> Store<'a> {
 
     /// Returns, for each inbox, the last time that it was known to refuse all duplicates.
     pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>> {
-        self.read_value(inboxes::select_exact_times()).await
+        self.read_value(inboxes::select_exact_times_sql()).await
     }
 
     /// Returns since when removals have been waiting for a standby, by the id of their inbox.
     pub(crate) async fn postponements(&mut self) -> Result<HashMap<Uuid, DateTime<Utc>>> {
-        self.read_value(inboxes::select_postponements()).await
+        self.read_value(inboxes::select_postponements_sql()).await
     }
 
     /// Returns the partitions that runs have seen, by the id of their inbox.
     pub(crate) async fn partitions(&mut self) -> Result<HashMap<Uuid, Vec<PartitionRow>>> {
-        let rows: Vec<partitions::Row> = self.read(partitions::select()).await?;
+        let rows: Vec<partitions::Row> = self.read(partitions::select_sql()).await?;
         let mut by_inbox: HashMap<Uuid, Vec<PartitionRow>> = HashMap::new();
         for row in rows {
             by_inbox.entry(row.inbox).or_default().push(row.partition);
@@ -142,56 +143,56 @@ impl<'a> Store<'a> {
 
     /// Returns the count of each inbox's doubled messages, by the id of the inbox.
     pub(crate) async fn doubled(&mut self) -> Result<HashMap<Uuid, Doubled>> {
-        let rows: Vec<doubled::Row> = self.read(doubled::select()).await?;
+        let rows: Vec<doubled::Row> = self.read(doubled::select_sql()).await?;
         Ok(rows.into_iter().map(|row| (row.id, row.doubled)).collect())
     }
 
     /// Returns the pause that is in effect. `None` if there is none, or if it has expired.
     pub(crate) async fn pause(&mut self) -> Result<Option<Pause>> {
-        self.read_optional(pause::select()).await
+        self.read_optional(pause::select_sql()).await
     }
 
     pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>> {
-        self.read(problems::select()).await
+        self.read(problems::select_sql()).await
     }
 
     /// Records the start of a run, and returns its id.
     pub(crate) async fn begin_run(&mut self) -> Result<i64> {
-        self.read_value(runs::begin()).await
+        self.read_value(runs::begin_sql()).await
     }
 
+    /// Records the end of a run, and returns its complete record.
     pub(crate) async fn finish_run(
         &mut self,
         id: i64,
         steps: &[StepRecord],
         error: Option<&Error>,
     ) -> Result<RunRecord> {
-        let update = runs::finish(id, steps, error);
+        let update = runs::finish_sql(id, steps, error);
         self.session.fetch_one(&self.role, update).await
     }
 
-    /// Returns the record of the run with this id.
-    pub(crate) async fn run(&mut self, id: i64) -> Result<Option<RunRecord>> {
-        self.read_optional(runs::select_by_id(id)).await
+    pub(crate) async fn find_run(&mut self, id: i64) -> Result<Option<RunRecord>> {
+        self.read_optional(runs::select_by_id_sql(id)).await
     }
 
     pub(crate) async fn last_finished_run(&mut self) -> Result<Option<RunRecord>> {
-        self.read_optional(runs::select_last_finished()).await
+        self.read_optional(runs::select_last_finished_sql()).await
     }
 
     /// The latest runs, newest first, without those that had nothing to do.
-    pub(crate) async fn runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
-        self.read(runs::select_with_work(limit)).await
+    pub(crate) async fn latest_runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
+        self.read(runs::select_with_work_sql(limit)).await
     }
 
     /// The server's rate of transactions, or `None` if no run is old enough to measure it.
     pub(crate) async fn wraparound(&mut self) -> Result<Option<Wraparound>> {
-        self.read_optional(runs::select_wraparound()).await
+        self.read_optional(runs::select_wraparound_sql()).await
     }
 
     /// The verdict that was last posted to a webhook.
     pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>> {
-        self.read_value(webhooks::select_verdict(id)).await
+        self.read_value(webhooks::select_verdict_sql(id)).await
     }
 
     /// Executes statements in one transaction.

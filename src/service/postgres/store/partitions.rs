@@ -17,12 +17,12 @@ pub(super) struct Row {
     pub(super) partition: PartitionRow,
 }
 
-pub(super) fn select() -> Sql {
+pub(super) fn select_sql() -> Sql {
     sql!("select inbox, name, table_oid, range, expiry, is_removing from inboxd.partitions")
 }
 
 /// Records an inbox's partitions. A partition that has vanished keeps its row, to be reported.
-pub(crate) fn save(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+pub(crate) fn save_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
     let names: Vec<String> = inbox
         .partitions
         .iter()
@@ -64,31 +64,31 @@ fn has_vanished(inbox: &Inbox, name: &QualifiedName) -> bool {
 }
 
 /// Records that inboxd is removing a partition, so a later run may drop it once it is detached.
-pub(crate) fn begin_removal(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+pub(crate) fn begin_removal_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "update inboxd.partitions set is_removing = true\nwhere {row}",
-        row = row_condition(inbox, partition)
+        row = row_condition_sql(inbox, partition)
     )
 }
 
 /// Forgets how long a partition has been expired, so that the delay before its removal starts
 /// again.
-pub(crate) fn restart_removal_delay(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+pub(crate) fn restart_removal_delay_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "update inboxd.partitions set expiry = null where {row}",
-        row = row_condition(inbox, partition)
+        row = row_condition_sql(inbox, partition)
     )
 }
 
-pub(crate) fn delete(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+pub(crate) fn delete_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "delete from inboxd.partitions where {row}",
-        row = row_condition(inbox, partition)
+        row = row_condition_sql(inbox, partition)
     )
 }
 
 /// Deletes a lost partition's row. It also matches by oid, in case the table was renamed.
-pub(crate) fn delete_lost(inbox: &Inbox, day: &Partition) -> Sql {
+pub(crate) fn delete_lost_sql(inbox: &Inbox, day: &Partition) -> Sql {
     sql!(
         "delete from inboxd.partitions where inbox = {id} and (name = {name} or table_oid = {oid})",
         id = inbox.stored.id,
@@ -98,7 +98,7 @@ pub(crate) fn delete_lost(inbox: &Inbox, day: &Partition) -> Sql {
 }
 
 /// The condition that selects a partition's row.
-fn row_condition(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+fn row_condition_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     sql!(
         "inbox = {id} and name = {name}",
         id = inbox.stored.id,

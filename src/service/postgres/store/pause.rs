@@ -14,12 +14,12 @@ pub(crate) struct Pause {
     pub(crate) reason: String,
 }
 
-pub(super) fn select() -> Sql {
+pub(super) fn select_sql() -> Sql {
     sql!("select until, reason from inboxd.pause where until > now()")
 }
 
 /// Stores the pause, after waiting for any partition drop in progress. Later drops see the pause.
-pub(crate) fn save(pause: &Pause) -> Sql {
+pub(crate) fn save_sql(pause: &Pause) -> Sql {
     sql!(
         "insert into inboxd.pause (until, reason)
          select {until}, {reason} from pg_advisory_xact_lock({PAUSE_LOCK})
@@ -30,6 +30,6 @@ pub(crate) fn save(pause: &Pause) -> Sql {
     )
 }
 
-pub(crate) fn delete() -> Sql {
+pub(crate) fn delete_sql() -> Sql {
     sql!("delete from inboxd.pause")
 }

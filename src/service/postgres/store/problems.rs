@@ -29,12 +29,11 @@ pub(crate) struct OpenProblem {
     pub(crate) level: Level,
     /// The problem's consequence and remedy, for the event that reports its start.
     #[serde(skip)]
-    pub(crate) detail: String,
+    pub(crate) detail: Option<String>,
 }
 
 impl OpenProblem {
-    /// Creates the row of an exposure. `level` and `detail` keep their defaults: they are not
-    /// stored.
+    /// Creates the row of an exposure. It needs no level or detail, because its start has no event.
     pub(crate) fn exposure(inbox: &Inbox, cause: String, since: DateTime<Utc>) -> Self {
         Self {
             key: exposure_key(inbox),
@@ -64,31 +63,31 @@ pub(crate) fn exposure_key(inbox: &Inbox) -> String {
     format!("{EXPOSURE}{}", inbox.stored.id)
 }
 
-pub(super) fn select() -> Sql {
+pub(super) fn select_sql() -> Sql {
     sql!("select key, inbox, title, since from inboxd.problems order by since, title")
 }
 
 /// Opens these problems, and inserts the event unless all of them were open already.
-pub(crate) fn begin(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
+pub(crate) fn begin_sql(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     let insert = sql!(
         "insert into inboxd.problems (key, inbox, title, since)
          select key, inbox, title, since from json_populate_recordset(null::inboxd.problems, {rows})
          on conflict do nothing",
         rows = Sql::json(&problems),
     );
-    with_event(insert, event)
+    with_event_sql(insert, event)
 }
 
 /// Closes these problems, and inserts the event if any of them was open.
-pub(crate) fn end(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
+pub(crate) fn end_sql(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     let keys: Vec<&String> = problems.iter().map(|problem| &problem.key).collect();
     let delete = sql!("delete from inboxd.problems where key in ({keys})", keys);
-    with_event(delete, event)
+    with_event_sql(delete, event)
 }
 
 /// Extends a statement so that it also inserts the event, but only if it changed a row.
-fn with_event(change: Sql, event: Option<&Event>) -> Sql {
-    let Some(event) = event.map(Event::insert) else {
+fn with_event_sql(change: Sql, event: Option<&Event>) -> Sql {
+    let Some(event) = event.map(Event::insert_sql) else {
         return change;
     };
     sql!(

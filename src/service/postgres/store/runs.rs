@@ -64,7 +64,8 @@ pub(crate) enum StepOutcome {
 }
 
 impl RunRecord {
-    /// Why this run could not count the doubled messages of an inbox, if that count is still due.
+    /// The error of this run's count of doubled messages in an inbox. `None` if no count has
+    /// failed, or if none is due any more.
     pub(crate) fn error_of_count(&self, inbox: &Inbox) -> Option<&Error> {
         if !inbox.doubled.is_count_due {
             return None;
@@ -87,11 +88,11 @@ impl StepRecord {
     }
 }
 
-pub(super) fn begin() -> Sql {
+pub(super) fn begin_sql() -> Sql {
     sql!("insert into inboxd.runs default values returning id")
 }
 
-pub(super) fn finish(id: i64, steps: &[StepRecord], error: Option<&Error>) -> Sql {
+pub(super) fn finish_sql(id: i64, steps: &[StepRecord], error: Option<&Error>) -> Sql {
     sql!(
         "update inboxd.runs set finished_at = clock_timestamp(), steps = {steps}, error = {error}
          where id = {id} returning {columns}",
@@ -102,25 +103,25 @@ pub(super) fn finish(id: i64, steps: &[StepRecord], error: Option<&Error>) -> Sq
     )
 }
 
-pub(super) fn select_by_id(id: i64) -> Sql {
-    select_newest(sql!("id = {id}", id))
+pub(super) fn select_by_id_sql(id: i64) -> Sql {
+    select_newest_sql(sql!("id = {id}", id))
 }
 
-pub(super) fn select_last_finished() -> Sql {
-    select_newest(sql!("finished_at is not null"))
+pub(super) fn select_last_finished_sql() -> Sql {
+    select_newest_sql(sql!("finished_at is not null"))
 }
 
 /// Returns the query for the latest runs, without those that finished with nothing to do.
-pub(super) fn select_with_work(limit: u32) -> Sql {
+pub(super) fn select_with_work_sql(limit: u32) -> Sql {
     let had_work = sql!("steps <> '[]' or error is not null or finished_at is null");
-    select(had_work, limit)
+    select_sql(had_work, limit)
 }
 
-fn select_newest(condition: Sql) -> Sql {
-    select(condition, 1)
+fn select_newest_sql(condition: Sql) -> Sql {
+    select_sql(condition, 1)
 }
 
-fn select(condition: Sql, limit: u32) -> Sql {
+fn select_sql(condition: Sql, limit: u32) -> Sql {
     sql!(
         "select {columns} from inboxd.runs where {condition} order by id desc limit {limit}",
         columns = sql!(COLUMNS),
@@ -131,7 +132,7 @@ fn select(condition: Sql, limit: u32) -> Sql {
 
 /// Measures the server's rate of transactions from the ids that earlier runs have used. It takes
 /// the busiest period that ends now, and lasts from about a day to a week.
-pub(super) fn select_wraparound() -> Sql {
+pub(super) fn select_wraparound_sql() -> Sql {
     sql!(
         "select current_setting('autovacuum_freeze_max_age')::bigint as max_age,
            (age(xmin) * 86400.0 / seconds)::bigint as transactions_per_day,

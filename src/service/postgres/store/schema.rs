@@ -69,8 +69,9 @@ impl ControlSchema {
                  This deletes the history, but no message, policy or hold",
             ));
         }
-        // A restore is in progress. Adding a row or object now would make the rest of it fail.
-        if !self.has_keys && TABLES.iter().any(|table| self.has_table(table)) {
+        // A restore adds the keys last. A row or an object of ours would make the rest of it fail.
+        let is_being_restored = !self.has_keys && TABLES.iter().any(|table| self.has_table(table));
+        if is_being_restored {
             return Err(Error::refused(
                 "the database is being restored: the schema inboxd has no primary keys yet",
                 "Let the restore finish",
@@ -95,7 +96,7 @@ fn latest_version() -> i64 {
 /// Creates the schema if it is missing, and runs all migrations as its owner.
 pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> {
     let name = Identifier("inboxd".into());
-    if let Some(create) = schemas::create(session, &name, &owner.name).await? {
+    if let Some(create) = schemas::create_sql(session, &name, &owner.name).await? {
         session.execute(&create).await?;
     }
 
@@ -105,7 +106,7 @@ pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> 
         .collect();
     let comment = marker::encode(&json!({ "version": latest_version() }));
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
-    statements.push(grants::revoke_all_on_new_control_tables());
+    statements.push(grants::revoke_all_on_new_control_tables_sql());
 
     session
         .execute_as(owner, statements)
@@ -122,7 +123,7 @@ enum Access {
 
 /// Lets the owners of these inboxes use the control schema, their backup roles read it, and
 /// every consumer register its name.
-pub(super) fn share(owner: &Identifier, inboxes: &[&Parent]) -> Vec<Sql> {
+pub(super) fn share_sql(owner: &Identifier, inboxes: &[&Parent]) -> Vec<Sql> {
     let mut grants = BTreeSet::new();
     for inbox in inboxes {
         grants.insert((&inbox.owner.name, Access::Write));
@@ -134,24 +135,24 @@ pub(super) fn share(owner: &Identifier, inboxes: &[&Parent]) -> Vec<Sql> {
     let mut statements = vec![sql!(sql_file!("privileges/let_consumers_register"))];
     for (role, access) in grants {
         if role != owner {
-            statements.push(grant_access(role, access));
+            statements.push(grant_access_sql(role, access));
         }
     }
     statements
 }
 
-fn grant_access(role: &Identifier, access: Access) -> Sql {
-    let privileges = match access {
-        Access::Read => "select",
-        Access::Write => "select, insert, update, delete",
+fn grant_access_sql(role: &Identifier, access: Access) -> Sql {
+    let privileges: &[&str] = match access {
+        Access::Read => &["select"],
+        Access::Write => &["select", "insert", "update", "delete"],
     };
     // A role that has the last privilege of the list was already granted all of them.
-    let last_privilege = privileges.rsplit(' ').next();
+    let last_privilege = privileges.last();
     sql!(
         sql_file!("privileges/share_control_schema"),
         role,
         role_name = role.0,
-        privileges = Sql::fixed(privileges),
+        privileges = Sql::join(privileges.iter().copied().map(Sql::fixed), ", "),
         last_privilege,
     )
 }

@@ -2,11 +2,11 @@
 
 use crate::service::postgres::{Sql, sql};
 
-pub(super) fn select_verdict(id: i32) -> Sql {
+pub(super) fn select_verdict_sql(id: i32) -> Sql {
     sql!("select verdict from inboxd.webhooks where id = {id}", id)
 }
 
-pub(crate) fn save(id: i32, verdict: &str) -> Sql {
+pub(crate) fn save_sql(id: i32, verdict: &str) -> Sql {
     sql!(
         "insert into inboxd.webhooks (id, verdict) values ({id}, {verdict})
          on conflict (id) do update set verdict = excluded.verdict",

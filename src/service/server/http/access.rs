@@ -89,8 +89,8 @@ fn authorize(
         ));
     }
 
-    let secret = given_secret(headers).unwrap_or_default();
-    let Some(token) = find_token(tokens, &secret) else {
+    let token = given_secret(headers).and_then(|secret| find_token(tokens, &secret));
+    let Some(token) = token else {
         return Err(ApiError::new(
             StatusCode::UNAUTHORIZED,
             "unauthorized",

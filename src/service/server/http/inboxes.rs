@@ -51,7 +51,12 @@ pub(super) struct StatusOfAll {
 pub(super) async fn status_of_all(
     Extension(databases): Extension<Databases>,
 ) -> ApiResult<Json<StatusOfAll>> {
-    let databases = snapshots(&databases).await?;
+    // This endpoint exists only if the databases have names.
+    let databases: BTreeMap<_, _> = snapshots(&databases)
+        .await?
+        .into_iter()
+        .filter_map(|(name, snapshot)| Some((name?, snapshot)))
+        .collect();
     let problems = databases.values().flat_map(|snapshot| &snapshot.problems);
     let status = Status::of(problems);
     Ok(Json(StatusOfAll { status, databases }))
@@ -107,7 +112,9 @@ pub(super) async fn hold_day(
     Body(body): Body<Reason>,
 ) -> ApiResult<Json<Reason>> {
     let context = database.command_context(Some(name), &body.reason);
-    database.change(hold::hold(&context, day)).await?;
+    database
+        .execute_and_refresh(hold::hold(&context, day))
+        .await?;
     Ok(Json(body))
 }
 
@@ -122,7 +129,9 @@ pub(super) async fn release_day(
     Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
     let context = database.command_context(Some(name), query.reason);
-    database.change(hold::release(&context, day)).await?;
+    database
+        .execute_and_refresh(hold::release(&context, day))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -139,7 +148,7 @@ pub(super) async fn acknowledge_day(
 ) -> ApiResult<StatusCode> {
     let context = database.command_context(Some(name), body.reason);
     database
-        .change(acknowledge::lost_days(&context, &[day]))
+        .execute_and_refresh(acknowledge::lost_days(&context, &[day]))
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -156,7 +165,7 @@ pub(super) async fn acknowledge_doubled(
 ) -> ApiResult<StatusCode> {
     let context = database.command_context(Some(name), body.reason);
     database
-        .change(acknowledge::doubled_messages(&context))
+        .execute_and_refresh(acknowledge::doubled_messages(&context))
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -174,7 +183,7 @@ pub(super) async fn acknowledge_publication(
 ) -> ApiResult<StatusCode> {
     let context = database.command_context(Some(name), body.reason);
     database
-        .change(acknowledge::publication(&context, &publication))
+        .execute_and_refresh(acknowledge::publication(&context, &publication))
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -190,6 +199,16 @@ pub(super) async fn change_policy(
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
 ) -> ApiResult<Json<Policy>> {
+    require_changeable(&settings)?;
+    let context = database.command_context(Some(name), query.reason);
+    let changed = database
+        .execute_and_refresh(policy::change_one(&context, &settings))
+        .await?;
+    Ok(Json(changed.policy))
+}
+
+/// Refuses the settings that the HTTP API may not change.
+fn require_changeable(settings: &Settings) -> ApiResult<()> {
     // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
     if settings.condition().is_some() {
         return Err(ApiError::invalid(
@@ -204,12 +223,7 @@ pub(super) async fn change_policy(
             "table, partition_by and partition_schema cannot be changed",
         ));
     }
-
-    let context = database.command_context(Some(name), query.reason);
-    let changed = database
-        .change(policy::change_one(&context, &settings))
-        .await?;
-    Ok(Json(changed.policy))
+    Ok(())
 }
 
 /// Stops maintaining an inbox. The table, its messages and its duplicate detection remain.
@@ -223,6 +237,8 @@ pub(super) async fn unmanage_inbox(
     Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
     let context = database.command_context(Some(name), query.reason);
-    database.change(unmanage::unmanage(&context)).await?;
+    database
+        .execute_and_refresh(unmanage::unmanage(&context))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }

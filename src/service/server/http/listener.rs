@@ -86,6 +86,7 @@ pub(crate) async fn listen(listener: TcpListener, router: Router, stop: Cancella
         });
     }
 
+    // Each task ends by itself, within `SHUTDOWN_TIMEOUT`.
     for connection in open {
         let _ended = connection.task.await;
     }

@@ -65,7 +65,7 @@ pub(super) async fn find_message(
 ) -> ApiResult<Json<Items<Message>>> {
     let context = database.context_for(query.inbox()?);
     let key = query.key();
-    let items = database.request(message::find(&context, &key)).await?;
+    let items = database.execute(message::find(&context, &key)).await?;
     Ok(Json(Items { items }))
 }
 
@@ -87,6 +87,8 @@ pub(super) async fn forget_message(
 
     let context = database.command_context(query.inbox()?, reason);
     let key = query.key();
-    database.change(message::forget(&context, &key)).await?;
+    database
+        .execute_and_refresh(message::forget(&context, &key))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }

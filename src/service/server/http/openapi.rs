@@ -25,8 +25,9 @@ pub(super) fn empty_document() -> OpenApi {
     Document::openapi()
 }
 
-/// Declares that each operation can respond with an [`ApiError`].
-pub(super) fn add_error_responses(document: &mut OpenApi) {
+/// Gives each operation what its handler does not declare: the response with an [`ApiError`], and a
+/// list of parameters, even if that is empty.
+pub(super) fn complete_operations(document: &mut OpenApi) {
     let schema = Ref::from_schema_name("ApiError");
     let error = ResponseBuilder::new()
         .description("An error: its `type` is stable")
@@ -36,7 +37,6 @@ pub(super) fn add_error_responses(document: &mut OpenApi) {
     for operation in operations_mut(document) {
         let responses = &mut operation.responses.responses;
         responses.insert("default".into(), error.clone().into());
-        // An operation without parameters has an empty list of them.
         operation.parameters.get_or_insert_default();
     }
 }

@@ -41,11 +41,9 @@ pub(super) async fn health(
     for (name, snapshot) in snapshots(&databases).await? {
         status = status.max(snapshot.status);
         for problem in &snapshot.problems {
-            // The database of `DATABASE_URL` has no name.
-            if name.is_empty() {
-                titles.push(problem.title.clone());
-            } else {
-                titles.push(format!("{name}: {}", problem.title));
+            match &name {
+                Some(name) => titles.push(format!("{name}: {}", problem.title)),
+                None => titles.push(problem.title.clone()),
             }
         }
     }

@@ -24,7 +24,7 @@ const MAX_BODY_BYTES: usize = 16 * 1024;
 pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: CancellationToken) -> Router {
     let tokens = Arc::new(tokens);
     let (api, mut document) = api_routes().split_for_parts();
-    openapi::add_error_responses(&mut document);
+    openapi::complete_operations(&mut document);
     let database_routes = with_access_control(
         api.merge(page_routes()),
         &document,
@@ -93,7 +93,7 @@ fn overview_routes(
     let (api, mut document) = OpenApiRouter::with_openapi(openapi::empty_document())
         .routes(routes!(inboxes::status_of_all))
         .split_for_parts();
-    openapi::add_error_responses(&mut document);
+    openapi::complete_operations(&mut document);
 
     let names = databases.iter().filter_map(|database| database.name());
     document.merge(openapi::nest_databases(database_document, names));

@@ -55,7 +55,7 @@ pub(super) async fn plan(
     }
 
     let steps = database
-        .request(preview::preview(&database.context, days))
+        .execute(preview::preview(&database.context, days))
         .await?;
     Ok(Json(Plan { steps }))
 }
@@ -63,17 +63,17 @@ pub(super) async fn plan(
 /// Lists the last 50 maintenance runs that had something to do, newest first.
 #[utoipa::path(get, path = "/v1/runs", responses((status = 200, body = Items<RunRecord>)))]
 pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord>>> {
-    let items = database.request(history::runs(&database.context)).await?;
+    let items = database.execute(history::runs(&database.context)).await?;
     Ok(Json(Items { items }))
 }
 
 /// Starts a maintenance run, unless one is in progress. The `Location` header points to the run.
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
 pub(super) async fn start_run(database: Authorized) -> ApiResult<RunStarted> {
-    let id = database.runs.request().await?;
+    let id = database.runs.start_for_operator().await?;
     let description = format!("start run {id}");
     database
-        .request(history::record(&database.context, description))
+        .execute(history::record(&database.context, description))
         .await?;
     Ok(RunStarted::new(&database, id))
 }
@@ -89,8 +89,8 @@ pub(super) async fn repair(
     Query(query): Query<ReasonQuery>,
 ) -> ApiResult<RunStarted> {
     let context = database.command_context(Some(name), query.reason);
-    database.request(repair::repair(&context)).await?;
-    let id = database.runs.request().await?;
+    database.execute(repair::repair(&context)).await?;
+    let id = database.runs.start_for_operator().await?;
     Ok(RunStarted::new(&database, id))
 }
 
@@ -123,7 +123,7 @@ pub(super) async fn read_run(
     Path(id): Path<i64>,
 ) -> ApiResult<Json<RunRecord>> {
     let run = database
-        .request(history::run(&database.context, id))
+        .execute(history::run(&database.context, id))
         .await?;
     Ok(Json(run))
 }
@@ -138,7 +138,7 @@ pub(super) async fn pause(
 ) -> ApiResult<Json<Pause>> {
     let context = database.command_context(None, &pause.reason);
     database
-        .change(pause::pause(&context, |_| pause.until))
+        .execute_and_refresh(pause::pause(&context, |_| pause.until))
         .await?;
     Ok(Json(pause))
 }
@@ -150,7 +150,9 @@ pub(super) async fn resume(
     Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
     let context = database.command_context(None, query.reason);
-    let was_paused = database.change(pause::resume(&context)).await?;
+    let was_paused = database
+        .execute_and_refresh(pause::resume(&context))
+        .await?;
     if !was_paused {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }
@@ -185,7 +187,7 @@ pub(super) async fn events(
 ) -> ApiResult<Json<Events>> {
     let context = database.context_for(inbox);
     let items = database
-        .request(history::events(&context, before, EVENTS_PER_PAGE.into()))
+        .execute(history::events(&context, before, EVENTS_PER_PAGE.into()))
         .await?;
 
     let is_full_page = items.len() == usize::from(EVENTS_PER_PAGE);

@@ -62,9 +62,10 @@ impl DatabasesPage {
 
         let mut rows = Vec::new();
         for database in databases.iter() {
-            let name = database.name().unwrap_or_default();
+            let name = &database.context.database.name;
             rows.push(Row {
-                name: name.to_owned(),
+                // This page exists only if the databases have names.
+                name: name.clone().unwrap_or_default(),
                 server: database.context.database.server(),
                 snapshot: snapshots.get(name).cloned().unwrap_or_default(),
             });
@@ -133,6 +134,6 @@ fn new_per_minute(snapshot: &Snapshot) -> String {
 }
 
 /// Formats the size on disk of all inboxes of a database.
-fn disk(snapshot: &Snapshot) -> String {
+fn size_on_disk(snapshot: &Snapshot) -> String {
     size(&sum(&snapshot.inboxes, |inbox| inbox.bytes))
 }

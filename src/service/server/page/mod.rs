@@ -108,7 +108,7 @@ impl Frame {
     }
 
     /// The problems that affect this inbox.
-    fn problems(&self, inbox: &InboxView) -> Vec<&Problem> {
+    fn problems_of(&self, inbox: &InboxView) -> Vec<&Problem> {
         self.snapshot
             .problems
             .iter()
@@ -136,6 +136,7 @@ impl Frame {
         // If all inboxes have the same key, one entry remains, and the labels can name its columns.
         keys.dedup();
 
+        // Without any inbox, the form still has one field.
         let longest_key = keys.iter().map(|key| key.len()).max().unwrap_or(1);
         let fields = (0..longest_key)
             .map(|index| Field {
@@ -222,13 +223,13 @@ impl InboxPage<'_> {
     }
 
     /// Lists the inbox's settings under the names that the configuration file uses.
-    fn policy(&self) -> Vec<(String, String)> {
+    fn policy_rows(&self) -> Vec<(String, String)> {
         let mut settings = match serde_json::json!(self.inbox.policy) {
             Value::Object(settings) => settings,
-            // A policy is a struct, so it always becomes an object.
+            // A table that is not an inbox has no policy.
             _ => Map::new(),
         };
-        settings.insert("retention".into(), self.inbox.retention().into());
+        settings.insert("retention".into(), self.inbox.retention_text().into());
         settings.insert(
             "partition_by".into(),
             self.inbox.partition_by.to_string().into(),
@@ -243,7 +244,7 @@ impl InboxPage<'_> {
 
 impl MessagePage<'_> {
     /// The query string that identifies a message in the API.
-    fn query(&self, message: &Message) -> String {
+    fn api_query(&self, message: &Message) -> String {
         let inbox = url_encode(&message.inbox);
         let key: Vec<String> = self.key.iter().map(url_encode).collect();
         format!("inbox={inbox}&key={}", key.join("&key="))
@@ -270,13 +271,14 @@ fn overlaps_day(partition: &PartitionView, day: &Day) -> bool {
 
 /// The number of old partitions that the overview leaves out. It never leaves out a partition that
 /// is held, lost or expiring, or any later one.
-fn hidden_days(inbox: &InboxView) -> usize {
+fn hidden_day_count(inbox: &InboxView) -> usize {
     let is_past = |day: &PartitionView| day.state == PartitionState::Past;
     let past_days = inbox.partitions.iter().filter(|day| is_past(day)).count();
     let surplus = past_days.saturating_sub(PAST_DAYS);
 
     match inbox.partitions.iter().position(|day| !is_past(day)) {
         Some(first_to_show) => surplus.min(first_to_show),
+        // An inbox without a partition for today is not in order, so all of its days are shown.
         None => 0,
     }
 }

@@ -99,13 +99,18 @@ pub(super) fn read(
     for (key, value) in &parameters {
         check_support(key, value)?;
     }
-    for (key, value) in &parameters {
-        // A value such as `db;password=…` must not reach the log.
-        if LOGGED.contains(&key.as_str()) && (value.contains('=') || value.contains("://")) {
-            return Err(SYNTAX.into());
-        }
+    if may_log_password(&parameters) {
+        return Err(SYNTAX.into());
     }
     Ok(parameters)
+}
+
+/// Whether a value that appears in the log may contain a password, as `db;password=…` does.
+fn may_log_password(parameters: &Parameters) -> bool {
+    LOGGED
+        .iter()
+        .filter_map(|key| parameters.get(*key))
+        .any(|value| value.contains('=') || value.contains("://"))
 }
 
 /// Whether an unsupported parameter comes after `password=`. It may be a part of the password, so
@@ -117,7 +122,10 @@ fn may_reveal_password(url: &str, written: &[(String, String)]) -> bool {
             return true;
         }
         let is_in_query = url.contains(&format!("?{key}=")) || url.contains(&format!("&{key}="));
-        if (key.ends_with("password") && is_in_query) || value.contains("password") {
+        let is_password_parameter = key.ends_with("password") && is_in_query;
+        // After a typo such as `/db&password=…`, the password is a part of another value.
+        let has_misplaced_password = value.contains("password");
+        if is_password_parameter || has_misplaced_password {
             follows_password = true;
         }
     }
@@ -129,6 +137,7 @@ pub(super) fn is_passed_to_sqlx(key: &str) -> bool {
 }
 
 /// Parses `postgres://user:password@host:port,host:port/db?key=value`. Every part is optional.
+/// Returns the parameters as keys and values, or `None` if the URL is malformed.
 fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
     let rest = url
         .strip_prefix("postgres://")
@@ -201,17 +210,19 @@ fn check_support(key: &str, value: &str) -> Result<(), String> {
         return Err(format!("this {key} is not supported: use {values}"));
     }
 
-    // Any other key may be a part of a password, so the error must not quote it.
+    let is_supported =
+        PASSED_TO_SQLX.contains(&key) || READ_HERE.contains(&key) || WITHOUT_EFFECT.contains(&key);
     let is_word = key
         .chars()
         .all(|c| c.is_ascii_alphabetic() || c == '_' || c == '-');
-    if PASSED_TO_SQLX.contains(&key) || READ_HERE.contains(&key) || WITHOUT_EFFECT.contains(&key) {
+    if is_supported {
         Ok(())
     } else if key == "passfile" {
         Err("passfile is not supported: set PGPASSFILE".into())
     } else if is_word {
         Err(format!("the parameter {key} is not supported"))
     } else {
+        // This key may be a part of a password, so the error must not quote it.
         Err(SYNTAX.into())
     }
 }

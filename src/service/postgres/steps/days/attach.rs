@@ -15,6 +15,7 @@ use crate::service::{
     },
 };
 
+/// The properties of this step. Its event depends on who has detached the partition.
 pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
     // If inboxd detached the partition itself, reattaching it is routine and not a repair.
     let is_routine = inbox
@@ -36,7 +37,7 @@ pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
 }
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
-    let lock = lock_limits::lock_if_unused(&day.partition);
+    let lock = lock_limits::lock_if_unused_sql(&day.partition);
     execute_and_attach(session, inbox, day, lock).await
 }
 
@@ -57,19 +58,19 @@ pub(super) async fn execute_and_attach(
 
     // An attach locks the default partition exclusively, which could abort a dump.
     if let Some(default) = inbox.parent.default_partition() {
-        statements.push(lock_limits::yield_to_dump(&default.name, inbox.name()));
+        statements.push(lock_limits::yield_to_dump_sql(&default.name, inbox.name()));
     }
 
     // A check constraint that matches the bounds lets the attach skip its scan of the rows.
     let partition = &day.partition;
-    let within = partitions::within(day.range, inbox);
+    let within = partitions::within_sql(day.range, inbox);
     statements.extend([
         sql!(
             "alter table {partition} add constraint inboxd_bounds check ({within})",
             partition,
             within
         ),
-        partitions::attach_partition(day, inbox),
+        partitions::attach_sql(day, inbox),
         sql!(
             "alter table {partition} drop constraint inboxd_bounds",
             partition

@@ -20,11 +20,11 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Summary("built the filter of"),
 };
 
-/// Closes the days before `day`, and builds their filter. The module's comment explains the order.
-pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: Day) -> Result<()> {
+/// Closes the days before `until`, and builds their filter. The module's comment has the order.
+pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, until: Day) -> Result<()> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     guard
-        .change(session, |state| state.move_default_to(day))
+        .change(session, |state| state.move_default_to(until))
         .await?;
     writers::wait_for_writers(session, &mut guard).await?;
 

@@ -18,6 +18,6 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
-    let create = partitions::create(day, inbox);
+    let create = partitions::create_sql(day, inbox);
     attach::execute_and_attach(session, inbox, day, create).await
 }

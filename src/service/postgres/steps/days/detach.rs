@@ -40,19 +40,20 @@ pub(super) enum Expected {
     Detached,
 }
 
+/// Checks that the day may still be removed, records that its removal has begun, and detaches it.
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let parent = &inbox.parent;
     let partition = &day.partition;
 
     // The checks commit first, because a concurrent detach cannot run in a transaction.
-    let mut checks = vec![lock_limits::yield_to_dump(partition, &parent.name)];
-    checks.extend(check_removal(partition, inbox, Expected::Attached));
-    checks.push(partitions::begin_removal(inbox, partition));
+    let mut checks = vec![lock_limits::yield_to_dump_sql(partition, &parent.name)];
+    checks.extend(check_removal_sql(partition, inbox, Expected::Attached));
+    checks.push(partitions::begin_removal_sql(inbox, partition));
     lock_limits::execute(session, parent, Part::Transaction(checks)).await?;
 
-    let detach = detach_statement(inbox, day);
+    let detach = detach_sql(inbox, day);
     let part = if lock_limits::needs_plain_detach(parent) {
-        let mut statements = lock_limits::lock_before_detach(parent);
+        let mut statements = lock_limits::lock_before_detach_sql(parent);
         statements.push(detach);
         Part::Transaction(statements)
     } else {
@@ -62,14 +63,21 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
 }
 
 /// Finishes an interrupted detach.
-///
-/// The statement locks the partition, and then waits for all older snapshots. Inserts that still
-/// see the partition would queue behind that lock. If there can be such inserts, the timeout is 80
-/// ms.
 pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
+    let mut statements = lock_limits::lock_if_unused_sql(&day.partition);
+    statements.push(limit_finalize_wait_sql(inbox, day));
+    statements.push(sql!("{detach} finalize", detach = detach_sql(inbox, day)));
+    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+}
+
+/// Returns the statement that shortens the timeout of `finalize` if inserts could queue behind it.
+///
+/// `finalize` locks the partition, and then waits for all older snapshots. Inserts that still see
+/// the partition would wait for that lock.
+fn limit_finalize_wait_sql(inbox: &Inbox, day: &Target) -> Sql {
     // Without a filter, every insert searches all partitions and could be blocked.
     let visits_all = inbox.guard.is_some() && inbox.filter().is_none();
-    let limit_wait = sql!(
+    sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
          from pg_inherits, pg_stat_activity
          where inhrelid = {partition}::regclass and datname = current_database()
@@ -78,18 +86,10 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
         timeout = SHORT_LOCK_TIMEOUT,
         partition = day.partition.quoted(),
         visits_all,
-    );
-
-    let mut statements = lock_limits::lock_if_unused(&day.partition);
-    statements.push(limit_wait);
-    statements.push(sql!(
-        "{detach} finalize",
-        detach = detach_statement(inbox, day)
-    ));
-    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+    )
 }
 
-fn detach_statement(inbox: &Inbox, day: &Target) -> Sql {
+fn detach_sql(inbox: &Inbox, day: &Target) -> Sql {
     sql!(
         "alter table {inbox} detach partition {day}",
         inbox = inbox.name(),
@@ -99,12 +99,12 @@ fn detach_statement(inbox: &Inbox, day: &Target) -> Sql {
 
 /// Returns statements that fail if a row matches `keep_while`, or if a hold, a pause or a policy
 /// change came after the plan was made. They run before the detach, and again before the drop.
-pub(super) fn check_removal(
+pub(super) fn check_removal_sql(
     partition: &QualifiedName,
     inbox: &Inbox,
     expected: Expected,
 ) -> Vec<Sql> {
-    let mut statements = keep_while::check(inbox, partition);
+    let mut statements = keep_while::check_sql(inbox, partition);
     statements.push(sql!(
         sql_file!("partitions/check_removal"),
         partition,

@@ -30,16 +30,19 @@ pub(crate) const KEEP: Kind = Kind {
 };
 
 pub(crate) async fn drop_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
-    let mut statements = lock_limits::drop_table(&day.partition);
-    statements.push(partitions::delete(inbox, &day.partition));
+    let mut statements = lock_limits::drop_table_sql(&day.partition);
+    statements.push(partitions::delete_sql(inbox, &day.partition));
     check_and_execute(session, inbox, day, statements).await
 }
 
 /// Stops managing a detached day: removes inboxd's trigger and comment, and leaves the rows.
 pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let table = &day.partition;
-    let mut statements = lock_limits::lock_if_unused(table);
-    statements.extend([triggers::drop_from(table), comments::unmark(table)]);
+    let mut statements = lock_limits::lock_if_unused_sql(table);
+    statements.extend([
+        triggers::drop_from_day_sql(table),
+        comments::unmark_sql(table),
+    ]);
     check_and_execute(session, inbox, day, statements).await
 }
 
@@ -51,7 +54,7 @@ async fn check_and_execute(
     day: &Target,
     removal: Vec<Sql>,
 ) -> Result<()> {
-    let mut statements = detach::check_removal(&day.partition, inbox, Expected::Detached);
+    let mut statements = detach::check_removal_sql(&day.partition, inbox, Expected::Detached);
     statements.extend(removal);
     let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await;
 

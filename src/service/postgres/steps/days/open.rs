@@ -41,8 +41,8 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, planned: OpenDay
         "alter table only {inbox} alter inbox_day set statistics -1",
         inbox = inbox.name()
     )];
-    statements.extend(guard.save());
-    statements.push(guard.raise_latest_day());
+    statements.extend(guard.save_sql());
+    statements.push(guard.raise_latest_day_sql());
     session.execute_as(&guard.parent.owner, statements).await?;
 
     require_partitions(days, planned, &attached, today)

@@ -8,7 +8,10 @@ use crate::service::{
     inspect,
     postgres::{
         History, Kind, Part, Session, WaitsFor,
-        ddl::{alter, lock_limits},
+        ddl::{
+            alter,
+            lock_limits::{self, LockMode},
+        },
     },
 };
 
@@ -24,20 +27,23 @@ pub(crate) async fn apply(
     inbox: &Inbox,
     table: &QualifiedName,
 ) -> Result<()> {
-    let mut statements = vec![lock_limits::yield_to_dump(table, inbox.name())];
-    statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
+    let mut statements = vec![lock_limits::yield_to_dump_sql(table, inbox.name())];
+    statements.extend(lock_limits::lock_briefly_sql(
+        table,
+        LockMode::AccessExclusive,
+    ));
 
     for adjustment in inspect::adjustments(&inbox.parent) {
         if adjustment.table != *table {
             continue;
         }
         match adjustment.row_security {
-            Some(true) => statements.push(alter::enable_row_security(table)),
-            Some(false) => statements.push(alter::disable_row_security(table)),
+            Some(true) => statements.push(alter::enable_row_security_sql(table)),
+            Some(false) => statements.push(alter::disable_row_security_sql(table)),
             None => {}
         }
         if let Some(identity) = adjustment.replica_identity {
-            statements.push(alter::replica_identity(table, identity));
+            statements.push(alter::replica_identity_sql(table, identity));
         }
     }
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await

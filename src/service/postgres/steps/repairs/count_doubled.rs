@@ -27,14 +27,14 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let role = Role::owner(&inbox.parent.owner);
     let query = sql!(
         "select to_json(count(*)) from ({messages}) as doubled",
-        messages = doubled_messages(inbox)
+        messages = doubled_messages_sql(inbox)
     );
 
     let messages: i64 = session.fetch_json(&role, query, SCAN_TIMEOUT).await?;
 
     let statements = vec![
-        doubled::save_count(inbox, messages),
-        count_event(inbox, messages).insert(),
+        doubled::save_count_sql(inbox, messages),
+        count_event(inbox, messages).insert_sql(),
     ];
     store::write(session, statements).await
 }
@@ -43,7 +43,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
 ///
 /// A key with a null is always new, so it is left out. So are the rows of an adopted table that had
 /// no unique key, because that table may have had a message twice before inboxd came.
-pub(crate) fn doubled_messages(inbox: &Inbox) -> Sql {
+pub(crate) fn doubled_messages_sql(inbox: &Inbox) -> Sql {
     let key = inbox.key.names();
     let mut conditions = vec![sql!("row({key}) is not null", key)];
     if let Some(day) = inbox.first_day_after_keyless_table() {

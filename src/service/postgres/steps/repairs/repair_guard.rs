@@ -7,7 +7,10 @@ use crate::service::{
     inbox::{Day, GuardDefect, GuardState, Inbox},
     postgres::{
         History, Kind, Role, Script, Session, Sql, WaitsFor, catalog,
-        ddl::{lock_limits, schemas},
+        ddl::{
+            lock_limits::{self, LockMode},
+            schemas,
+        },
         guard::{self, Guard, filter},
         sql,
     },
@@ -21,9 +24,9 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    schemas::restore(session, inbox).await?;
+    schemas::restore_if_dropped(session, inbox).await?;
     let today = catalog::today(session).await?;
-    session.execute(&guard_repair_script(inbox, today)).await
+    session.execute(&repair_guard_sql(inbox, today)).await
 }
 
 /// Fails if a repair would discard an intact filter, and could not build a new one.
@@ -48,18 +51,24 @@ pub(crate) async fn require_room_for_filter(session: &mut Session, inbox: &Inbox
 
 /// Replaces a damaged guard in one transaction. The new guard searches all partitions
 /// until it has a filter. The inbox is locked only if a trigger, default or sequence must change.
-pub(crate) fn guard_repair_script(inbox: &Inbox, today: Day) -> Script {
+pub(crate) fn repair_guard_sql(inbox: &Inbox, today: Day) -> Script {
     let table = inbox.name();
     let mut guard = Guard::new(inbox, repaired_state(inbox, today));
-    let mut statements = guard::create_objects(&mut guard);
+    let mut statements = guard::create_objects_sql(&mut guard);
 
-    let blocking_readers = repairs_that_block_readers(inbox);
-    let blocking_writers = repairs_that_block_writers(inbox);
+    let blocking_readers = repairs_blocking_readers_sql(inbox);
+    let blocking_writers = repairs_blocking_writers_sql(inbox);
     if !blocking_readers.is_empty() {
-        statements.push(lock_limits::yield_to_dump(table, table));
-        statements.extend(lock_limits::lock_briefly(table, "access exclusive"));
+        statements.push(lock_limits::yield_to_dump_sql(table, table));
+        statements.extend(lock_limits::lock_briefly_sql(
+            table,
+            LockMode::AccessExclusive,
+        ));
     } else if !blocking_writers.is_empty() {
-        statements.extend(lock_limits::lock_briefly(table, "share row exclusive"));
+        statements.extend(lock_limits::lock_briefly_sql(
+            table,
+            LockMode::ShareRowExclusive,
+        ));
     }
     statements.extend(blocking_readers);
     statements.extend(blocking_writers);
@@ -73,6 +82,7 @@ fn repaired_state(inbox: &Inbox, today: Day) -> GuardState {
     let mut state = match &inbox.guard {
         Some(state) => state.clone(),
         None => {
+            // Open the first attached day from today on, or else the newest past one.
             let nearest_day = attached.range(today..).next().or(attached.last());
             let seed = fastrand::i64(0..);
             GuardState::new(seed, nearest_day.copied().unwrap_or(today))
@@ -85,7 +95,7 @@ fn repaired_state(inbox: &Inbox, today: Day) -> GuardState {
 }
 
 /// Returns the repairs that need an `access exclusive` lock on the inbox.
-fn repairs_that_block_readers(inbox: &Inbox) -> Vec<Sql> {
+fn repairs_blocking_readers_sql(inbox: &Inbox) -> Vec<Sql> {
     let table = inbox.name();
     let mut statements = Vec::new();
     for trigger in inbox.parent.renamed_triggers() {
@@ -106,13 +116,13 @@ fn repairs_that_block_readers(inbox: &Inbox) -> Vec<Sql> {
 }
 
 /// Returns the repairs that need a `share row exclusive` lock on the inbox.
-fn repairs_that_block_writers(inbox: &Inbox) -> Vec<Sql> {
+fn repairs_blocking_writers_sql(inbox: &Inbox) -> Vec<Sql> {
     let mut statements = Vec::new();
     if has_defect(inbox, &GuardDefect::Sequence) {
-        statements.push(restore_sequence(inbox));
+        statements.push(restore_sequence_sql(inbox));
     }
     if has_defect(inbox, &GuardDefect::Triggers) {
-        statements.push(guard::triggers(inbox));
+        statements.push(guard::triggers_sql(inbox));
     }
     statements
 }
@@ -122,7 +132,7 @@ fn has_defect(inbox: &Inbox, defect: &GuardDefect) -> bool {
 }
 
 /// Restores the definition of the guard's sequence. The next filter build restores its value.
-fn restore_sequence(inbox: &Inbox) -> Sql {
+fn restore_sequence_sql(inbox: &Inbox) -> Sql {
     let sequence = inbox.object_names().sequence();
     let facts = inbox.parent.guard_relation(&sequence);
 
@@ -143,6 +153,7 @@ mod tests {
     use super::*;
     use crate::service::inbox::{Defect, Policy};
 
+    /// Whether a statement takes a lock that makes inserts wait.
     fn blocks_inserts(statement: &str) -> bool {
         let starts = [
             "lock table",
@@ -165,7 +176,7 @@ mod tests {
         ] {
             let mut inbox = Inbox::example("inbox", Policy::default(), [today]);
             inbox.defects.push(Defect::Guard(damage));
-            let statements = guard_repair_script(&inbox, today).statements();
+            let statements = repair_guard_sql(&inbox, today).statements();
             let statements: Vec<String> = statements.iter().map(Sql::to_string).collect();
 
             // Find the first statement that blocks inserts, and the statement before it.

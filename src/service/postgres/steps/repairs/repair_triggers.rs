@@ -6,7 +6,10 @@ use crate::service::{
     inbox::Inbox,
     postgres::{
         History, Kind, Part, Session, WaitsFor,
-        ddl::{lock_limits, schemas, triggers},
+        ddl::{
+            lock_limits::{self, LockMode},
+            schemas, triggers,
+        },
     },
 };
 
@@ -18,24 +21,24 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 pub(crate) async fn restore_change_triggers(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    schemas::restore(session, inbox).await?;
+    schemas::restore_if_dropped(session, inbox).await?;
 
-    let function = Part::Transaction(triggers::create_change_function(inbox));
+    let function = Part::Transaction(triggers::create_change_function_sql(inbox));
     lock_limits::execute(session, &inbox.parent, function).await?;
 
     // Each day gets its own transaction, so that inserts wait for only one lock at a time.
     for day in inbox.days_without_change_trigger().unwrap_or_default() {
-        let mut statements = lock_limits::lock_briefly(day, "share row exclusive");
-        statements.extend(triggers::create_on_day(inbox, day));
+        let mut statements = lock_limits::lock_briefly_sql(day, LockMode::ShareRowExclusive);
+        statements.extend(triggers::create_on_day_sql(inbox, day));
         lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await?;
     }
     Ok(())
 }
 
 pub(crate) async fn restore_ctid_check(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    schemas::restore(session, inbox).await?;
+    schemas::restore_if_dropped(session, inbox).await?;
 
-    let mut statements = lock_limits::lock_briefly(inbox.name(), "share row exclusive");
-    statements.extend(triggers::create_ctid_check(inbox));
+    let mut statements = lock_limits::lock_briefly_sql(inbox.name(), LockMode::ShareRowExclusive);
+    statements.extend(triggers::create_ctid_check_sql(inbox));
     lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
 }

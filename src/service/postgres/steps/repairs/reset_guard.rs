@@ -50,7 +50,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<D
         sequence = guard.names.sequence().quoted(),
         day = guard.state.closed_before.number()
     );
-    let mut statements = guard.save();
+    let mut statements = guard.save_sql();
     statements.push(lower);
     session.execute_as(&guard.parent.owner, statements).await
 }

@@ -9,7 +9,7 @@ use crate::service::{
     plan::Target,
     postgres::{
         History, Kind, Part, Role, Script, Session, WaitsFor,
-        ddl::lock_limits,
+        ddl::lock_limits::{self, LockMode},
         retries,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql,
@@ -40,6 +40,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     Ok(())
 }
 
+/// Builds the unique index without blocking inserts, and cleans up after a failure.
 async fn build_index(
     session: &mut Session,
     inbox: &Inbox,
@@ -71,14 +72,18 @@ fn has_primary_key(inbox: &Inbox, day: &QualifiedName) -> bool {
     facts.is_some_and(|facts| facts.unique_indexes.iter().any(|index| index.is_primary))
 }
 
+/// Turns the unique index into the day's primary key. This blocks inserts briefly.
 async fn add_primary_key(
     session: &mut Session,
     inbox: &Inbox,
     day: &QualifiedName,
     index: &QualifiedName,
 ) -> Result<()> {
-    let mut statements = vec![lock_limits::yield_to_dump(day, inbox.name())];
-    statements.extend(lock_limits::lock_briefly(day, "access exclusive"));
+    let mut statements = vec![lock_limits::yield_to_dump_sql(day, inbox.name())];
+    statements.extend(lock_limits::lock_briefly_sql(
+        day,
+        LockMode::AccessExclusive,
+    ));
     statements.push(sql!(
         "alter table {day} add primary key using index {name}",
         day,

@@ -34,10 +34,10 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
         }
     }
     for function in inspect::functions_with_wrong_privileges(parent) {
-        statements.push(grants::revoke_all_on_function(&function.name));
+        statements.push(grants::revoke_all_on_function_sql(&function.name));
     }
     let names = relations.iter().map(|relation| &relation.name).collect();
-    statements.extend(grants::restrict(parent, names));
+    statements.extend(grants::restrict_sql(parent, names));
 
     lock_limits::execute(session, parent, Part::Transaction(statements)).await
 }
