@@ -120,19 +120,16 @@ async fn is_default_handed_back(session: &mut Session) -> Result<bool> {
 
 /// Whether the schema `inboxd` exists and is complete.
 pub(crate) async fn has_control_schema(session: &mut Session) -> Result<bool> {
-    match Store::open(session).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(false),
-        Err(error) => Err(error),
-    }
+    Ok(open_store_if_present(session).await?.is_some())
 }
 
 /// Opens the schema `inboxd`. `None` at the first `init`, which has not created it yet.
-///
-/// The kind of the error is not checked, because [`find_inboxes`] has just opened the schema in the
-/// same session, and has returned any other error.
-async fn open_store_if_present(session: &mut Session) -> Option<Store<'_>> {
-    Store::open(session).await.ok()
+async fn open_store_if_present(session: &mut Session) -> Result<Option<Store<'_>>> {
+    match Store::open(session).await {
+        Ok(store) => Ok(Some(store)),
+        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Finds all inboxes, including those outside the scope. Works even without the schema `inboxd`.
@@ -273,7 +270,7 @@ async fn policy_of_dropped(
     name: &QualifiedName,
     existing: &[Inbox],
 ) -> Result<Option<StoredPolicy>> {
-    let Some(mut store) = open_store_if_present(session).await else {
+    let Some(mut store) = open_store_if_present(session).await? else {
         return Ok(None);
     };
     let is_dropped = |copy: &StoredPolicy| {
@@ -290,7 +287,7 @@ async fn policy_of_dropped(
 /// Chooses the owner of a new inbox. It prefers the owner of the schema `inboxd` to the connected
 /// role, so that the service can maintain a table that a DBA creates.
 async fn choose_owner(session: &mut Session, table: &QualifiedName) -> Result<Identifier> {
-    let store = open_store_if_present(session).await;
+    let store = open_store_if_present(session).await?;
     let schema_owner = store.and_then(|store| store.owner());
     if let Some(owner) = schema_owner
         && catalog::may_create_in(session, &owner, &table.schema).await?
