@@ -6,6 +6,11 @@ select
   case when reltuples > 0 then reltuples::bigint else n_live_tup end as rows,
   reltuples >= 0 as is_analyzed,
   pg_table_size(oid) as table_bytes,
+  (
+    select coalesce(json_object_agg(attname, avg_width), '{}') from pg_stats
+    where pg_stats.schemaname = counters.schemaname and tablename = counters.relname
+  ) as column_bytes,
+  pg_size_bytes(current_setting('shared_buffers')) as shared_buffers_bytes,
   -- Estimate the rows per day from the newer half of a timestamp column's histogram, whose buckets
   -- hold equal numbers of rows. That half counts as at least an hour, so that a short burst does
   -- not inflate the estimate.

@@ -366,7 +366,7 @@ impl Adoption {
 
         self.add_warnings_and_notes(&mut report, &inbox, &source, &server);
         report.notes.extend(wraparound_notes(session, &inbox).await);
-        let worth = worth::assess(session, table, &source, &self.settings).await?;
+        let worth = worth::assess(session, table, &source, &inbox, &self.settings).await?;
 
         Ok(AdoptionPlan {
             report,

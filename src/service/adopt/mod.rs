@@ -8,6 +8,7 @@ mod adoption;
 mod breaking_statements;
 mod choose_key;
 mod facts;
+mod memory;
 mod refusals;
 mod report;
 mod standby;

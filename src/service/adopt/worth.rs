@@ -1,12 +1,17 @@
 //! Whether a table is large enough to need inboxd. This is advice, and never a refusal.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use super::facts::Source;
+use super::{
+    facts::Source,
+    memory::{UUID_BYTES, Volume},
+};
 use crate::service::{
     error::Result,
     format::{self, round_number},
-    inbox::{Parent, Policy, Settings},
+    inbox::{Identifier, Inbox, Parent, PartitionBy, Policy, Settings},
     postgres::{Session, sql_file},
 };
 
@@ -29,6 +34,21 @@ struct Usage {
     table_bytes: i64,
     /// `None` without the statistics of a time column.
     rows_per_day: Option<i64>,
+    /// The average width of each column that has statistics.
+    column_bytes: BTreeMap<Identifier, i64>,
+    shared_buffers_bytes: i64,
+}
+
+impl Usage {
+    fn volume(&self, key: &[Identifier], retention_days: i64) -> Volume {
+        let width = |column| self.column_bytes.get(column).copied().unwrap_or(UUID_BYTES);
+        Volume {
+            // Without the statistics of a time column, assume that the table holds one retention.
+            per_day: self.rows_per_day.unwrap_or(self.rows / retention_days),
+            retention_days,
+            key_bytes: key.iter().map(width).sum(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::Display)]
@@ -38,6 +58,8 @@ pub(crate) enum Recommendation {
     No,
     #[strum(to_string = "Yes, if the cleanup, the vacuum or the WAL of this table is in your way.")]
     Yes,
+    #[strum(to_string = "Yes for its vacuum and its WAL. To save reads too, add memory.")]
+    YesWithMoreMemory,
     #[strum(to_string = "Unknown: the table has no statistics. Run `analyze` on it first.")]
     Unknown,
 }
@@ -54,39 +76,45 @@ pub(super) async fn assess(
     session: &mut Session,
     table: &Parent,
     source: &Source,
+    inbox: &Inbox,
     settings: &Settings,
 ) -> Result<Option<Worth>> {
     if source.is_partitioned || !source.is_standalone {
         return Ok(None);
     }
 
-    let usage = session.describe(sql_file!("catalog/usage"), table).await?;
+    let usage: Usage = session.describe(sql_file!("catalog/usage"), table).await?;
     let retention = settings.apply_to(&Policy::default()).retention;
     // Without a retention, the rows of one day decide.
     let days = retention.map_or(1, |time| time.as_secs().div_ceil(SECONDS_PER_DAY));
-    Ok(Some(recommend(usage, days.cast_signed())))
+    let volume = usage.volume(&inbox.key.names(), days.cast_signed());
+    Ok(Some(recommend(&usage, volume, inbox.partition_by)))
 }
 
 /// An adoption is worth it with many rows a day, or with many rows within the retention. Older
 /// rows do not count, because one `delete` would remove them for good.
-fn recommend(usage: Usage, retention_days: i64) -> Worth {
-    // Without the statistics of a time column, assume that the table holds one retention.
-    let per_day = usage.rows_per_day.unwrap_or(usage.rows / retention_days);
-    let per_retention = per_day * retention_days;
+fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth {
     let size = format!(
         "The table has about {}. That is {} a day, or {} in {}.",
         format::count(round_number(usage.rows), "row"),
-        round_number(per_day),
-        round_number(per_retention),
-        format::count(retention_days, "day"),
+        round_number(volume.per_day),
+        round_number(volume.retained()),
+        format::count(volume.retention_days, "day"),
     );
 
-    if per_day >= MANY_ROWS_PER_DAY || per_retention >= MANY_ROWS {
+    if volume.per_day >= MANY_ROWS_PER_DAY || volume.retained() >= MANY_ROWS {
+        let mut worth = match partition_by {
+            PartitionBy::InboxDay => weigh_memory(volume, usage.shared_buffers_bytes),
+            // There is no filter, and ascending ids use only the newest pages of the index.
+            PartitionBy::MessageId => Worth {
+                recommendation: Recommendation::Yes,
+                reasons: Vec::new(),
+            },
+        };
         let costs = "docs/performance.md shows what an inbox saves, and what it costs.";
-        Worth {
-            recommendation: Recommendation::Yes,
-            reasons: vec![size, costs.into()],
-        }
+        worth.reasons.insert(0, size);
+        worth.reasons.push(costs.into());
+        worth
     } else if usage.is_analyzed || usage.table_bytes < SMALL_TABLE_BYTES {
         let advice =
             "A nightly DELETE is simpler, and inserts are faster: see docs/alternatives.md.";
@@ -102,9 +130,52 @@ fn recommend(usage: Usage, retention_days: i64) -> Worth {
     }
 }
 
+/// The answer for a table that is large enough. An inbox always saves vacuum and WAL. It saves
+/// reads if it fits into `shared_buffers`, and the index of an ordinary table does not.
+fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
+    let mut reasons = vec![format!(
+        "An inbox needs about {} of shared_buffers, for today's index and the filter. The server \
+         has {} for all its tables.",
+        format::bytes(volume.inbox_bytes()),
+        format::bytes(shared_buffers_bytes),
+    )];
+    if volume.inbox_bytes() > shared_buffers_bytes {
+        return Worth {
+            recommendation: Recommendation::YesWithMoreMemory,
+            reasons,
+        };
+    }
+
+    if volume.ordinary_index_bytes() <= shared_buffers_bytes {
+        reasons.push(format!(
+            "The index of an ordinary table needs about {}, which fits too. So expect fewer \
+             writes, but no fewer reads.",
+            format::bytes(volume.ordinary_index_bytes()),
+        ));
+    }
+    Worth {
+        recommendation: Recommendation::Yes,
+        reasons,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const GIGABYTE: i64 = 1_000_000_000;
+
+    /// An analyzed table of 4 GB without statistics of its columns, on a server with much memory.
+    fn usage_of(rows: i64, rows_per_day: Option<i64>) -> Usage {
+        Usage {
+            rows,
+            is_analyzed: true,
+            table_bytes: 4 * GIGABYTE,
+            rows_per_day,
+            column_bytes: BTreeMap::new(),
+            shared_buffers_bytes: 100 * GIGABYTE,
+        }
+    }
 
     #[test]
     fn the_answer_follows_from_the_rate_the_retention_and_the_statistics() {
@@ -118,13 +189,43 @@ mod tests {
             (0, None, 7, false, Recommendation::Unknown),
         ] {
             let usage = Usage {
-                rows,
                 is_analyzed,
-                table_bytes: 4_000_000_000,
-                rows_per_day,
+                ..usage_of(rows, rows_per_day)
             };
-            let worth = recommend(usage, days);
+            let worth = recommend(&usage, usage.volume(&[], days), PartitionBy::InboxDay);
             assert_eq!(worth.recommendation, expected, "{rows} in {days} days");
+        }
+    }
+
+    #[test]
+    fn an_inbox_saves_reads_only_if_it_fits_into_memory_and_the_ordinary_index_does_not() {
+        use PartitionBy::{InboxDay, MessageId};
+        use Recommendation::{Yes, YesWithMoreMemory};
+
+        // The inbox needs 6 GB, and the ordinary index 17.5 GB.
+        let volume = Volume {
+            per_day: 50_000_000,
+            retention_days: 7,
+            key_bytes: UUID_BYTES,
+        };
+        for (gigabytes, partition_by, expected, is_index_in_memory) in [
+            (5, InboxDay, YesWithMoreMemory, false),
+            (6, InboxDay, Yes, false),
+            (18, InboxDay, Yes, true),
+            (1, MessageId, Yes, false),
+        ] {
+            let usage = Usage {
+                shared_buffers_bytes: gigabytes * GIGABYTE,
+                ..usage_of(volume.retained(), Some(volume.per_day))
+            };
+            let worth = recommend(&usage, volume, partition_by);
+            let reasons = worth.reasons.join(" ");
+            assert_eq!(worth.recommendation, expected, "{reasons}");
+            assert_eq!(
+                reasons.contains("no fewer reads"),
+                is_index_in_memory,
+                "{reasons}"
+            );
         }
     }
 }

@@ -31,6 +31,31 @@ async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed()
 }
 
 #[tokio::test]
+async fn the_dry_run_compares_the_memory_that_an_inbox_needs_with_shared_buffers() {
+    let settings = [("autovacuum", "off"), ("shared_buffers", "200MB")];
+    let scenario = Scenario::on(Server::start(&settings)).await;
+    // The key has 36 bytes, so a message of today takes 80, and a retained one 10.
+    let table = "
+        create table inbox (id text primary key, payload text);
+        insert into inbox select lpad(n::text, 35), 'more' from generate_series(1, 100) as n;
+        analyze inbox";
+    scenario.app.execute(table).await;
+
+    for (rows, needed, answer) in [
+        ("7e6", "about 150.0 MB of shared_buffers", "it? Yes, if"),
+        ("14e6", "about 300.0 MB of shared_buffers", "add memory"),
+    ] {
+        let grow = format!("update pg_class set reltuples = {rows} where relname = 'inbox'");
+        scenario.admin.execute(&grow).await;
+        let dry_run = ["adopt", "--retention", "7d", "--dry-run"];
+        let output = scenario.ok(&dry_run).await.stdout;
+        for text in [needed, "The server has 209.7 MB", answer] {
+            assert!(output.contains(text), "{output}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_dry_run_finds_the_rate_of_a_table_that_holds_only_a_few_hours() {
     let scenario = Scenario::on(Server::start(&[("autovacuum", "off")])).await;
     let table = "

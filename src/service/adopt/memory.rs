@@ -1,0 +1,65 @@
+//! The rule for how much of `shared_buffers` an inbox needs: today's index and the filter. With
+//! less, inserts begin to read pages. docs/performance.md checks the rule against the benchmark.
+
+/// The width of a UUID, which is assumed for a column without statistics.
+pub(super) const UUID_BYTES: i64 = 16;
+
+/// A fingerprint has 4 bytes. But the filter keeps those of expired messages until it is full, and
+/// the benchmark has measured 5 to 13 bytes for each retained message.
+const FILTER_BYTES_PER_MESSAGE: i64 = 10;
+
+/// The messages of an inbox.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Volume {
+    pub(super) per_day: i64,
+    pub(super) retention_days: i64,
+    pub(super) key_bytes: i64,
+}
+
+impl Volume {
+    pub(super) fn retained(self) -> i64 {
+        self.per_day.saturating_mul(self.retention_days)
+    }
+
+    /// The memory that inserts into an inbox use: today's index and the filter.
+    pub(super) fn inbox_bytes(self) -> i64 {
+        let index = self.per_day.saturating_mul(self.index_bytes_per_message());
+        let filter = self.retained().saturating_mul(FILTER_BYTES_PER_MESSAGE);
+        index.saturating_add(filter)
+    }
+
+    /// The memory that inserts into an ordinary table use: the index of all its rows.
+    pub(super) fn ordinary_index_bytes(self) -> i64 {
+        self.retained()
+            .saturating_mul(self.index_bytes_per_message())
+    }
+
+    /// An entry has the key, a header, a pointer and padding. Random keys leave a third of each
+    /// page empty. For a UUID that makes 50 bytes.
+    fn index_bytes_per_message(self) -> i64 {
+        const OVERHEAD_BYTES: i64 = 26;
+        OVERHEAD_BYTES + self.key_bytes * 3 / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_memory_follows_from_the_rate_the_retention_and_the_key() {
+        for (per_day, retention_days, key_bytes, expected_megabytes) in [
+            (3_000_000, 7, UUID_BYTES, 360),
+            (50_000_000, 7, UUID_BYTES, 6_000),
+            (3_000_000, 70, UUID_BYTES, 2_250),
+            (1_000_000, 7, 36, 150),
+        ] {
+            let volume = Volume {
+                per_day,
+                retention_days,
+                key_bytes,
+            };
+            assert_eq!(volume.inbox_bytes(), expected_megabytes * 1_000_000);
+        }
+    }
+}
