@@ -72,6 +72,12 @@ impl Error {
         Self::new(ErrorKind::Misconfigured, reason)
     }
 
+    /// Whether the message was rejected with `Failure::reject`. Any other rejection is only a
+    /// suspicion, because a wrong setting or a changed inbox rejects every message in the same way.
+    pub(super) fn is_final(&self) -> bool {
+        self.kind == ErrorKind::Rejected && matches!(self.find(), Some(Request::Reject(_)))
+    }
+
     /// Whether a new connection may help. It may reach a new primary, and it has no stale prepared
     /// statements.
     pub(super) fn needs_new_connection(&self) -> bool {

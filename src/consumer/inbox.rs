@@ -17,6 +17,7 @@ use super::{
     backoff::Backoff,
     batch,
     error::{BoxError, Error},
+    failure::Failure,
     kind::ErrorKind,
     lock,
     message::Message,
@@ -452,9 +453,9 @@ impl Inbox {
 
     /// Corrects the kind of a failed insert, using the retention and the size of the batch.
     fn refine_claim_error(&self, mut error: Error, messages: &[Message]) -> Error {
-        if error.kind == ErrorKind::NoPartition && self.is_any_outside_retention(messages) {
-            let reason = "its id is not a UUIDv7 of a day that the inbox keeps, so it may have \
-                been processed before";
+        if error.kind == ErrorKind::NoPartition
+            && let Err(reason) = self.check_ids_in_retention(messages)
+        {
             error = Error::new(ErrorKind::Rejected, reason);
         }
         // Do not reject a whole batch for one bad message, because the others may be valid.
@@ -464,17 +465,28 @@ impl Inbox {
         error
     }
 
-    /// Whether any id is not a UUIDv7, is older than the retention, or is over a day in the future.
-    fn is_any_outside_retention(&self, messages: &[Message]) -> bool {
+    /// Fails if an id is older than the retention, over a day in the future, or not a UUIDv7.
+    ///
+    /// Only the first is a final rejection, so that an expired backlog does not pause a consumer.
+    /// The other two may come from a wrong clock or a wrong source of ids.
+    fn check_ids_in_retention(&self, messages: &[Message]) -> Result<(), BoxError> {
         let Some(retention) = self.retention else {
-            return false;
+            return Ok(());
         };
         let now = clock::now();
-        let kept = (now - retention)..(now + TimeDelta::days(1));
-        messages
-            .iter()
-            .map(|message| message.id.created_at())
-            .any(|time| time.is_none_or(|time| !kept.contains(&time)))
+        for message in messages {
+            match message.id.created_at() {
+                Some(time) if time < now - retention => {
+                    let reason = "its id is older than the inbox's retention, so it may have been \
+                        processed before";
+                    return Err(Failure::reject(reason).into());
+                }
+                Some(time) if time < now + TimeDelta::days(1) => {}
+                Some(_) => return Err("the time in its id is over a day in the future".into()),
+                None => return Err("its id is not a UUIDv7".into()),
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,5 +1,5 @@
 //! Finds the id, the ordering key and the inbox row of a delivery. If one of the user's functions
-//! fails or panics, only that message is rejected.
+//! fails or panics, the message is queued with that error, and the run goes on.
 
 use super::{
     dead_letter,
@@ -10,11 +10,22 @@ use super::{
     settings::Settings,
     source::Received,
 };
-use crate::consumer::{BoxError, Error, ErrorKind, Message, MessageId};
+use crate::consumer::{BoxError, Error, ErrorKind, Failure, Message, MessageId};
 
-/// Prepares a message for the queue. One without a valid id or inbox row is queued too, with the
-/// error for which it must be dead-lettered.
-pub(super) fn admit<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
+/// Prepares a message for the queue. One that must not reach the handler is queued too, with the
+/// error for which it is rejected.
+pub(super) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R> {
+    let mut arrival = identify(settings, received);
+    if let DeliveryLimit::Reached = arrival.received.limit {
+        // This is final even during a pause, because the broker is about to drop the message.
+        let reason = "the broker has delivered it too often; it may crash the process";
+        arrival.message = Err(Error::new(ErrorKind::Rejected, Failure::reject(reason)));
+    }
+    arrival
+}
+
+/// Calls the user's functions for the id, the ordering key and the columns.
+fn identify<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
     dead_letter::restore_identity(&mut received.delivery);
     // The consumer counts attempts itself, whatever number the source has set.
     received.delivery.attempt = 1;
@@ -40,7 +51,7 @@ pub(super) fn admit<R>(settings: &Settings, mut received: Received<R>) -> Arriva
         if delivery.key.is_none() {
             delivery.key.clone_from(&ordering_key);
         }
-        inbox_row(settings, &delivery, &received.limit)
+        inbox_row(settings, &delivery)
     });
     received.delivery = delivery.into_raw();
 
@@ -66,17 +77,8 @@ fn find_ordering_key(settings: &Settings, delivery: &Delivery) -> Option<Vec<u8>
     }
 }
 
-/// Builds the row to insert into the inbox. Fails if the function of a column fails, or if the
-/// message has reached the broker's delivery limit. Either error dead-letters the message.
-fn inbox_row(
-    settings: &Settings,
-    delivery: &Delivery,
-    limit: &DeliveryLimit,
-) -> Result<Message, BoxError> {
-    if let DeliveryLimit::Reached = limit {
-        return Err("the broker has delivered it too often; it may crash the process".into());
-    }
-
+/// Builds the row to insert into the inbox. Fails if the function of a column fails.
+fn inbox_row(settings: &Settings, delivery: &Delivery) -> Result<Message, BoxError> {
     let mut message = Message::new(delivery.id.clone(), &delivery.topic);
     if let Some(column) = &settings.name_column {
         message = message.with(column, &settings.name);

@@ -17,18 +17,21 @@ pub(super) enum Circuit {
     Open,
 }
 
-/// Counts the failures that would use up an attempt, since a handler last committed.
+/// Counts the failures that cast suspicion on a message, since a handler last committed.
 ///
 /// 1. The circuit opens when [`FAILURES_IN_A_ROW`] different messages have failed.
 /// 2. After a pause, a round begins. It ends after as many failures, and the next pause is longer.
 /// 3. Only a handler that commits closes the circuit.
 pub(super) struct CircuitBreaker {
     backoff: Backoff,
-    /// The different messages that have failed. A redelivery is the same message.
-    failed: Vec<Message>,
+    /// The different messages that have failed. A redelivery is the same message. `None` is a
+    /// message without an inbox row, which cannot be recognised and always counts as a new one.
+    failed: Vec<Option<Message>>,
     failures_in_round: usize,
     pauses: u32,
     next_round: Option<Instant>,
+    /// When the circuit last changed from open to closed.
+    closed_at: Option<Instant>,
 }
 
 impl CircuitBreaker {
@@ -39,6 +42,7 @@ impl CircuitBreaker {
             failures_in_round: 0,
             pauses: 0,
             next_round: None,
+            closed_at: None,
         }
     }
 
@@ -50,6 +54,14 @@ impl CircuitBreaker {
         }
     }
 
+    /// [`Circuit::Open`] if the circuit was open at any time from `start` until now.
+    pub(super) fn circuit_since(&self, start: Instant) -> Circuit {
+        match self.closed_at {
+            Some(closed_at) if closed_at > start => Circuit::Open,
+            Some(_) | None => self.circuit(),
+        }
+    }
+
     /// The end of the current pause between two rounds. `None` if messages may be tried.
     pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
         self.next_round.filter(|next_round| *next_round > now)
@@ -57,10 +69,11 @@ impl CircuitBreaker {
 
     /// Counts a failure, and begins a pause if it opens the circuit or ends a round. A closed
     /// circuit counts each message once, so that a single bad message cannot open it.
-    pub(super) fn record_failure(&mut self, message: &Message, now: Instant) {
+    pub(super) fn record_failure(&mut self, message: Option<&Message>, now: Instant) {
         if self.circuit() == Circuit::Closed {
-            if !self.failed.contains(message) {
-                self.failed.push(message.clone());
+            let message = message.cloned();
+            if message.is_none() || !self.failed.contains(&message) {
+                self.failed.push(message);
             }
             if self.circuit() == Circuit::Open {
                 self.begin_pause(now);
@@ -78,8 +91,15 @@ impl CircuitBreaker {
     }
 
     /// Records that a handler has committed. A duplicate proves nothing about the handler.
-    pub(super) fn record_success(&mut self) {
-        *self = Self::new(self.backoff);
+    pub(super) fn record_success(&mut self, now: Instant) {
+        let closed_at = match self.circuit() {
+            Circuit::Open => Some(now),
+            Circuit::Closed => self.closed_at,
+        };
+        *self = Self {
+            closed_at,
+            ..Self::new(self.backoff)
+        };
     }
 
     fn begin_pause(&mut self, now: Instant) {
@@ -100,7 +120,7 @@ mod tests {
     fn fail(breaker: &mut CircuitBreaker, ids: impl IntoIterator<Item = u32>, now: Instant) {
         for id in ids {
             let message = Message::new(MessageId::new(id).unwrap(), "orders");
-            breaker.record_failure(&message, now);
+            breaker.record_failure(Some(&message), now);
         }
     }
 
@@ -111,7 +131,7 @@ mod tests {
         fail(&mut breaker, (0..9).cycle().take(100), now);
         assert_eq!(breaker.circuit(), Circuit::Closed);
 
-        breaker.record_success();
+        breaker.record_success(now);
         fail(&mut breaker, 9..18, now);
         assert_eq!(breaker.circuit(), Circuit::Closed);
         assert_eq!(breaker.paused_until(now), None);
@@ -119,8 +139,10 @@ mod tests {
         fail(&mut breaker, [18], now);
         assert_eq!(breaker.circuit(), Circuit::Open);
 
-        breaker.record_success();
-        assert_eq!(breaker.circuit(), Circuit::Closed);
+        let later = now + Duration::from_secs(1);
+        breaker.record_success(later);
+        assert_eq!(breaker.circuit_since(now), Circuit::Open);
+        assert_eq!(breaker.circuit_since(later), Circuit::Closed);
         assert_eq!(breaker.paused_until(now), None);
     }
 

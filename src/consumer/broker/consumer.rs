@@ -81,7 +81,11 @@ impl Consumer {
     }
 
     /// Sets a column of the inbox row, such as a part of a composite key, to text or bytes. `None`
-    /// is null. If `value` fails, the message is dead-lettered. The column is checked at the start.
+    /// is null. The column is checked at the start.
+    ///
+    /// `value` is called once for each delivery. If it fails, the message is dead-lettered, unless
+    /// [every message fails](super#if-every-message-fails). It can return
+    /// [`Failure::reject`](crate::consumer::Failure::reject), which is final even then.
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
@@ -152,7 +156,8 @@ impl Consumer {
     /// Dead-letters a message that has been [blocked](crate::consumer::ErrorKind::Blocked) for this
     /// long while others were processed, such as one whose statement always times out. The default
     /// is 10 minutes, because RabbitMQ takes a message back after 30, which starts the count again.
-    /// Outages that stop all messages, lock waits and deadlocks never count.
+    /// Outages that stop all messages, pauses of the consumer, lock waits and deadlocks never
+    /// count.
     pub fn with_patience(mut self, patience: Duration) -> Self {
         self.settings.retry.patience = patience;
         self

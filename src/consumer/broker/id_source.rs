@@ -7,7 +7,8 @@ use crate::consumer::MessageId;
 
 type Find = dyn Fn(&RawDelivery) -> Option<MessageId> + Send + Sync;
 
-/// Finds the id of a delivered message. A message without one is dead-lettered.
+/// Finds the id of a delivered message. A message without one is dead-lettered, unless
+/// [every message fails](super#if-every-message-fails).
 ///
 /// # Examples
 /// ```
@@ -47,7 +48,7 @@ impl IdSource {
     }
 
     /// Gets the message id from a function, which must return the same id for every delivery of a
-    /// message. If the function panics, that message is dead-lettered.
+    /// message. If the function panics, that message has no id.
     pub fn custom(
         find: impl Fn(&RawDelivery) -> Option<MessageId> + Send + Sync + 'static,
     ) -> Self {

@@ -40,7 +40,8 @@
 //! | if | the message |
 //! | --- | --- |
 //! | its work is committed, or it is a duplicate | is acknowledged |
-//! | the handler returns [`Failure::reject`], or there is no valid id | is dead-lettered at once |
+//! | the handler returns [`Failure::reject`] | is dead-lettered at once |
+//! | it has no valid id or inbox row | is dead-lettered at once, unless every message fails |
 //! | the handler returns [`Failure::retry_after`] | waits that long, as often as necessary |
 //! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
 //! | it is blocked while others pass | waits for [10 minutes](Consumer::with_patience) |
@@ -60,8 +61,13 @@
 //! reports the last error. With growing pauses it tries about 10 messages at a time, first those
 //! that have not failed yet. It goes on by itself as soon as one handler commits.
 //!
+//! A message also counts as failed if it has no valid id, if a function for its key or a column
+//! fails, or if the inbox refuses one of its values. A wrong setting does that to every message.
+//!
 //! Up to 9 messages can be dead-lettered before the pause begins. If only bad messages are left,
-//! the consumer stays paused. Return [`Failure::reject`] for them, which is always final.
+//! the consumer stays paused. Return [`Failure::reject`] for them, which is always final. The
+//! function of [a column](Consumer::with_column) can return it too. A message without an id reaches
+//! neither, so give it one with [`IdSource::or`].
 //!
 //! # A message that crashes
 //!

@@ -33,7 +33,7 @@ pub(super) struct Arrival<R> {
     pub(super) received: Received<R>,
     pub(super) id: Option<MessageId>,
     pub(super) ordering_key: Option<Vec<u8>>,
-    /// The row to insert into the inbox, or the error for which the message must be dead-lettered.
+    /// The row to insert into the inbox, or the error for which the message has none.
     pub(super) message: Result<Message, Error>,
 }
 
@@ -44,8 +44,10 @@ pub(super) struct Held<R> {
     pub(super) limit: DeliveryLimit,
     /// `None` if the message has no valid id.
     pub(super) id: Option<MessageId>,
-    /// The row to insert into the inbox, or the error for which the message must be dead-lettered.
+    /// The row to insert into the inbox, or the error for which the message has none.
     pub(super) message: Result<Message, Error>,
+    /// Set once the message must be dead-lettered. Its next attempt publishes the dead letter.
+    pub(super) dead_letter_reason: Option<Error>,
     /// The size of the largest batch that this message may join. It shrinks after a batch fails.
     pub(super) max_batch: usize,
     pub(super) history: History,
@@ -140,7 +142,7 @@ impl<R: Receipt> Queue<R> {
             Some(key) => Lane::Key(key.into()),
             None => Lane::Own(self.last_number),
         };
-        // A message that must be dead-lettered joins no batch.
+        // A message without a row would fail any batch that it joined.
         let max_batch = match arrival.message {
             Ok(_) => self.batch_size,
             Err(_) => 1,
@@ -151,6 +153,7 @@ impl<R: Receipt> Queue<R> {
             limit: arrival.received.limit,
             id: arrival.id,
             message: arrival.message,
+            dead_letter_reason: None,
             max_batch,
             history: History::default(),
             due: now,

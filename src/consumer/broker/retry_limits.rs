@@ -1,13 +1,12 @@
 //! Limits the retries of a message: how long it pauses, and when it is dead-lettered instead.
 //! Outages never dead-letter it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::consumer::{
-    Error, ErrorKind,
-    backoff::Backoff,
-    retry_rules::{Blame, Disposition},
-};
+use tokio::time::Instant;
+
+use super::circuit_breaker::{Circuit, CircuitBreaker};
+use crate::consumer::{Error, ErrorKind, backoff::Backoff, retry_rules::Blame};
 
 /// A message may lose its database connection this many times in a row without using up attempts.
 /// More losses suggest that its handler crashes the session, which must not repeat for ever.
@@ -38,18 +37,20 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Decides about a message whose history already includes this error:
+    /// Decides about a message whose history already includes this error. `circuit` is open if the
+    /// consumer was paused at any time during the attempt.
     ///
-    /// 1. A rejected message is dead-lettered.
-    /// 2. So is a message that has used up its attempts.
-    /// 3. So is a message that has been blocked for too long while others passed.
+    /// 1. A message that was rejected with `Failure::reject` is dead-lettered.
+    /// 2. No other message is dead-lettered while the consumer is paused.
+    /// 3. A message is dead-lettered if it has no valid inbox row, has used up its attempts, or has
+    ///    been blocked for too long while others passed.
     /// 4. A postponed message waits as long as the handler has requested.
     /// 5. In every other case the message is retried after the backoff.
-    pub(super) fn decide(&self, history: &History, error: &Error) -> Decision {
-        if error.disposition() == Disposition::Reject
+    pub(super) fn decide(&self, history: &History, error: &Error, circuit: Circuit) -> Decision {
+        let is_hopeless = error.kind == ErrorKind::Rejected
             || history.used_attempts >= self.attempts
-            || history.blocked_alone > self.patience
-        {
+            || history.blocked_alone > self.patience;
+        if error.is_final() || (is_hopeless && circuit == Circuit::Closed) {
             return Decision::DeadLetter;
         }
         match error.retry_after() {
@@ -83,7 +84,12 @@ struct LastFailure {
 
 impl History {
     /// Records a failure. `processed` is the number of messages that the consumer has processed.
-    pub(super) fn record_failure(&mut self, error: &Error, processed: usize) {
+    pub(super) fn record_failure(
+        &mut self,
+        error: &Error,
+        processed: usize,
+        breaker: &CircuitBreaker,
+    ) {
         self.retries += 1;
 
         // A lock wait keeps the count: the lost connection's session may still hold the lock.
@@ -95,11 +101,13 @@ impl History {
 
         // Time counts as blocked only if the same kind of error repeats while other messages were
         // processed. If none was, the cause may be an outage, which must not dead-letter it.
+        // The same holds if the consumer was paused in between, however many were processed after.
         let now = Instant::now();
         if let Some(last) = self.last_failure
             && Blame::of(error.kind) == Blame::Unclear
             && error.kind == last.kind
             && processed != last.processed
+            && breaker.circuit_since(last.at) == Circuit::Closed
         {
             self.blocked_alone += now - last.at;
         }
@@ -110,8 +118,12 @@ impl History {
         });
     }
 
-    /// Whether this error, which has been recorded, points to the message or its handler.
-    pub(super) fn is_to_blame_for(&self, error: &Error) -> bool {
+    /// Whether this error, which has been recorded, casts suspicion on the message. A final
+    /// rejection is a decision and no suspicion, so it is no sign that every message fails.
+    pub(super) fn is_suspected_of(&self, error: &Error) -> bool {
+        if error.is_final() {
+            return false;
+        }
         let crashes_its_session = error.is_connection_lost && self.disconnects > FREE_DISCONNECTS;
         Blame::of(error.kind) == Blame::Message || crashes_its_session
     }

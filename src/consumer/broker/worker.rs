@@ -92,16 +92,21 @@ impl Worker<'_> {
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
     {
-        if let [held] = batch
-            && let Err(reason) = &held.message
-        {
-            let reason = reason.clone();
-            // A dead letter needs no database, so the connection is not held while it is sent.
-            drop(lease);
-            return self.store_dead_letter(held, reason).await;
+        let started_at = Instant::now();
+        if let [held] = batch {
+            // These two cases need no database, so they return the connection before they wait.
+            if let Some(reason) = held.dead_letter_reason.clone() {
+                drop(lease);
+                return self.store_dead_letter(held, reason).await;
+            }
+            if let Err(error) = &held.message {
+                drop(lease);
+                let error = error.clone();
+                self.plan_retry_or_dead_letter(held, error, started_at);
+                return move_to_back_if_near_limit(held).await;
+            }
         }
 
-        let circuit_at_start = self.circuit();
         let lease = match lease {
             Some(lease) => Ok(lease),
             None => tokio::select! {
@@ -126,10 +131,7 @@ impl Worker<'_> {
         };
         match result {
             Ok(lease) => Ending::Settled(Some(lease)),
-            Err(failed) => {
-                self.handle_failure(batch, &spans, failed, circuit_at_start)
-                    .await
-            }
+            Err(failed) => self.handle_failure(batch, &spans, failed, started_at).await,
         }
     }
 
@@ -196,7 +198,7 @@ impl Worker<'_> {
         self.health.resolve(Problem::Database);
         // A batch of duplicates has run no handler, so it must not close the circuit.
         if processed > 0 {
-            lock(&self.breaker).record_success();
+            lock(&self.breaker).record_success(Instant::now());
             self.health.resolve(Problem::EveryMessageFails);
         }
     }
@@ -212,7 +214,7 @@ impl Worker<'_> {
         batch: &mut [Held<R>],
         spans: &[Span],
         failed: Failed,
-        circuit_at_start: Circuit,
+        started_at: Instant,
     ) -> Ending {
         let kind = failed.error.kind;
         span::record_failure(spans, kind);
@@ -226,8 +228,8 @@ impl Worker<'_> {
             // This comes first, because planning a retry adds the error to the history.
             self.update_outage_status(&batch[0].history, &failed.error);
             match batch {
-                [held] => self.plan_retry_or_dead_letter(held, failed.error, circuit_at_start),
-                _ => self.split_batch(batch, failed, circuit_at_start),
+                [held] => self.plan_retry_or_dead_letter(held, failed.error, started_at),
+                _ => self.split_batch(batch, failed, started_at),
             }
         });
 
@@ -257,7 +259,7 @@ impl Worker<'_> {
     }
 
     /// Lets the messages of a failed batch be tried in smaller ones. That uses up no attempts.
-    fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, circuit_at_start: Circuit) {
+    fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, started_at: Instant) {
         let Failed { error, culprit } = failed;
         tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
         for part in batch::split(batch.len(), culprit) {
@@ -272,37 +274,35 @@ impl Worker<'_> {
         if let Some(culprit) = culprit
             && error.kind == ErrorKind::Postponed
         {
-            self.plan_retry_or_dead_letter(&mut batch[culprit], error, circuit_at_start);
+            self.plan_retry_or_dead_letter(&mut batch[culprit], error, started_at);
         }
     }
 
     /// Delays a message that has failed, or marks it to be dead-lettered.
-    fn plan_retry_or_dead_letter<R>(
-        &self,
-        held: &mut Held<R>,
-        error: Error,
-        circuit_at_start: Circuit,
-    ) {
+    fn plan_retry_or_dead_letter<R>(&self, held: &mut Held<R>, error: Error, started_at: Instant) {
         let metrics = &self.settings.inbox.metrics;
         metrics.record_failure(error.kind);
         held.max_batch = 1;
+        let processed = self.progress.processed();
         held.history
-            .record_failure(&error, self.progress.processed());
+            .record_failure(&error, processed, &lock(&self.breaker));
 
-        // A rejection is the handler's final decision, and no sign that every message fails.
-        let is_suspect = error.kind != ErrorKind::Rejected && held.history.is_to_blame_for(&error);
-        if is_suspect && let Ok(message) = &held.message {
-            self.count_towards_pause(message, &error);
+        let is_suspect = held.history.is_suspected_of(&error);
+        if is_suspect {
+            self.count_towards_pause(held.message.as_ref().ok(), &error);
         }
 
-        let uses_attempt = is_suspect && !self.has_overlapped_pause(circuit_at_start);
+        // An attempt that overlaps a pause may have failed for the same cause as all the others,
+        // even if the pause has ended since.
+        let circuit = lock(&self.breaker).circuit_since(started_at);
+        let uses_attempt = is_suspect && circuit == Circuit::Closed;
         if uses_attempt {
             held.history.used_attempts += 1;
         }
 
-        let Decision::RetryAfter(pause) = self.settings.retry.decide(&held.history, &error) else {
-            // The next attempt finds this error, and publishes the dead letter.
-            held.message = Err(error);
+        let decision = self.settings.retry.decide(&held.history, &error, circuit);
+        let Decision::RetryAfter(pause) = decision else {
+            held.dead_letter_reason = Some(error);
             return;
         };
         held.delay(pause);
@@ -319,14 +319,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Whether the consumer was paused when an attempt began, or is paused now. An attempt that
-    /// began during a pause may have failed for the same cause, even if the pause has ended since.
-    fn has_overlapped_pause(&self, circuit_at_start: Circuit) -> bool {
-        circuit_at_start == Circuit::Open || self.circuit() == Circuit::Open
-    }
-
     /// Counts a failure towards a pause. During a pause, the health reports the latest error.
-    fn count_towards_pause(&self, message: &Message, error: &Error) {
+    fn count_towards_pause(&self, message: Option<&Message>, error: &Error) {
         lock(&self.breaker).record_failure(message, Instant::now());
         if self.circuit() == Circuit::Open {
             let reason = format!(
@@ -444,7 +438,7 @@ async fn move_to_back_if_near_limit<R>(held: &Held<R>) -> Ending {
         return Ending::Again;
     };
     // The message is about to be dead-lettered, and a copy would be processed again.
-    if held.message.is_err() {
+    if held.dead_letter_reason.is_some() {
         return Ending::Again;
     }
 

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use inboxd::consumer::broker::MemorySource;
+use inboxd::consumer::{MessageId, broker::MemorySource};
+use sqlx::Executor;
 
 use super::{rules::consume, *};
 
@@ -94,4 +95,123 @@ async fn rejections_and_postponements_do_not_pause_the_consumer() {
         .with_attempts(1)
         .with_backoff(10 * PATIENCE, 10 * PATIENCE);
     assert_eq!(consume(consumer, messages, handler).await.len(), 29);
+}
+
+#[tokio::test]
+async fn a_default_of_the_inbox_that_fails_pauses_the_consumer_until_it_is_fixed() {
+    let database = prepared().await;
+    let migration = "alter table inbox add tenant int;
+        alter table inbox alter tenant set default current_setting('timezone')::int";
+    database.execute(migration).await;
+    let consumer = consumer(&database.pool);
+    let health = consumer.health();
+    let fix = async {
+        paused(&health, "22P02").await;
+        database
+            .execute("alter table inbox alter tenant drop default")
+            .await;
+    };
+
+    let (dead, ()) = tokio::join!(consume(consumer, numbered(0..200, 1), work), fix);
+    assert_eq!(dead.len(), 9);
+    assert_worked_once_in_order(&database, 191).await;
+}
+
+/// Asserts that one message alone becomes a dead letter, and that a hundred cause a pause.
+async fn assert_only_nine_are_set_aside(start: impl Fn() -> Consumer, cause: &str) {
+    let dead = consume(start(), numbered(0..1, 1), work).await;
+    assert!(dead[0].contains(cause), "{dead:?}");
+
+    let consumer = start().with_backoff(Duration::from_millis(10), Duration::from_millis(100));
+    let health = consumer.health();
+    let source = MemorySource::new(numbered(0..100, 1));
+    let watch = async {
+        paused(&health, cause).await;
+        let is_settled = async || (source.acknowledged() >= 9).then_some(());
+        eventually("the first failures", is_settled).await;
+    };
+    consumer.run(source.clone(), watch, work).await.unwrap();
+    assert_eq!(source.dead_letters().len(), 9);
+    assert_eq!(source.acknowledged(), 9);
+}
+
+#[tokio::test]
+async fn a_wrong_name_of_the_id_header_pauses_the_consumer() {
+    let database = prepared().await;
+    let start = || {
+        let inbox = Inbox::new("inbox").unwrap();
+        let misspelt = IdSource::header("evnet-id");
+        Consumer::new("billing", inbox, database.pool.clone(), misspelt)
+    };
+    assert_only_nine_are_set_aside(start, "no valid id").await;
+}
+
+#[tokio::test]
+async fn a_function_for_a_column_or_the_key_that_always_fails_pauses_the_consumer() {
+    let database = prepared().await;
+    let with_column = || {
+        consumer(&database.pool).with_column("topic", |_| Err::<Option<&str>, _>("no topic".into()))
+    };
+    assert_only_nine_are_set_aside(with_column, "no topic").await;
+
+    let ordered =
+        || consumer(&database.pool).ordered_by(|_| std::panic::resume_unwind(Box::new("no key")));
+    assert_only_nine_are_set_aside(ordered, "no key").await;
+}
+
+#[tokio::test]
+async fn a_rejection_by_the_function_for_a_column_is_final() {
+    let database = prepared().await;
+    let consumer = consumer(&database.pool).with_column("topic", |_| {
+        Err::<Option<&str>, _>(Failure::reject("no topic").into())
+    });
+    assert_eq!(consume(consumer, numbered(0..30, 1), work).await.len(), 30);
+}
+
+#[tokio::test]
+async fn expired_ids_are_dead_lettered_and_ids_without_a_time_pause_the_consumer() {
+    let database = database().await;
+    let table = "create table inbox (message_id uuid primary key) partition by range (message_id)";
+    database.execute(table).await;
+    let start = || {
+        let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
+        let id_source = IdSource::header("event-id");
+        Consumer::new("billing", inbox, database.pool.clone(), id_source)
+    };
+
+    let long_ago = "2020-01-01T00:00:00Z".parse().unwrap();
+    let expired = (0..30)
+        .map(|number| MessageId::from_event(long_ago, &number.to_string()).unwrap())
+        .map(|id| message(id, "sound"))
+        .collect();
+    assert_eq!(consume(start(), expired, work).await.len(), 30);
+    assert_only_nine_are_set_aside(start, "not a UUIDv7").await;
+}
+
+#[tokio::test]
+async fn a_pause_does_not_use_up_the_patience_for_a_blocked_message() {
+    let database = prepared().await;
+    let blocked_calls = AtomicUsize::new(0);
+    let recovered = CancellationToken::new();
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        match delivery.id.as_str() {
+            // It is blocked once before the pause, and once after it.
+            "blocked" if blocked_calls.fetch_add(1, Ordering::SeqCst) < 2 => {
+                transaction.execute("select from missing").await?;
+            }
+            "ends the pause" => recovered.cancel(),
+            _ => anyhow::ensure!(recovered.is_cancelled(), "503 Service Unavailable"),
+        }
+        Ok(())
+    };
+    let mut messages = vec![message("blocked", "sound")];
+    messages.extend(numbered(0..10, 1));
+    messages.push(message("ends the pause", "sound"));
+
+    // The pause lasts at least twice as long as the patience.
+    let consumer = consumer(&database.pool)
+        .with_concurrency(1)
+        .with_backoff(Duration::from_secs(2), Duration::from_secs(2))
+        .with_patience(Duration::from_millis(500));
+    assert_eq!(consume(consumer, messages, handler).await, [""; 0]);
 }
