@@ -78,6 +78,11 @@ impl Error {
         self.kind == ErrorKind::Rejected && matches!(self.find(), Some(Request::Reject(_)))
     }
 
+    /// Whether the cause is an error that PostgreSQL has sent.
+    pub(super) fn is_from_server(&self) -> bool {
+        causes::server_error(&*self.cause).is_some()
+    }
+
     /// Whether a new connection may help. It may reach a new primary, and it has no stale prepared
     /// statements.
     pub(super) fn needs_new_connection(&self) -> bool {

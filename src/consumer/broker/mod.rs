@@ -105,6 +105,7 @@ mod health;
 mod id_source;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod lost_connection;
 mod memory;
 mod names;
 #[cfg(feature = "nats")]

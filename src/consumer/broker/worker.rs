@@ -3,7 +3,6 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use sqlx::Executor;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
@@ -14,7 +13,7 @@ use super::{
     delivery::Delivery,
     delivery_limit::DeliveryLimit,
     health::{Health, Problem},
-    panics,
+    lost_connection, panics,
     progress::Progress,
     queue::Held,
     retry_limits::{Decision, History},
@@ -174,12 +173,13 @@ impl Worker<'_> {
                 self.record_commit(committed.value);
                 return Ok(committed.lease);
             }
+            Ok(Err(error)) if error.is_connection_lost && handlers.has_claimed => {
+                let duration = handlers.start.elapsed();
+                lost_connection::diagnose(&self.settings.pool, error, duration).await
+            }
             Ok(Err(mut error)) => {
-                // A lost connection says something about the message only if the database is up.
-                if error.is_connection_lost {
-                    error.is_connection_lost =
-                        handlers.has_claimed && self.is_database_reachable().await;
-                }
+                // A connection that was lost before any handler ran says nothing about the message.
+                error.is_connection_lost = false;
                 error
             }
             Err(_) => timeouts::database_timeout_error(),
@@ -201,11 +201,6 @@ impl Worker<'_> {
             lock(&self.breaker).record_success(Instant::now());
             self.health.resolve(Problem::EveryMessageFails);
         }
-    }
-
-    async fn is_database_reachable(&self) -> bool {
-        let answer = timeout(ANSWER_TIMEOUT, self.settings.pool.execute("select")).await;
-        matches!(answer, Ok(Ok(_)))
     }
 
     /// Reports a failed transaction, and prepares its messages for their next attempt.

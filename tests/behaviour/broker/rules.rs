@@ -170,6 +170,34 @@ async fn a_slow_handler_that_the_server_ends_is_not_taken_for_an_outage() {
 }
 
 #[tokio::test]
+async fn a_slow_handler_that_the_server_ends_is_recognised_over_a_unix_socket() {
+    let server = Server::start(&[]);
+    let database = prepare(server.database().await).await;
+    let limit = [("idle_in_transaction_session_timeout", "500")];
+    let options = database.options.clone().socket(&server.folder);
+    let pool = PgPoolOptions::new().connect_lazy_with(options.options(limit));
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        let pid: i32 = sqlx::query_scalar("select pg_backend_pid()")
+            .fetch_one(&mut *transaction)
+            .await?;
+        // The session leaves `pg_stat_activity` before its socket is closed.
+        let process = format!("/proc/{pid}");
+        let has_ended = async || (!std::path::Path::new(&process).exists()).then_some(());
+        eventually("the end of the session", has_ended).await;
+        match delivery.id.as_str() {
+            "statement" => work(transaction, delivery).await,
+            "commit" => Ok(()),
+            _ => anyhow::bail!("the mail server does not answer"),
+        }
+    };
+    for id in ["statement", "commit", "rollback"] {
+        let consumer = consumer(&pool).with_attempts(1);
+        let dead = consume(consumer, vec![message(id, "sound")], handler).await;
+        assert!(dead[0].starts_with("the handler took longer"), "{dead:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_postponed_message_holds_up_only_its_own_key() {
     let database = prepared().await;
     let (others, pause) = (AtomicUsize::new(0), Duration::from_millis(500));

@@ -1,0 +1,49 @@
+//! Finds out why a transaction has lost its connection, by querying the database on another one.
+
+use std::time::Duration;
+
+use sqlx::{PgPool, Row};
+
+use super::timeouts::{self, ANSWER_TIMEOUT};
+use crate::consumer::{Error, ErrorKind};
+
+/// The shortest time limit after which the server ends a session, in milliseconds. 0 means none.
+const SESSION_LIMIT_QUERY: &str = "select min(nullif(setting::int, 0)) from pg_catalog.pg_settings \
+    where name in ('idle_in_transaction_session_timeout', 'transaction_timeout')";
+
+/// Corrects the error of a transaction that has lost its connection after running for `duration`.
+///
+/// 1. If the database does not answer, it is an outage, and the loss does not count against the
+///    message.
+/// 2. If a Unix socket was closed without a reason after the server's time limit, the handler was
+///    too slow. The server does send its reason. But a write to a closed Unix socket fails at once,
+///    and sqlx then reads nothing more.
+/// 3. Otherwise the error stays as it is.
+pub(super) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration) -> Error {
+    let Ok(limit) = timeouts::await_database(ANSWER_TIMEOUT, read_session_limit(pool)).await else {
+        error.is_connection_lost = false;
+        return error;
+    };
+
+    let may_have_missed_reason = uses_unix_socket(pool) && !error.is_from_server();
+    match limit {
+        Some(limit) if may_have_missed_reason && duration >= limit => {
+            let reason = format!("the server has ended the session, and its limit is {limit:?}");
+            Error::new(ErrorKind::TimedOut, reason)
+        }
+        Some(_) | None => error,
+    }
+}
+
+async fn read_session_limit(pool: &PgPool) -> Result<Option<Duration>, Error> {
+    // A simple query prepares nothing, so it works through a pooler without a transaction.
+    let row = sqlx::raw_sql(SESSION_LIMIT_QUERY).fetch_one(pool).await?;
+    let limit_ms: Option<i32> = row.try_get(0)?;
+    Ok(limit_ms.map(|limit_ms| Duration::from_millis(limit_ms.unsigned_abs().into())))
+}
+
+fn uses_unix_socket(pool: &PgPool) -> bool {
+    let options = pool.connect_options();
+    // As in libpq, a host that begins with a slash is the folder of a socket.
+    options.get_socket().is_some() || options.get_host().starts_with('/')
+}
