@@ -355,6 +355,10 @@ impl Inbox {
 
     /// Takes a connection from the pool, and begins a transaction with this inbox's settings.
     pub(super) async fn begin(&self, pool: &PgPool) -> Result<Lease, Error> {
+        Lease::begin(pool, self.transaction_settings_sql()).await
+    }
+
+    fn transaction_settings_sql(&self) -> String {
         let isolation = match self.isolation {
             None => "",
             Some(Isolation::RepeatableRead) => "set transaction isolation level repeatable read;",
@@ -362,8 +366,7 @@ impl Inbox {
         };
         // Use at least 1 ms, because a `lock_timeout` of 0 disables the timeout.
         let milliseconds = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
-        let settings = format!("{isolation} set local lock_timeout = {milliseconds}");
-        Lease::begin(pool, settings).await
+        format!("{isolation} set local lock_timeout = {milliseconds}")
     }
 
     /// Inserts the messages into the inbox, calls `handle` with the indexes of the new ones, and

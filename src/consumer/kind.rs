@@ -5,8 +5,9 @@
 #[error("error kind `{}`", self.label())]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The handler returned [`Failure::reject`](super::Failure::reject), a value does not fit its
-    /// column of the inbox, or the timestamp of a UUIDv7 is outside the inbox's retention.
+    /// The handler returned [`Failure::reject`](super::Failure::reject), the message has no valid
+    /// id, a value does not fit its column of the inbox, or the timestamp of a UUIDv7 is outside
+    /// the inbox's retention.
     Rejected,
     /// The handler returned an error.
     Handler,

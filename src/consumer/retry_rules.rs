@@ -1,6 +1,6 @@
 //! Decides whether an error of the database or of a handler is retried. Its kind alone decides:
 //!
-//! 1. A rejected message is never retried.
+//! 1. A rejected message is not retried.
 //! 2. After another fault of the message or its handler, it is retried and uses up an attempt.
 //! 3. After a lock wait, a conflict, a postponement or a commit with an unknown outcome, it is
 //!    retried and uses up no attempt.
@@ -9,6 +9,7 @@
 //!
 //! `Inbox::process` itself retries only conflicts, and leaves the rest to its caller. A broker's
 //! consumer retries up to the limits in `broker/retry_limits.rs`, and stops at wrong settings.
+//! While every message fails, it also retries a rejection that is not from `Failure::reject`.
 
 use super::kind::ErrorKind;
 
@@ -36,7 +37,7 @@ impl Disposition {
     }
 }
 
-/// Who has caused a failure.
+/// The cause of a failure, as far as it matters for retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Blame {
     /// The message or its handler. The failure uses up an attempt.

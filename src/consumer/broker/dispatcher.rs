@@ -42,6 +42,7 @@ pub(super) struct Dispatcher<'a, R> {
     /// The connection of the batch that has just committed, for the next one.
     spare_lease: Option<Lease>,
     has_source_ended: bool,
+    /// Whether the loop has seen the shutdown. It then receives nothing more.
     is_stopping: bool,
 }
 
@@ -61,7 +62,10 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         }
     }
 
-    /// Processes the deliveries until they end, or until the worker is told to stop.
+    /// Processes the deliveries until they end, or until the consumer shuts down.
+    ///
+    /// Each turn of the loop starts as many batches as it may, and then waits for one event.
+    /// Attempts and acks are futures of this task, so they advance only during that wait.
     pub(super) async fn run<F>(
         mut self,
         deliveries: impl Stream<Item = Result<Received<R>, Error>>,
@@ -72,7 +76,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     {
         let worker = self.worker;
         let mut deliveries = pin!(deliveries);
-        let mut stop = pin!(worker.stopping.cancelled());
+        let mut shutdown = pin!(worker.stopping.cancelled());
         let mut sweep = interval(SWEEP_INTERVAL);
         let mut attempts = FuturesUnordered::new();
         let mut acks = FuturesUnordered::new();
@@ -92,30 +96,29 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
                 return Ok(());
             }
 
-            let next_batch = OptionFuture::from(self.next_batch_at().map(sleep_until));
+            let wants_delivery = self.can_receive() && !self.is_stopping;
+            let batch_is_due = OptionFuture::from(self.next_batch_at().map(sleep_until));
             tokio::select! {
                 Some((batch, ending)) = attempts.next() => {
                     if let Some(settled) = self.finish_batch(batch, ending)? {
                         acks.push(acknowledge(settled));
                     }
                 }
-                next = deliveries.try_next(), if self.can_receive() && !self.is_stopping => {
-                    self.enqueue(next?);
-                }
+                next = deliveries.try_next(), if wants_delivery => match next? {
+                    Some(received) => self.enqueue(received),
+                    None => self.has_source_ended = true,
+                },
                 Some(()) = acks.next() => {}
-                Some(()) = next_batch => {}
+                // The next turn starts the batch.
+                Some(()) = batch_is_due => {}
                 _ = sweep.tick() => self.sweep(),
-                () = &mut stop, if !self.is_stopping => self.is_stopping = true,
+                () = &mut shutdown, if !self.is_stopping => self.is_stopping = true,
             }
         }
     }
 
-    /// Queues a delivery, and updates the window from its receipt. `None` is the end of the source.
-    fn enqueue(&mut self, next: Option<Received<R>>) {
-        let Some(received) = next else {
-            self.has_source_ended = true;
-            return;
-        };
+    /// Queues a delivery, and updates the window from its receipt.
+    fn enqueue(&mut self, received: Received<R>) {
         self.window = self.settings.demand.prefetch.min(received.receipt.window());
         let arrival = admission::admit(self.settings, received);
         self.queue.push(arrival);
@@ -209,6 +212,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         }
         if self.queue.is_empty() && self.queue.time_since_last_arrival() > GRACE {
             // The messages that hit the outage are dead letters, or have gone back to the broker.
+            // No attempt is left that could report the end of the outage.
             self.health.resolve(Problem::Processing);
         }
     }

@@ -71,7 +71,7 @@ pub struct Waiting {
     pub oldest: Duration,
 }
 
-/// What keeps a consumer from working. If there are several, the status names the first in this
+/// A reason why a consumer does not work. If there are several, the status names the first in this
 /// list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Problem {

@@ -9,7 +9,7 @@ use crate::consumer::{Error, ErrorKind};
 const CAN_REGISTER: &str = include_str!("../../../sql/consumer/can_register.sql");
 const REGISTER: &str = "select inboxd.register_consumer($1::text::regclass, $2)";
 
-/// What keeps other services away from a consumer's messages.
+/// The mechanism that keeps other services from skipping a consumer's messages.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Protection {
     NameInKey,

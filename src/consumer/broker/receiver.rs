@@ -20,7 +20,7 @@ pub(super) struct Receiver<'a, S> {
     /// The number of failures since a message was last processed. It determines the backoff.
     failures: u32,
     /// How many messages had been processed at the last failure.
-    processed: usize,
+    processed_at_failure: usize,
 }
 
 impl<'a, S: Source> Receiver<'a, S> {
@@ -37,7 +37,7 @@ impl<'a, S: Source> Receiver<'a, S> {
             progress,
             is_connected: false,
             failures: 0,
-            processed: 0,
+            processed_at_failure: 0,
         }
     }
 
@@ -84,8 +84,8 @@ impl<'a, S: Source> Receiver<'a, S> {
         self.health.report(Problem::Broker, error);
 
         let processed = self.progress.processed();
-        if processed != self.processed {
-            self.processed = processed;
+        if processed != self.processed_at_failure {
+            self.processed_at_failure = processed;
             self.failures = 0;
         }
         self.failures += 1;

@@ -19,7 +19,7 @@ pub(super) struct RetryPolicy {
     pub(super) patience: Duration,
 }
 
-/// What becomes of a message after a failure.
+/// The next step for a message that has failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     RetryAfter(Duration),

@@ -80,11 +80,45 @@ impl Worker<'_> {
         lock(&self.breaker).paused_until(Instant::now())
     }
 
-    /// Processes a batch, or dead-letters its only message. Without a lease, it begins a new one.
+    /// Takes the next step for a batch. A message that has a dead-letter reason or no inbox row is
+    /// always alone in its batch.
+    ///
+    /// 1. A message with a dead-letter reason is published to the dead-letter queue.
+    /// 2. A message without an inbox row fails with the error that it has had since it arrived.
+    /// 3. Any other batch is processed in a transaction.
     pub(super) async fn attempt<R, F>(
         &self,
         batch: &mut [Held<R>],
-        lease: Option<Lease>,
+        spare_lease: Option<Lease>,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Ending
+    where
+        R: Receipt,
+        F: Future<Output = Result<(), BoxError>>,
+    {
+        // The first two cases need no database, so they release the connection before they wait.
+        if let [held] = batch
+            && let Some(reason) = held.dead_letter_reason.clone()
+        {
+            drop(spare_lease);
+            return self.store_dead_letter(held, reason).await;
+        }
+        if let [held] = batch
+            && let Err(error) = &held.message
+        {
+            drop(spare_lease);
+            let error = error.clone();
+            self.plan_retry_or_dead_letter(held, error, Instant::now());
+            return move_to_back_if_near_limit(held).await;
+        }
+        self.process(batch, spare_lease, handler).await
+    }
+
+    /// Processes a batch in one transaction. Without a spare lease, it begins a new one.
+    async fn process<R, F>(
+        &self,
+        batch: &mut [Held<R>],
+        spare_lease: Option<Lease>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Ending
     where
@@ -92,29 +126,15 @@ impl Worker<'_> {
         F: Future<Output = Result<(), BoxError>>,
     {
         let started_at = Instant::now();
-        if let [held] = batch {
-            // These two cases need no database, so they return the connection before they wait.
-            if let Some(reason) = held.dead_letter_reason.clone() {
-                drop(lease);
-                return self.store_dead_letter(held, reason).await;
-            }
-            if let Err(error) = &held.message {
-                drop(lease);
-                let error = error.clone();
-                self.plan_retry_or_dead_letter(held, error, started_at);
-                return move_to_back_if_near_limit(held).await;
-            }
-        }
-
-        let lease = match lease {
+        let lease = match spare_lease {
             Some(lease) => Ok(lease),
             None => tokio::select! {
                 lease = timeouts::begin(&self.settings.inbox, &self.settings.pool) => lease,
                 () = self.stopping.cancelled() => return Ending::Again,
             },
         };
-        // Checked after the wait for a connection, in which the broker may have taken a message
-        // back. Another consumer may have it by now.
+        // The broker may have taken a message back during the wait for a connection, and another
+        // consumer may have it by now.
         if batch.iter().any(Held::is_revoked) {
             return Ending::Again;
         }
@@ -273,10 +293,10 @@ impl Worker<'_> {
         }
     }
 
-    /// Delays a message that has failed, or marks it to be dead-lettered.
+    /// Delays a message that has failed, or marks it to be dead-lettered. `started_at` is the
+    /// beginning of the attempt that has failed.
     fn plan_retry_or_dead_letter<R>(&self, held: &mut Held<R>, error: Error, started_at: Instant) {
-        let metrics = &self.settings.inbox.metrics;
-        metrics.record_failure(error.kind);
+        self.settings.inbox.metrics.record_failure(error.kind);
         held.max_batch = 1;
         let processed = self.progress.processed();
         held.history
@@ -287,30 +307,34 @@ impl Worker<'_> {
             self.count_towards_pause(held.message.as_ref().ok(), &error);
         }
 
-        // An attempt that overlaps a pause may have failed for the same cause as all the others,
-        // even if the pause has ended since.
+        // Read the circuit only now, because this failure may have opened it. An attempt that
+        // overlaps a pause may have failed for the same cause as all the others, even if the pause
+        // has ended since.
         let circuit = lock(&self.breaker).circuit_since(started_at);
         let uses_attempt = is_suspect && circuit == Circuit::Closed;
         if uses_attempt {
             held.history.used_attempts += 1;
         }
 
-        let decision = self.settings.retry.decide(&held.history, &error, circuit);
-        let Decision::RetryAfter(pause) = decision else {
-            held.dead_letter_reason = Some(error);
-            return;
-        };
-        held.delay(pause);
-        // A postponement uses up no attempt, but the handler sees it in `Delivery::attempt`.
-        if uses_attempt || error.kind == ErrorKind::Postponed {
-            held.delivery.attempt += 1;
-        }
+        match self.settings.retry.decide(&held.history, &error, circuit) {
+            Decision::DeadLetter => held.dead_letter_reason = Some(error),
+            Decision::RetryAfter(pause) => {
+                held.delay(pause);
+                // A postponement uses up no attempt, but it counts in `Delivery::attempt`.
+                if uses_attempt || error.kind == ErrorKind::Postponed {
+                    held.delivery.attempt += 1;
+                }
 
-        metrics.record_retry(error.kind);
-        if uses_attempt {
-            tracing::warn!(%error, "a message has failed and is tried again later");
-        } else {
-            tracing::debug!(%error, "a message will be retried without using up an attempt");
+                self.settings.inbox.metrics.record_retry(error.kind);
+                if uses_attempt {
+                    tracing::warn!(%error, "a message has failed and is tried again later");
+                } else {
+                    tracing::debug!(
+                        %error,
+                        "a message will be retried without using up an attempt"
+                    );
+                }
+            }
         }
     }
 
@@ -360,7 +384,7 @@ struct Handlers<'a> {
     limit: Duration,
     /// Whether the insert into the inbox has succeeded.
     has_claimed: bool,
-    /// The index of the message whose handler is running.
+    /// The index of the message whose handler is running. It stays set if that handler fails.
     running: Option<usize>,
 }
 
@@ -426,8 +450,9 @@ fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
         .collect()
 }
 
-/// Resets the delivery count of a message that has to wait, if it is near the broker's limit. Its
-/// attempt has ended, so it is not a message that crashes the process.
+/// Moves a message that has to wait to the back of the broker's queue, if it is near the delivery
+/// limit. That resets its count. This is safe because the process has survived an attempt at it, so
+/// it is not a message that crashes the process.
 async fn move_to_back_if_near_limit<R>(held: &Held<R>) -> Ending {
     let DeliveryLimit::Near(back_of_queue) = &held.limit else {
         return Ending::Again;

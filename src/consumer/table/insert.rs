@@ -13,7 +13,7 @@ use crate::{
 /// The text of each column of a row. `None` is null.
 type Values = Vec<Option<String>>;
 
-/// What the user has stated about an inbox table. Everything else is read from the database.
+/// The user's settings for an inbox table. Everything else is read from the database.
 #[derive(Debug, Clone)]
 pub(in crate::consumer) struct Target {
     pub(in crate::consumer) name: QualifiedName,
@@ -69,7 +69,7 @@ impl Insert<'_> {
     ) -> Result<Vec<Claim>, Error> {
         let mut claims = Vec::with_capacity(messages.len());
         for message in messages {
-            let mut query = self.build_query(self.single_statement());
+            let mut query = self.build_query(self.single_insert_sql());
             for value in self.encode_row(message)? {
                 query = query.bind(value);
             }
@@ -103,7 +103,7 @@ impl Insert<'_> {
             }
         }
 
-        let mut query = self.build_query(self.batch_statement());
+        let mut query = self.build_query(self.batch_insert_sql());
         for array in arrays {
             query = query.bind(array);
         }
@@ -127,12 +127,7 @@ impl Insert<'_> {
         connection: &mut PgConnection,
         message: &Message,
     ) -> Result<(), Error> {
-        let mut query = self.build_query(format!(
-            "select from {} where ({}) = ({}) limit 1",
-            self.target.name.quoted(),
-            quoted_names(self.key_columns()),
-            cast_parameters(self.key_columns()),
-        ));
+        let mut query = self.build_query(self.find_key_sql());
         for column in self.key_columns() {
             query = query.bind(self.encode_value(column, message)?);
         }
@@ -144,20 +139,29 @@ impl Insert<'_> {
         Ok(())
     }
 
-    fn single_statement(&self) -> String {
+    fn find_key_sql(&self) -> String {
+        format!(
+            "select from {} where ({}) = ({}) limit 1",
+            self.target.name.quoted(),
+            column_list_sql(self.key_columns()),
+            parameter_list_sql(self.key_columns()),
+        )
+    }
+
+    fn single_insert_sql(&self) -> String {
         format!(
             "insert into {} ({}) values ({}) on conflict do nothing",
             self.target.name.quoted(),
-            quoted_names(&self.columns),
-            cast_parameters(&self.columns),
+            column_list_sql(&self.columns),
+            parameter_list_sql(&self.columns),
         )
     }
 
     /// Builds the batch insert. Rows are sorted by key, so that two batches cannot deadlock. New
     /// rows are identified by `returning`, because Citus's row count includes duplicates.
-    fn batch_statement(&self) -> String {
+    fn batch_insert_sql(&self) -> String {
         let table = self.target.name.quoted();
-        let columns = quoted_names(&self.columns);
+        let columns = column_list_sql(&self.columns);
         let values = join_columns(&self.columns, |number, column| {
             format!("c{number}::{}", column.type_name)
         });
@@ -224,12 +228,12 @@ fn join_columns(columns: &[&Column], item: impl Fn(usize, &Column) -> String) ->
     items.join(", ")
 }
 
-fn quoted_names(columns: &[&Column]) -> String {
+fn column_list_sql(columns: &[&Column]) -> String {
     join_columns(columns, |_, column| quote(&column.name))
 }
 
 /// Builds numbered placeholders cast to the columns' types, such as `$1::uuid, $2::text`.
-fn cast_parameters(columns: &[&Column]) -> String {
+fn parameter_list_sql(columns: &[&Column]) -> String {
     join_columns(columns, |number, column| {
         format!("${number}::{}", column.type_name)
     })

@@ -62,7 +62,7 @@ pub struct NatsSource {
     consumer: String,
     dead_letter_subject: String,
     /// The sequence number up to which all messages could be parsed.
-    searched: u64,
+    parsable_up_to: u64,
     subscription: Option<Subscription>,
 }
 
@@ -97,7 +97,7 @@ impl NatsSource {
             stream: stream.into(),
             consumer: consumer.into(),
             dead_letter_subject: dead_letter_subject.into(),
-            searched: 0,
+            parsable_up_to: 0,
             subscription: None,
         }
     }
@@ -116,7 +116,9 @@ impl NatsSource {
             filters: subjects::filters(&info.config),
         };
         // Search before pulling, because such a message would break the client's connection.
-        stored.check_parsable(info, &mut self.searched).await?;
+        stored
+            .check_parsable(info, &mut self.parsable_up_to)
+            .await?;
         let order = if demand.is_ordered {
             Some(Order::new(consumer.clone(), stored)?)
         } else {

@@ -14,18 +14,18 @@ pub(super) struct Order {
     consumer: PullConsumer,
     stored: StoredMessages,
     /// All messages up to this stream sequence number were passed to the consumer or acknowledged.
-    passed: u64,
+    passed_up_to: u64,
     /// The consumer sequence number of the latest delivery. A jump in it reveals missed deliveries.
     latest_number: u64,
-    /// Whether messages after `passed` may have gone to another process or a lost connection.
+    /// Whether messages after `passed_up_to` may have gone to another process or connection.
     has_gap: bool,
-    /// A delivery that is held back while the missed messages before it are read from the stream.
-    waiting: Option<Fetched>,
+    /// A delivery that waits while the missed messages before it are read from the stream.
+    held_back: Option<Fetched>,
 }
 
 impl Order {
     pub(super) fn new(consumer: PullConsumer, stored: StoredMessages) -> Result<Self, SourceError> {
-        let passed = match consumer.cached_info().config.deliver_policy {
+        let passed_up_to = match consumer.cached_info().config.deliver_policy {
             DeliverPolicy::All => 0,
             DeliverPolicy::ByStartSequence { start_sequence } => start_sequence.saturating_sub(1),
             // With other deliver policies, missed messages look like intentionally skipped ones.
@@ -37,16 +37,16 @@ impl Order {
         Ok(Self {
             consumer,
             stored,
-            passed,
+            passed_up_to,
             latest_number: 0,
             has_gap: false,
-            waiting: None,
+            held_back: None,
         })
     }
 
     /// Returns the next message in the order of the stream.
     pub(super) async fn next(&mut self, puller: &mut Puller) -> Result<Fetched, SourceError> {
-        let fetched = match self.waiting.take() {
+        let fetched = match self.held_back.take() {
             Some(fetched) => fetched,
             None => self.pull(puller).await?,
         };
@@ -54,10 +54,13 @@ impl Order {
         let sequence = fetched.message.sequence;
         // Return a missed message first, and hold the delivery back for the next call.
         if self.has_gap
-            && let Some(message) = self.stored.first_in(self.passed + 1..sequence).await?
+            && let Some(message) = self
+                .stored
+                .first_in(self.passed_up_to + 1..sequence)
+                .await?
         {
-            self.passed = message.sequence;
-            self.waiting = Some(fetched);
+            self.passed_up_to = message.sequence;
+            self.held_back = Some(fetched);
             return Ok(Fetched {
                 message,
                 number: None,
@@ -65,7 +68,7 @@ impl Order {
             });
         }
 
-        self.passed = self.passed.max(sequence);
+        self.passed_up_to = self.passed_up_to.max(sequence);
         // A redelivery does not close the gap: later messages may have gone to another process.
         if !fetched.is_redelivery {
             self.has_gap = false;
@@ -79,10 +82,10 @@ impl Order {
         // The server numbers its deliveries without gaps, so a jump means that some went elsewhere.
         if fetched.number != Some(self.latest_number + 1) {
             self.has_gap = true;
-            if fetched.message.sequence > self.passed + 1 {
+            if fetched.message.sequence > self.passed_up_to + 1 {
                 // Acknowledged messages need not be read from the stream.
                 let info = self.consumer.get_info().await?;
-                self.passed = self.passed.max(info.ack_floor.stream_sequence);
+                self.passed_up_to = self.passed_up_to.max(info.ack_floor.stream_sequence);
             }
         }
         if let Some(number) = fetched.number {
