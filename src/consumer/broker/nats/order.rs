@@ -88,6 +88,11 @@ impl Order {
                 self.passed_up_to = self.passed_up_to.max(info.ack_floor.stream_sequence);
             }
         }
+        // Older servers can deliver a message as new for a second time (nats-server issue 5305).
+        // That closes the gap too early, so a redelivery must not rely on it being closed.
+        if fetched.is_redelivery {
+            self.has_gap = true;
+        }
         if let Some(number) = fetched.number {
             self.latest_number = number;
         }
