@@ -130,7 +130,7 @@ impl Column {
     fn encode_integer<T: FromStr + ToString>(&self, text: &str) -> Result<String, Error> {
         match text.trim().parse::<T>() {
             Ok(number) => Ok(number.to_string()),
-            Err(_) => Err(self.rejection("is no integer of its size")),
+            Err(_) => Err(self.rejection("is not an integer that fits the column's type")),
         }
     }
 }
