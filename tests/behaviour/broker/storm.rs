@@ -2,7 +2,7 @@
 //! the connections to the database and to the broker are cut.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
@@ -45,6 +45,41 @@ impl Flaky {
         let calls = all.entry(delivery.id.to_string()).or_default();
         *calls += 1;
         *calls
+    }
+}
+
+/// Counts how often a consumer has tried a message that it had not tried before.
+#[derive(Default, Clone)]
+struct FirstTries(Arc<AtomicUsize>);
+
+impl FirstTries {
+    fn count_for(&self, consumer: Consumer) -> Consumer {
+        let count = Arc::clone(&self.0);
+        let tried = Mutex::new(HashSet::new());
+        consumer.with_span_hook(move |_, delivery| {
+            if tried.lock().unwrap().insert(delivery.id.clone()) {
+                count.fetch_add(1, Ordering::SeqCst);
+            }
+        })
+    }
+
+    /// Waits as [`worked`] does, but first tries count as progress too. After a kill, an ordered
+    /// consumer on NATS reads the missed messages one by one, and many of them are duplicates. On a
+    /// busy machine it can then need more than [`PATIENCE`] for a hundred rows of work.
+    async fn worked(&self, database: &Database, messages: usize) {
+        let mut next_milestone = 0;
+        loop {
+            let (rows, tries) = eventually("the progress of a consumer", async || {
+                let rows = database.value::<i64>("select count(*) from work").await as usize;
+                let tries = self.0.load(Ordering::SeqCst);
+                (rows >= messages || rows + tries >= next_milestone).then_some((rows, tries))
+            })
+            .await;
+            if rows >= messages {
+                return;
+            }
+            next_milestone = rows + tries + 100;
+        }
     }
 }
 
@@ -100,8 +135,9 @@ async fn storm(
     let proxy = Proxy::start(direct.options.get_port()).await;
     let pool = PgPoolOptions::new().connect_lazy_with(direct.options.clone().port(proxy.port));
     let gate = Arc::new(AtomicUsize::new(0));
+    let first_tries = FirstTries::default();
     let start = async || {
-        let consumer = configure(consumer(&pool));
+        let consumer = first_tries.count_for(configure(consumer(&pool)));
         Running::start(consumer, broker.source().await, Arc::clone(&gate))
     };
 
@@ -126,7 +162,7 @@ async fn storm(
             .publish(&sent.into_iter().step_by(9).collect::<Vec<_>>())
             .await;
         gate.store(first + wave * 4 / 5, Ordering::SeqCst);
-        worked(&direct, first + wave / 2).await;
+        first_tries.worked(&direct, first + wave / 2).await;
         println!("{fault:?} after {:.1?}", began.elapsed());
         match fault {
             Fault::Kill => {
@@ -153,7 +189,7 @@ async fn storm(
         }
     }
     gate.store(messages, Ordering::SeqCst);
-    worked(&direct, messages).await;
+    first_tries.worked(&direct, messages).await;
     broker.drained().await;
     running.remove(0).stop().await;
     assert_worked_once_in_order(&direct, messages).await;
