@@ -3,7 +3,6 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use sqlx::Executor;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
@@ -14,7 +13,7 @@ use super::{
     delivery::Delivery,
     delivery_limit::DeliveryLimit,
     health::{Health, Problem},
-    panics,
+    lost_connection, panics,
     progress::Progress,
     queue::Held,
     retry_limits::{Decision, History},
@@ -81,36 +80,61 @@ impl Worker<'_> {
         lock(&self.breaker).paused_until(Instant::now())
     }
 
-    /// Processes a batch, or dead-letters its only message. Without a lease, it begins a new one.
+    /// Takes the next step for a batch. A message that has a dead-letter reason or no inbox row is
+    /// always alone in its batch.
+    ///
+    /// 1. A message with a dead-letter reason is published to the dead-letter queue.
+    /// 2. A message without an inbox row fails with the error that it has had since it arrived.
+    /// 3. Any other batch is processed in a transaction.
     pub(super) async fn attempt<R, F>(
         &self,
         batch: &mut [Held<R>],
-        lease: Option<Lease>,
+        spare_lease: Option<Lease>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Ending
     where
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
     {
+        // The first two cases need no database, so they release the connection before they wait.
         if let [held] = batch
-            && let Err(reason) = &held.message
+            && let Some(reason) = held.dead_letter_reason.clone()
         {
-            let reason = reason.clone();
-            // A dead letter needs no database, so the connection is not held while it is sent.
-            drop(lease);
+            drop(spare_lease);
             return self.store_dead_letter(held, reason).await;
         }
+        if let [held] = batch
+            && let Err(error) = &held.message
+        {
+            drop(spare_lease);
+            let error = error.clone();
+            self.plan_retry_or_dead_letter(held, error, Instant::now());
+            return move_to_back_if_near_limit(held).await;
+        }
+        self.process(batch, spare_lease, handler).await
+    }
 
-        let circuit_at_start = self.circuit();
-        let lease = match lease {
+    /// Processes a batch in one transaction. Without a spare lease, it begins a new one.
+    async fn process<R, F>(
+        &self,
+        batch: &mut [Held<R>],
+        spare_lease: Option<Lease>,
+        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+    ) -> Ending
+    where
+        R: Receipt,
+        F: Future<Output = Result<(), BoxError>>,
+    {
+        let started_at = Instant::now();
+        let lease = match spare_lease {
             Some(lease) => Ok(lease),
             None => tokio::select! {
                 lease = timeouts::begin(&self.settings.inbox, &self.settings.pool) => lease,
                 () = self.stopping.cancelled() => return Ending::Again,
             },
         };
-        // Checked after the wait for a connection, in which the broker may have taken a message
-        // back. Another consumer may have it by now.
+        // The broker may have taken a message back during the wait for a connection, and another
+        // consumer may have it by now.
         if batch.iter().any(Held::is_revoked) {
             return Ending::Again;
         }
@@ -126,10 +150,7 @@ impl Worker<'_> {
         };
         match result {
             Ok(lease) => Ending::Settled(Some(lease)),
-            Err(failed) => {
-                self.handle_failure(batch, &spans, failed, circuit_at_start)
-                    .await
-            }
+            Err(failed) => self.handle_failure(batch, &spans, failed, started_at).await,
         }
     }
 
@@ -172,12 +193,13 @@ impl Worker<'_> {
                 self.record_commit(committed.value);
                 return Ok(committed.lease);
             }
+            Ok(Err(error)) if error.is_connection_lost && handlers.has_claimed => {
+                let duration = handlers.start.elapsed();
+                lost_connection::diagnose(&self.settings.pool, error, duration).await
+            }
             Ok(Err(mut error)) => {
-                // A lost connection says something about the message only if the database is up.
-                if error.is_connection_lost {
-                    error.is_connection_lost =
-                        handlers.has_claimed && self.is_database_reachable().await;
-                }
+                // A connection that was lost before any handler ran says nothing about the message.
+                error.is_connection_lost = false;
                 error
             }
             Err(_) => timeouts::database_timeout_error(),
@@ -196,14 +218,9 @@ impl Worker<'_> {
         self.health.resolve(Problem::Database);
         // A batch of duplicates has run no handler, so it must not close the circuit.
         if processed > 0 {
-            lock(&self.breaker).record_success();
+            lock(&self.breaker).record_success(Instant::now());
             self.health.resolve(Problem::EveryMessageFails);
         }
-    }
-
-    async fn is_database_reachable(&self) -> bool {
-        let answer = timeout(ANSWER_TIMEOUT, self.settings.pool.execute("select")).await;
-        matches!(answer, Ok(Ok(_)))
     }
 
     /// Reports a failed transaction, and prepares its messages for their next attempt.
@@ -212,7 +229,7 @@ impl Worker<'_> {
         batch: &mut [Held<R>],
         spans: &[Span],
         failed: Failed,
-        circuit_at_start: Circuit,
+        started_at: Instant,
     ) -> Ending {
         let kind = failed.error.kind;
         span::record_failure(spans, kind);
@@ -226,8 +243,8 @@ impl Worker<'_> {
             // This comes first, because planning a retry adds the error to the history.
             self.update_outage_status(&batch[0].history, &failed.error);
             match batch {
-                [held] => self.plan_retry_or_dead_letter(held, failed.error, circuit_at_start),
-                _ => self.split_batch(batch, failed, circuit_at_start),
+                [held] => self.plan_retry_or_dead_letter(held, failed.error, started_at),
+                _ => self.split_batch(batch, failed, started_at),
             }
         });
 
@@ -257,7 +274,7 @@ impl Worker<'_> {
     }
 
     /// Lets the messages of a failed batch be tried in smaller ones. That uses up no attempts.
-    fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, circuit_at_start: Circuit) {
+    fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, started_at: Instant) {
         let Failed { error, culprit } = failed;
         tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
         for part in batch::split(batch.len(), culprit) {
@@ -272,61 +289,57 @@ impl Worker<'_> {
         if let Some(culprit) = culprit
             && error.kind == ErrorKind::Postponed
         {
-            self.plan_retry_or_dead_letter(&mut batch[culprit], error, circuit_at_start);
+            self.plan_retry_or_dead_letter(&mut batch[culprit], error, started_at);
         }
     }
 
-    /// Delays a message that has failed, or marks it to be dead-lettered.
-    fn plan_retry_or_dead_letter<R>(
-        &self,
-        held: &mut Held<R>,
-        error: Error,
-        circuit_at_start: Circuit,
-    ) {
-        let metrics = &self.settings.inbox.metrics;
-        metrics.record_failure(error.kind);
+    /// Delays a message that has failed, or marks it to be dead-lettered. `started_at` is the
+    /// beginning of the attempt that has failed.
+    fn plan_retry_or_dead_letter<R>(&self, held: &mut Held<R>, error: Error, started_at: Instant) {
+        self.settings.inbox.metrics.record_failure(error.kind);
         held.max_batch = 1;
+        let processed = self.progress.processed();
         held.history
-            .record_failure(&error, self.progress.processed());
+            .record_failure(&error, processed, &lock(&self.breaker));
 
-        // A rejection is the handler's final decision, and no sign that every message fails.
-        let is_suspect = error.kind != ErrorKind::Rejected && held.history.is_to_blame_for(&error);
-        if is_suspect && let Ok(message) = &held.message {
-            self.count_towards_pause(message, &error);
+        let is_suspect = held.history.is_suspected_of(&error);
+        if is_suspect {
+            self.count_towards_pause(held.message.as_ref().ok(), &error);
         }
 
-        let uses_attempt = is_suspect && !self.has_overlapped_pause(circuit_at_start);
+        // Read the circuit only now, because this failure may have opened it. An attempt that
+        // overlaps a pause may have failed for the same cause as all the others, even if the pause
+        // has ended since.
+        let circuit = lock(&self.breaker).circuit_since(started_at);
+        let uses_attempt = is_suspect && circuit == Circuit::Closed;
         if uses_attempt {
             held.history.used_attempts += 1;
         }
 
-        let Decision::RetryAfter(pause) = self.settings.retry.decide(&held.history, &error) else {
-            // The next attempt finds this error, and publishes the dead letter.
-            held.message = Err(error);
-            return;
-        };
-        held.delay(pause);
-        // A postponement uses up no attempt, but the handler sees it in `Delivery::attempt`.
-        if uses_attempt || error.kind == ErrorKind::Postponed {
-            held.delivery.attempt += 1;
-        }
+        match self.settings.retry.decide(&held.history, &error, circuit) {
+            Decision::DeadLetter => held.dead_letter_reason = Some(error),
+            Decision::RetryAfter(pause) => {
+                held.delay(pause);
+                // A postponement uses up no attempt, but it counts in `Delivery::attempt`.
+                if uses_attempt || error.kind == ErrorKind::Postponed {
+                    held.delivery.attempt += 1;
+                }
 
-        metrics.record_retry(error.kind);
-        if uses_attempt {
-            tracing::warn!(%error, "a message has failed and is tried again later");
-        } else {
-            tracing::debug!(%error, "a message will be retried without using up an attempt");
+                self.settings.inbox.metrics.record_retry(error.kind);
+                if uses_attempt {
+                    tracing::warn!(%error, "a message has failed and is tried again later");
+                } else {
+                    tracing::debug!(
+                        %error,
+                        "a message will be retried without using up an attempt"
+                    );
+                }
+            }
         }
-    }
-
-    /// Whether the consumer was paused when an attempt began, or is paused now. An attempt that
-    /// began during a pause may have failed for the same cause, even if the pause has ended since.
-    fn has_overlapped_pause(&self, circuit_at_start: Circuit) -> bool {
-        circuit_at_start == Circuit::Open || self.circuit() == Circuit::Open
     }
 
     /// Counts a failure towards a pause. During a pause, the health reports the latest error.
-    fn count_towards_pause(&self, message: &Message, error: &Error) {
+    fn count_towards_pause(&self, message: Option<&Message>, error: &Error) {
         lock(&self.breaker).record_failure(message, Instant::now());
         if self.circuit() == Circuit::Open {
             let reason = format!(
@@ -371,7 +384,7 @@ struct Handlers<'a> {
     limit: Duration,
     /// Whether the insert into the inbox has succeeded.
     has_claimed: bool,
-    /// The index of the message whose handler is running.
+    /// The index of the message whose handler is running. It stays set if that handler fails.
     running: Option<usize>,
 }
 
@@ -437,14 +450,15 @@ fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
         .collect()
 }
 
-/// Resets the delivery count of a message that has to wait, if it is near the broker's limit. Its
-/// attempt has ended, so it is not a message that crashes the process.
+/// Moves a message that has to wait to the back of the broker's queue, if it is near the delivery
+/// limit. That resets its count. This is safe because the process has survived an attempt at it, so
+/// it is not a message that crashes the process.
 async fn move_to_back_if_near_limit<R>(held: &Held<R>) -> Ending {
     let DeliveryLimit::Near(back_of_queue) = &held.limit else {
         return Ending::Again;
     };
     // The message is about to be dead-lettered, and a copy would be processed again.
-    if held.message.is_err() {
+    if held.dead_letter_reason.is_some() {
         return Ending::Again;
     }
 
